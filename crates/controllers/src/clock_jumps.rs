@@ -1,5 +1,7 @@
-//! A queue waits by the time that passes, not by the clock. What waits for a date has to hear when the clock is set forward,
-//! as on a machine that starts in 1970 or wakes from sleep: nothing else would bring its key back.
+//! Requeues objects when the wall clock jumps forward.
+//!
+//! Work queue delays use monotonic time. A controller that waits for a wall-clock time would otherwise miss
+//! it when the clock is set forward, as on a machine that boots in 1970 or resumes from sleep.
 
 use std::time::Duration;
 
@@ -8,12 +10,13 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 
-/// The clock is asked once in this time.
+/// How often the clock is checked.
 const PERIOD: Duration = Duration::from_secs(10);
-/// A clock that gains no more than this in a period has not jumped.
+/// A clock that gains at most this much in one period has not jumped.
 const SLACK: Duration = Duration::from_secs(1);
 
-/// Queues all objects of a store whenever the clock has jumped forward. After a jump back they come early, and wait again.
+/// Queues all objects of a store whenever the clock jumps forward. After a backward jump they are synced
+/// early and wait again.
 pub(crate) fn requeue<K: Kind>(context: &Context, store: &Store<K>, queue: &WorkQueue<Key>) {
     let (clock, store, queue) = (context.clock.clone(), store.clone(), queue.clone());
     context.spawn(async move {

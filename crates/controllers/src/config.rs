@@ -1,4 +1,4 @@
-//! What the controllers are told.
+//! The configuration of the controllers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::{AutoscalerConfig, EndpointsConfig};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
-/// The PEM certificates by which pods know the API server. Who keeps a clone can renew them while the controllers run.
+/// The PEM CA bundle with which pods verify the API server. The holder of a clone can replace it while the
+/// controllers run.
 #[derive(Clone, Debug)]
 pub struct RootCa(watch::Sender<String>);
 
@@ -23,7 +24,7 @@ impl RootCa {
         RootCa(watch::Sender::new(pem.to_owned()))
     }
 
-    /// The same as before wakes nobody.
+    /// Replaces the bundle. Setting the same value sends no notification.
     pub fn set(&self, pem: &str) {
         self.0.send_if_modified(|current| std::mem::replace(current, pem.to_owned()) != pem);
     }
@@ -32,7 +33,7 @@ impl RootCa {
         self.0.borrow().clone()
     }
 
-    /// A task that calls `renewed` after each change from now on.
+    /// Returns a task that calls `renewed` after each later change.
     pub(crate) fn follow(&self, renewed: impl Fn() + Send + 'static) -> BoxFuture<'static, ()> {
         let mut changes = self.0.subscribe();
         Box::pin(async move {
@@ -43,67 +44,68 @@ impl RootCa {
     }
 }
 
-/// What the controllers need to know. The values of [`Config::default`] are upstream's.
+/// The configuration of all controllers. [`Config::default`] has upstream's defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// As `--controllers`: names, `-name` to leave one out, `*` for all that are on by default.
+    /// As `--controllers`: `name` enables a controller, `-name` disables it, and `*` enables all that are on
+    /// by default.
     pub controllers: Vec<String>,
-    /// PEM certificates that `kube-root-ca.crt` carries into every namespace; empty leaves that controller out.
+    /// The CA bundle published in every namespace as `kube-root-ca.crt`. Empty disables the publisher.
     pub root_ca: RootCa,
-    /// The address range of all pods, such as `10.244.0.0/16`; empty leaves node IPAM out.
+    /// The cluster's pod CIDR, such as `10.244.0.0/16`. Empty disables node IPAM.
     pub cluster_cidr: String,
-    /// The address ranges of Services, of which nodes get no part.
+    /// The Service CIDRs, which are never allocated to nodes.
     pub service_cluster_ip_range: String,
-    /// The prefix lengths of a node's part of it, for IPv4 and for IPv6.
+    /// The prefix lengths of a node's pod CIDR, for IPv4 and for IPv6.
     pub node_cidr_mask_sizes: [u8; 2],
-    /// How often the nodes are looked at.
+    /// How often node health is checked.
     pub node_monitor_period: Duration,
-    /// A node that has not been heard from for this long is taken for lost.
+    /// A node without a heartbeat for this long is considered unreachable.
     pub node_monitor_grace_period: Duration,
-    /// The same for one that has never reported.
+    /// The grace period for a node that has never reported its status.
     pub node_startup_grace_period: Duration,
     /// Evictions per second and zone while the zone is healthy.
     pub node_eviction_rate: f64,
-    /// The same while a large zone is not; in a small one there are none then.
+    /// The eviction rate in a large unhealthy zone. A small unhealthy zone has no evictions.
     pub secondary_node_eviction_rate: f64,
     /// A zone of more nodes than this is large.
     pub large_cluster_size_threshold: usize,
-    /// The share of its nodes, at least three, that are not ready in a zone that is not healthy.
+    /// The fraction of not-ready nodes (at least three) at which a zone is unhealthy.
     pub unhealthy_zone_threshold: f64,
-    /// How long a namespace's content is left alone after its deletion, until every API server has seen it;
-    /// may be zero where there is only one.
+    /// How long to wait before deleting the content of a deleted namespace, so that every API server has seen
+    /// the deletion. It may be zero with a single API server.
     pub namespace_deletion_delay: Duration,
-    /// Whether volumes are made on demand, by those who provision them.
+    /// Whether volumes are provisioned dynamically.
     pub enable_dynamic_provisioning: bool,
-    /// A node that is not well keeps the volumes that it uses until it is tainted as out of service.
+    /// If set, an unhealthy node keeps the volumes that it uses until it is tainted as out of service.
     pub disable_force_detach_on_timeout: bool,
-    /// Ended pods above this number are deleted, the oldest first; 0 keeps them all.
+    /// Terminated pods above this number are deleted, oldest first. 0 keeps them all.
     pub terminated_pod_gc_threshold: usize,
-    /// Who signs certificates for whom; without authorities certificate requests stay unsigned.
+    /// The CA of each signer. Without any CA, CSRs stay unsigned.
     pub signers: Signers,
-    /// How long those certificates live, at most.
+    /// The maximum lifetime of issued certificates.
     pub signing_duration: Duration,
-    /// Signs the tokens that are kept in Secrets; without it they get none.
+    /// The key that signs the tokens stored in Secrets. Without it, these Secrets get no token.
     pub service_account_key: Option<Arc<SigningKey>>,
-    /// Tokens that old clusters made for every service account go when they were not used for this long.
+    /// Auto-generated legacy service account tokens are cleaned up once they have been unused for this long.
     pub legacy_token_clean_up_period: Duration,
-    /// Whether what nobody owns any more is deleted.
+    /// Whether objects whose owners are gone are deleted.
     pub enable_garbage_collector: bool,
-    /// How often a namespace that is being deleted is looked at, at least.
+    /// The longest interval between syncs of a terminating namespace.
     pub namespace_sync_period: Duration,
-    /// How often a quota is counted anew, at least; zero: only after changes.
+    /// The longest interval between recalculations of a quota. Zero recalculates only after changes.
     pub resource_quota_sync_period: Duration,
-    /// How many objects each controller looks at at once.
+    /// The number of concurrent syncs per controller.
     pub concurrency: Concurrency,
-    /// The feature MaxUnavailableStatefulSet.
+    /// The feature gate MaxUnavailableStatefulSet.
     pub max_unavailable_stateful_set: bool,
-    /// The feature StorageVersionAPI: API servers say in which versions they write.
+    /// The feature gate StorageVersionAPI: API servers publish their storage versions.
     pub storage_version_api: bool,
-    /// Where CronJobs that name no time zone read the clock.
+    /// The time zone of CronJobs that specify none.
     pub time_zone: TimeZone,
-    /// What the autoscaler needs to know.
+    /// Settings of the horizontal pod autoscaler.
     pub autoscaler: AutoscalerConfig,
-    /// What those need to know that look after Services' endpoints.
+    /// Settings of the Endpoints and EndpointSlice controllers.
     pub endpoints: EndpointsConfig,
 }
 
@@ -143,7 +145,7 @@ impl Default for Config {
     }
 }
 
-/// A configuration that cannot be used.
+/// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub(crate) String);

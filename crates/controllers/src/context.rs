@@ -1,4 +1,4 @@
-//! What every controller is given, and the loop that its workers run.
+//! The context passed to every controller, the worker loop, and small shared functions.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,15 +22,17 @@ use tokio_util::task::TaskTracker;
 use crate::error::Doing;
 use crate::{Config, Error, Metrics, Result};
 
-/// When to look again where an informer is behind what was written. Mostly it catches up before that, and says so.
+/// The shortest retry delay while an informer lags behind a write. Usually it catches up sooner, and its
+/// event requeues the key.
 const BEHIND: Duration = Duration::from_millis(100);
 const FAR_BEHIND: Duration = Duration::from_secs(5);
 
-/// Since when items have waited for an informer. The longer, the more seldom they are looked at: some ask the server each time.
+/// When each item began to wait for an informer. The retry delay grows with the wait, because some syncs send
+/// a request each time.
 struct Waits<T>(Mutex<BTreeMap<T, Instant>>);
 
 impl<T: Ord + Clone> Waits<T> {
-    /// After a sync: when to look again, if it waits.
+    /// Records the result of a sync. Returns the retry delay if the item is waiting for an informer.
     fn after(&self, item: &T, synced: &Result<()>) -> Option<Duration> {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(synced, Err(Error::Behind(_))) {
@@ -41,11 +43,11 @@ impl<T: Ord + Clone> Waits<T> {
     }
 }
 
-/// What a worker does with an item. Boxed, so that controllers share the workers' code, and so that a sync's state, 50 KB
-/// for some, is there only while there is something to do.
+/// A controller's sync function. It is boxed so that controllers share the worker code, and so that a sync's
+/// future (50 KB for some) is allocated only while there is work.
 type SyncFn<T> = Box<dyn Fn(T) -> BoxFuture<'static, Result<()>> + Send>;
 
-/// Handed to each controller at its start.
+/// The dependencies passed to each controller when it starts.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) client: Client,
@@ -55,9 +57,9 @@ pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    /// Where the queues count.
+    /// The registry for work queue metrics.
     pub(crate) queues: Option<client::Metrics>,
-    /// Where everything else is counted.
+    /// The registry for all other metrics.
     pub(crate) metrics: Metrics,
 }
 
@@ -67,12 +69,12 @@ impl Context {
         Recorder::start(self.client.clone(), component, "", self.clock.clone(), self.shutdown.clone())
     }
 
-    /// Now, as the API writes it: whole seconds.
+    /// The current time in whole seconds, as the API stores it.
     pub(crate) fn now(&self) -> Time {
         whole_seconds(self.clock.now())
     }
 
-    /// Runs a task until it ends or the process is to stop.
+    /// Runs a task until it finishes or the controllers shut down.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let shutdown = self.shutdown.clone();
         self.tasks.spawn(async move {
@@ -84,8 +86,9 @@ impl Context {
         });
     }
 
-    /// Runs `workers` loops that take items, sync them, and put them back when that fails. They begin once
-    /// every informer that this controller asked for has its first list. `name` is what the queue is counted under, upstream's.
+    /// Runs `workers` loops that take items from the queue, sync them, and requeue them on failure. They
+    /// start once every informer that this controller requested has synced. `name` is upstream's queue name,
+    /// used in metrics.
     pub(crate) fn work<T, F, Fut>(&self, name: &'static str, queue: &WorkQueue<T>, workers: usize, sync: F)
     where
         T: Ord + Clone + std::fmt::Debug + Send + 'static,
@@ -112,7 +115,7 @@ impl Context {
         }
         while let Some(item) = queue.get().await {
             let synced = AssertUnwindSafe(sync(item.clone())).catch_unwind().await;
-            // Else a few objects that a fault trips over would leave no worker for all others.
+            // Catch panics. Otherwise a few objects that trigger a bug would kill all the workers.
             let Ok(synced) = synced else {
                 tracing::error!(controller = name, ?item, "sync panicked");
                 queue.add_rate_limited(item.clone());
@@ -122,20 +125,22 @@ impl Context {
             let wait = waits.after(&item, &synced);
             match synced {
                 Ok(()) => queue.forget(&item),
-                // Nothing can be made in a namespace that goes, and what is there goes with it.
+                // Nothing can be created in a terminating namespace, and its content is about to be deleted.
                 Err(error) if error.client().is_some_and(|e| e.is_namespace_terminating()) => {
                     queue.forget(&item);
                 }
                 Err(error) => {
                     if error.is_race() {
-                        tracing::debug!(controller = name, ?item, error = %error.chain(), "sync again");
+                        tracing::debug!(controller = name, ?item, error = %error.chain(), "retrying sync");
                     } else {
                         tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
                     }
                     match wait {
-                        // No failure: else those of a bad hour would add up to a quarter of an hour's wait.
+                        // Lag does not count as a failure. Otherwise the back-off would grow to a quarter of
+                        // an hour.
                         Some(wait) => queue.add_after(item.clone(), wait),
-                        // Conflicts end when the informer has caught up, which not every handler tells.
+                        // Conflicts stop once the informer catches up, but not every handler requeues the key
+                        // then.
                         None if error.is_conflict() => {
                             queue.add_rate_limited_within(item.clone(), FAR_BEHIND)
                         }
@@ -148,7 +153,7 @@ impl Context {
     }
 }
 
-/// Puts the key of each object that comes or changes into the queue.
+/// Queues the key of each added or updated object.
 pub(crate) fn enqueue_unless_deleted<K: client::Object>(informer: &Informer<K>, queue: &WorkQueue<Key>) {
     let queue = queue.clone();
     informer.add_handler(move |event| {
@@ -158,7 +163,7 @@ pub(crate) fn enqueue_unless_deleted<K: client::Object>(informer: &Informer<K>, 
     });
 }
 
-/// A time without its fraction.
+/// Truncates a time to whole seconds.
 pub(crate) fn whole_seconds(now: jiff::Timestamp) -> Time {
     Time(jiff::Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
@@ -168,13 +173,13 @@ pub(crate) fn sibling(meta: &ObjectMeta, name: &str) -> Key {
     Key::new(meta.namespace.as_deref().unwrap_or_default(), name)
 }
 
-/// A typed label selector, ready to match. An invalid one matches nothing.
+/// Converts a typed label selector for matching. An invalid one matches nothing.
 pub(crate) fn selector(typed: &LabelSelector) -> Selector {
     let value = tree::to_value(typed).unwrap_or_default();
     Selector::of_value(&value).unwrap_or(Selector::nothing())
 }
 
-/// A typed label selector as Go prints it: messages carry it so.
+/// Formats a typed label selector as Go prints it, for messages.
 pub(crate) fn selector_text(typed: Option<&LabelSelector>) -> String {
     let Some(typed) = typed else { return "nil".into() };
     let labels = typed.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
@@ -189,7 +194,7 @@ pub(crate) fn selector_text(typed: Option<&LabelSelector>) -> String {
     )
 }
 
-/// A `key=value` selector as Services and replication controllers have it.
+/// Matches a `key=value` selector, as used by Services and ReplicationControllers.
 pub(crate) fn matches_set(set: &BTreeMap<String, String>, labels: Option<&BTreeMap<String, String>>) -> bool {
     set.iter().all(|(key, value)| labels.and_then(|l| l.get(key)) == Some(value))
 }
@@ -209,7 +214,7 @@ pub(crate) fn uid<K: Kind>(object: &K) -> &str {
     object.metadata().uid.as_deref().unwrap_or_default()
 }
 
-/// An object with another status, made of references: a template can be too large to copy.
+/// An object with a replaced status. It holds references, because a template can be too large to copy.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct WithStatus<'a, Spec, Status> {
@@ -220,8 +225,8 @@ struct WithStatus<'a, Spec, Status> {
     status: &'a Status,
 }
 
-/// Writes the status of an object that only one controller writes: an outdated base does not make it wrong.
-/// `spec` is the object's own. Answers the metadata of what was written, or nothing if it is gone.
+/// Writes a status that only one controller writes, so a stale resourceVersion does not matter. `spec` is the
+/// object's own. Returns the metadata of the written object, or `None` if it no longer exists.
 pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
     client: &Client,
     object: &K,
@@ -235,7 +240,9 @@ pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
             let fresh = all.get_metadata(namespace(object), name(object)).await;
             let fresh = fresh.doing(|| format!("writing the status of {what}"))?.metadata;
             if fresh.uid != object.metadata().uid {
-                return Err(Error::NotYet(format!("{what} is another object by now")));
+                return Err(Error::NotYet(format!(
+                    "{what} was replaced by another object with the same name"
+                )));
             }
             write_shared_status(client, object, &fresh, spec, status).await
         }
@@ -243,7 +250,8 @@ pub(crate) async fn write_status<K: Kind, Spec: Serialize, Status: Serialize>(
     }
 }
 
-/// Writes a status of which others write parts too: if `metadata` are outdated, that is a conflict. Answers as [`write_status`].
+/// Writes a status that has other writers too, so stale `metadata` causes a conflict. Returns the same as
+/// [`write_status`].
 pub(crate) async fn write_shared_status<K: Kind, Spec: Serialize, Status: Serialize>(
     client: &Client,
     object: &K,
@@ -258,7 +266,7 @@ pub(crate) async fn write_shared_status<K: Kind, Spec: Serialize, Status: Serial
     }
 }
 
-/// A number as `omitempty` writes it.
+/// `None` for zero, as with Go's `omitempty`.
 pub(crate) fn unless_zero(number: i32) -> Option<i32> {
     (number != 0).then_some(number)
 }
@@ -271,7 +279,7 @@ mod tests {
 
     use super::*;
 
-    /// No server answers, no time passes, and nothing is random.
+    /// A stub transport, clock and entropy source: no responses, a fixed time and no randomness.
     struct Still;
 
     impl Transport for Still {

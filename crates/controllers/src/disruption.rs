@@ -1,5 +1,5 @@
-//! The condition `DisruptionTarget`, by which a pod's owner learns that the pod does not go by its own fault
-//! (KEP-3329). The `controller` beneath keeps the status of PodDisruptionBudgets.
+//! The `DisruptionTarget` pod condition (KEP-3329), which tells a pod's owner that the pod is terminated for
+//! an external reason. The `controller` submodule maintains the status of PodDisruptionBudgets.
 
 mod controller;
 mod plan;
@@ -22,7 +22,7 @@ pub(crate) struct Disruption {
     pub(crate) message: &'static str,
 }
 
-/// The change of a pod's status; `None` if it is so already.
+/// The patch for the pod's status, or `None` if it is up to date.
 pub(crate) fn change(pod: &Pod, why: Option<Disruption>, fail: bool, now: Time) -> Option<Value> {
     let mut status = Map::new();
     if fail && pods::phase(pod) != "Failed" {
@@ -44,7 +44,7 @@ pub(crate) fn change(pod: &Pod, why: Option<Disruption>, fail: bool, now: Time) 
     (!status.is_empty()).then(|| json!({"metadata": {"uid": uid(pod)}, "status": status}))
 }
 
-/// Writes [`change`].
+/// Applies the patch from [`change`].
 pub(crate) async fn mark(
     client: &Client,
     pod: &Pod,
@@ -54,12 +54,12 @@ pub(crate) async fn mark(
 ) -> Result<()> {
     let Some(mut change) = change(pod, why, fail, now) else { return Ok(()) };
     if fail {
-        // It may have succeeded unseen: its Job would do the work again.
+        // The pod may have succeeded meanwhile. Marking it as failed would make its Job repeat the work.
         change["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
     }
     let change = Patch::Strategic(change);
     match client.patch_unread::<Pod>(namespace(pod), name(pod), &change, "status").await {
         Err(error) if error.is_not_found() => Ok(()),
-        answer => answer.doing(|| format!("marking pod {}", name(pod))),
+        answer => answer.doing(|| format!("updating the status of disrupted pod {}", name(pod))),
     }
 }

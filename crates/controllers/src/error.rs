@@ -1,31 +1,31 @@
-//! Why a sync did not come to its end.
+//! The error type of a sync.
 
-/// A sync that must be tried again.
+/// Why a sync failed and must be retried.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A request failed.
     #[error("{doing}")]
     Client {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
         /// Why it failed.
         source: client::Error,
     },
-    /// Something is not as it must be to go on, and is expected to become so.
+    /// A precondition does not hold yet, but is expected to.
     #[error("{0}")]
     NotYet(String),
-    /// The store does not show yet what was written: the next try comes in milliseconds.
-    #[error("the informer's store is behind what was written: {0}")]
+    /// The informer's store does not show a write yet. The retry follows within milliseconds.
+    #[error("the informer cache has not caught up with a write: {0}")]
     Behind(String),
-    /// Somebody else has to act first, which may take long or never happen: nobody needs to hear of it.
+    /// Another client must act first, which may take long or never happen. This is not worth a warning.
     #[error("{0}")]
     Expected(String),
 }
 
-/// What a sync answers.
+/// The result of a sync.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Says what a request was for.
+/// Adds a description of the operation to a request's error.
 pub(crate) trait Doing<T> {
     fn doing(self, what: impl FnOnce() -> String) -> Result<T>;
 }
@@ -37,7 +37,7 @@ impl<T> Doing<T> for client::Result<T> {
 }
 
 impl Error {
-    /// The error of the request beneath it.
+    /// The underlying client error, if any.
     pub fn client(&self) -> Option<&client::Error> {
         match self {
             Error::Client { source, .. } => Some(source),
@@ -45,7 +45,7 @@ impl Error {
         }
     }
 
-    /// With its causes, for a log line.
+    /// The message with its causes, for a log line.
     pub fn chain(&self) -> String {
         match self {
             Error::Client { doing, source } => format!("{doing}: {}", source.chain()),
@@ -53,17 +53,17 @@ impl Error {
         }
     }
 
-    /// The causes alone where there are any: for texts that say themselves what was being done.
+    /// Only the causes, if there are any. For messages that already describe the operation.
     pub(crate) fn cause(&self) -> String {
         self.client().map_or_else(|| self.to_string(), |error| error.chain())
     }
 
-    /// Whether it is an ordinary race, which the next try settles and nobody needs to hear of.
+    /// Whether this is an ordinary race, which a retry resolves and which is not worth a warning.
     pub fn is_race(&self) -> bool {
         self.is_conflict() || matches!(self, Error::Behind(_) | Error::Expected(_))
     }
 
-    /// Whether another writer was faster.
+    /// Whether this is a write conflict.
     pub fn is_conflict(&self) -> bool {
         self.client().is_some_and(|error| error.is_conflict())
     }

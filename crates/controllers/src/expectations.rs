@@ -1,5 +1,10 @@
-//! What a controller has asked for and not yet seen: until it has, its informers' stores are behind its own
-//! acts, and counting in them would act twice.
+//! Pod creations and deletions that a controller has requested but not yet observed (upstream's
+//! `ControllerExpectations`).
+//!
+//! Until they are observed, the informer's store lags behind the controller's own actions, and acting on it
+//! would repeat them. A watch can be arbitrarily late, so a timer alone never ends the wait for a creation:
+//! the store must also be past the write's [`Receipt`]. A deletion has no receipt, and is expected for five
+//! minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,9 +15,9 @@ use tokio::time::Instant;
 
 use crate::observed::Pod;
 
-/// After this time an expectation no longer holds things up: what was expected got lost, unless the informer is that late.
+/// After this time an expectation expires and its event is assumed lost, unless the informer is known to lag.
 const EXPIRES: Duration = Duration::from_secs(5 * 60);
-/// How often it is looked whether it still is.
+/// How often to check whether the informer still lags.
 const AGAIN: Duration = Duration::from_secs(10);
 
 /// Expectations by the key of the object that is synced.
@@ -39,16 +44,17 @@ impl Expectations {
         Expectations { pods: pods.clone(), by_key: Mutex::default() }
     }
 
-    /// Creations are about to be asked for.
+    /// Records creations that are about to be requested.
     pub(crate) fn expect_creations(&self, key: &Key, creations: usize) {
         self.set(key, creations, BTreeSet::new());
     }
 
-    /// Creations, and the deletions of pods that were chosen from the store, are about to be asked for.
+    /// Records creations, and deletions of pods chosen from the store, that are about to be requested.
     pub(crate) fn expect(&self, key: &Key, creations: usize, chosen: &[Arc<Pod>]) {
         let chosen = chosen.iter().map(|pod| key_of(&**pod));
         self.set(key, creations, chosen.clone().collect());
-        // Another's deletion may have shown since they were chosen, and then no event is to come.
+        // Another client's deletion may have been observed since the pods were chosen. No further event would
+        // come then.
         for pod in chosen {
             if self.pods.get_key(&pod).is_none_or(|now| now.metadata.deletion_timestamp.is_some()) {
                 self.deletion_seen(key, &pod);
@@ -61,51 +67,51 @@ impl Expectations {
         self.lock().insert(key.clone(), expected);
     }
 
-    /// The server has answered a creation.
+    /// Records the response to a successful creation.
     pub(crate) fn created(&self, key: &Key, pod: &impl Object) {
         if let Some(expected) = self.lock().get_mut(key) {
             expected.last_created = expected.last_created.max(Some(Receipt::of(pod)));
         }
     }
 
-    /// One was created, or will not be.
+    /// Records that a creation was observed, or failed.
     pub(crate) fn creation_seen(&self, key: &Key) {
         if let Some(expected) = self.lock().get_mut(key) {
             expected.creations = expected.creations.saturating_sub(1);
         }
     }
 
-    /// One was deleted, or will not be.
+    /// Records that a deletion was observed, or failed.
     pub(crate) fn deletion_seen(&self, key: &Key, deleted: &Key) {
         if let Some(expected) = self.lock().get_mut(key) {
             expected.deletions.remove(deleted);
         }
     }
 
-    /// It is gone; answers whoever wanted that.
+    /// Records that a pod is gone. Returns the keys that expected its deletion.
     pub(crate) fn gone(&self, deleted: &Key) -> Vec<Key> {
         let wanted =
             |(key, expected): (&Key, &mut Expected)| expected.deletions.remove(deleted).then(|| key.clone());
         self.lock().iter_mut().filter_map(wanted).collect()
     }
 
-    /// The object is gone.
+    /// Drops the expectations of a deleted object.
     pub(crate) fn forget(&self, key: &Key) {
         self.lock().remove(key);
     }
 
-    /// Everything that was asked for has been seen, or has been waited for too long.
+    /// Whether all expectations have been observed or have expired.
     pub(crate) fn satisfied(&self, key: &Key) -> bool {
         let mut all = self.lock();
         let Some(open) = all.get(key).filter(|expected| expected.is_open()) else { return true };
         let is_lost =
             open.since.elapsed() >= EXPIRES && open.last_created.is_none_or(|write| self.pods.is_past(write));
-        // Only here, so that reminders go on until a sync has known it.
+        // Expire entries only here, so that `remind` keeps requeueing until a sync has seen the expiry.
         is_lost && all.remove(key).is_some()
     }
 
-    /// For the end of a sync: brings the key back when what is still expected expires. Of a pod that comes and goes while
-    /// the informer's connection is broken no event ever tells.
+    /// Requeues the key for when its open expectations expire. Call it at the end of a sync. A pod that is
+    /// created and deleted while the informer is disconnected produces no event.
     pub(crate) fn remind(&self, key: Key, queue: &WorkQueue<Key>) {
         let since = self.lock().get(&key).filter(|expected| expected.is_open()).map(|open| open.since);
         if let Some(since) = since {

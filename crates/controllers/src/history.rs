@@ -1,8 +1,8 @@
-//! ControllerRevisions: what the template of a DaemonSet or StatefulSet was, so that `kubectl rollout undo` can
-//! bring it back, and by which the pods of one template are told from those of the next.
+//! ControllerRevisions: snapshots of the template of a DaemonSet or StatefulSet. `kubectl rollout undo`
+//! restores them, and they distinguish the pods of one template from those of the next.
 //!
-//! A revision's data is the strategic merge patch that upstream writes, to the byte: upstream recognises a
-//! revision by them, and a cluster may change hands.
+//! A revision's data is byte for byte the strategic merge patch that upstream writes. Upstream identifies a
+//! revision by these bytes, and a cluster may switch between the two implementations.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::error::Doing;
 use crate::workloads::{ControllerRevision, Json};
 use crate::{Error, Result, owners};
 
-/// The label by which pods know their revision (a DaemonSet's by its hash, a StatefulSet's by its name).
+/// The pod label that identifies its revision: the hash for a DaemonSet, the name for a StatefulSet.
 pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
 
 /// The label of a revision that has the hash of its data.
@@ -29,15 +29,15 @@ pub(crate) const DATA_HASH: &str = "controller.kubernetes.io/hash";
 /// The type whose data revisions hold.
 const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
-/// What a revision of this template holds: the patch that brings it back.
+/// The revision data for a template: the patch that restores it.
 pub(crate) fn data(template: &PodTemplateSpec) -> Value {
     patch(tree::to_value(template).unwrap_or_default(), false)
 }
 
-/// The patch for a template in JSON, which is brought into Go's form, and if asked for gets its defaults.
+/// The patch for a JSON template, normalized to Go's serialization and optionally defaulted.
 fn patch(mut template: Value, defaults: bool) -> Value {
     if let Some(ty) = api::schema().find(TEMPLATE) {
-        // What cannot be read stays different from what can.
+        // A template that cannot be normalized still compares unequal to any that can.
         let _ = normal::normalize(api::schema(), ty, &mut template);
         if defaults {
             kinds::defaults::apply(ty, &mut template);
@@ -47,13 +47,13 @@ fn patch(mut template: Value, defaults: bool) -> Value {
     tree::json!({"spec": {"template": template}})
 }
 
-/// What a revision holds.
+/// The data of a revision.
 pub(crate) fn held(revision: &ControllerRevision) -> Option<Value> {
     revision.data.as_ref()?.value()
 }
 
-/// Whether a revision holds this data: as it is, or (it may be of an older version, which wrote other zeros and
-/// knew fewer defaults) in what it means.
+/// Whether a revision holds this data, either exactly or semantically. An older version may have written
+/// different zero values and applied fewer defaults.
 pub(crate) fn holds(revision: &ControllerRevision, data: &Value) -> bool {
     let Some(held) = held(revision) else { return false };
     held == *data || {
@@ -67,7 +67,7 @@ pub(crate) fn holds(revision: &ControllerRevision, data: &Value) -> bool {
     }
 }
 
-/// The short hash of a revision's data. Another `count` gives another one.
+/// The short hash of a revision's data. It varies with the collision `count`.
 pub(crate) fn hash(data: &Value, count: i32) -> String {
     let mut text = Vec::new();
     json::write_value(data, &mut text);
@@ -78,14 +78,14 @@ pub(crate) fn hash(data: &Value, count: i32) -> String {
     safe_encode(&hash.to_string())
 }
 
-/// The name of a revision. Nothing longer than 253 bytes is a name.
+/// The name of a revision, limited to 253 bytes.
 pub(crate) fn name_of(owner: &str, hash: &str) -> String {
     let owner: String = owner.chars().take(223).collect();
     format!("{owner}-{hash}")
 }
 
-/// An object with the template that a revision has. Nothing else is taken: anybody may have written the revision, and with
-/// another namespace in it pods would be made there (CVE-2026-2270).
+/// The object with the revision's template. Nothing else is taken from the revision: any user may have
+/// written it, and a different namespace in it would cause pods to be created there (CVE-2026-2270).
 pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRevision) -> Result<K> {
     let broken =
         || Error::NotYet(format!("revision {} cannot be applied to {}", name(revision), name(object)));
@@ -98,7 +98,7 @@ pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRev
     K::read(&whole.to_string()).map_err(|_| broken())
 }
 
-/// By their numbers; among equals the older first, then by name.
+/// Sorts by revision number, then oldest first, then by name.
 pub(crate) fn sort(revisions: &mut [Arc<ControllerRevision>]) {
     revisions.sort_by(|a, b| {
         let key = |r: &ControllerRevision| {
@@ -108,12 +108,12 @@ pub(crate) fn sort(revisions: &mut [Arc<ControllerRevision>]) {
     });
 }
 
-/// The number after the highest.
+/// The highest revision number plus one.
 pub(crate) fn next_number(revisions: &[Arc<ControllerRevision>]) -> i64 {
     revisions.iter().map(|revision| revision.revision).max().unwrap_or_default().max(0).saturating_add(1)
 }
 
-/// Of sorted revisions the oldest that the history limit leaves no place for, without those in use.
+/// The oldest of the sorted revisions that exceed the history limit, excluding those in use.
 pub(crate) fn superfluous<'a>(
     revisions: &[&'a Arc<ControllerRevision>],
     limit: Option<i32>,
@@ -124,7 +124,6 @@ pub(crate) fn superfluous<'a>(
     revisions.iter().copied().filter(|revision| !in_use(revision)).take(excess).collect()
 }
 
-/// Deletes revisions.
 pub(crate) async fn delete<'a>(
     client: &Client,
     revisions: impl IntoIterator<Item = &'a Arc<ControllerRevision>>,
@@ -141,7 +140,7 @@ pub(crate) async fn delete<'a>(
     Ok(())
 }
 
-/// Gives a revision another number: its template is the newest again.
+/// Renumbers a revision whose template has become current again.
 pub(crate) async fn renumber(
     client: &Client,
     revision: &ControllerRevision,
@@ -151,7 +150,7 @@ pub(crate) async fn renumber(
     client.update(&changed).await.doing(|| format!("renumbering ControllerRevision {}", name(revision)))
 }
 
-/// A revision of an owner, without a name yet.
+/// Builds a revision for an owner, without a name yet.
 pub(crate) fn of<K: Kind>(
     owner: &K,
     template: &PodTemplateSpec,
@@ -189,7 +188,7 @@ mod tests {
         Arc::new(tree::from_value(revision).unwrap())
     }
 
-    /// The bytes and hashes that upstream makes of the same templates.
+    /// The bytes and hashes that upstream produces for the same templates.
     #[test]
     fn data_and_hash() {
         let check = |value: Value, text: &str, hashes: [&str; 2]| {
@@ -217,7 +216,7 @@ mod tests {
         assert_eq!(name_of(&"a".repeat(300), "h").len(), 225);
     }
 
-    /// Upstream's semantic comparison: other zeros and missing defaults are no difference.
+    /// Upstream's semantic comparison ignores different zero values and missing defaults.
     #[test]
     fn sameness() {
         let now = data(&template(json!({"spec": {"containers": [{"name": "c", "image": "i",

@@ -1,13 +1,37 @@
-//! The controllers of upstream's controller manager: each watches some kinds and drives the cluster towards
-//! what they ask for.
+//! The controllers of kube-controller-manager. Each watches some kinds and drives the cluster towards their
+//! desired state.
 //!
-//! Start at [`Controllers`]; then take one controller, such as `replicaset`: its `start` wires informers to a
-//! queue, its `sync(key)` reads the informers' stores, a pure `plan` says what to do, and `sync` does it. One
-//! folder per controller, under upstream's names. `owners`, `pods`, `pod_control` and `history` are what
-//! several share.
+//! Start at [`Controllers`], then read one controller, such as `replicaset`. Its `start` connects informers
+//! to a work queue, its `sync(key)` reads the informers' stores, a pure `plan` decides what to do, and `sync`
+//! does it. There is one folder per controller, under upstream's names.
 //!
-//! What is not here: the cloud provider's controllers, and most of those whose features are off (`names()` lists what is
-//! built).
+//! The cloud provider's controllers are not supported, nor are most of those whose feature gates are off.
+//! `names()` lists the supported ones.
+//!
+//! # Shared modules
+//!
+//! - `owners`: adoption and release.
+//! - `expectations` and `write_tracker`: no action is repeated because a cache lags.
+//! - `pod_control` and `pods`: creating, deleting and inspecting pods.
+//! - `history`: ControllerRevisions.
+//! - `clock_jumps`: requeueing when the wall clock is set forward.
+//! - `cached_pod` and `workloads`: compact forms of pods and of objects with a pod template.
+//!
+//! # Concurrency
+//!
+//! Informers run on other threads, so a store can change between any two lines.
+//!
+//! - Read values that must agree in one call (`owners::candidates`).
+//! - Check whether a store lags before reading it (`WriteTracker::current`).
+//! - An object is added to or removed from its store before the handlers are called.
+//! - A watch can be arbitrarily late, so no timer ends the wait for a write: the store must pass its
+//!   `client::Receipt`. A deletion has no receipt, and is expected for five minutes.
+//!
+//! # Invariants
+//!
+//! - A controller waits only for the kinds that it uses.
+//! - No plan grows with a number in an object, such as `replicas`.
+//! - `volume` binds claims and never creates volumes. Provisioners do that.
 
 mod bootstrap;
 mod certificates;

@@ -1,6 +1,7 @@
-//! What the controllers count, under upstream's names, as text that Prometheus reads.
+//! The controllers' metrics, under upstream's names, in the Prometheus text format.
 //!
-//! A [`Metric`] is defined beside the controller that counts it, and appears once that has started.
+//! A [`Metric`] is defined next to the controller that records it, and appears once that controller has
+//! started.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,9 +22,9 @@ pub(crate) struct Metric {
 enum Sort {
     Counter,
     Gauge,
-    /// The first bound, by how much each is larger than the one before, and how many there are.
+    /// Exponential buckets: the first bound, the factor and the count.
     Histogram(f64, f64, i32),
-    /// All bounds.
+    /// Explicit bucket bounds.
     Bounds(&'static [f64]),
 }
 
@@ -36,7 +37,7 @@ impl Metric {
         Metric { name, help, sort: Sort::Gauge }
     }
 
-    /// With `count` bounds from `first` on, each larger than the one before by `factor`.
+    /// A histogram with `count` exponential buckets, starting at `first` and growing by `factor`.
     pub(crate) const fn histogram(
         name: &'static str,
         help: &'static str,
@@ -51,7 +52,7 @@ impl Metric {
 }
 
 impl Sort {
-    /// Of a histogram; the last is infinite.
+    /// The bucket bounds of a histogram. The last is infinite.
     fn upper_bounds(self) -> Vec<f64> {
         let mut bounds: Vec<f64> = match self {
             Sort::Counter | Sort::Gauge => return Vec::new(),
@@ -66,19 +67,19 @@ impl Sort {
 /// Names and values of labels.
 pub(crate) type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// The counters of all controllers of one process. Cheap to clone; all clones count together. Where nobody reads them
-/// nothing is counted.
+/// The metrics registry of all controllers in a process. Clones are cheap and share the values. A disabled
+/// registry records nothing.
 #[derive(Clone, Default)]
 pub struct Metrics(Option<Arc<Mutex<BTreeMap<&'static str, Shown>>>>);
 
-/// Finds out values when somebody asks, by labels as [`text`] writes them.
+/// Computes values at scrape time, keyed by labels as [`text`] formats them.
 type Read = Arc<dyn Fn() -> Vec<(String, f64)> + Send + Sync>;
 
-/// A metric that has begun to count.
+/// A registered metric and its values.
 #[derive(Clone)]
 struct Shown {
     metric: &'static Metric,
-    /// By labels, as they are written.
+    /// By formatted labels.
     values: BTreeMap<String, Value>,
     read: Option<Read>,
 }
@@ -86,17 +87,17 @@ struct Shown {
 #[derive(Clone)]
 enum Value {
     Number(f64),
-    /// How many lie within each bound and above the one before, and their sum.
+    /// The count per bucket (not cumulative), and the sum.
     Spread(Vec<u64>, f64),
 }
 
 impl Metrics {
-    /// Counters that somebody reads.
+    /// Creates an enabled registry.
     pub(crate) fn counting() -> Metrics {
         Metrics(Some(Arc::default()))
     }
 
-    /// Whether it is worth finding out what to count.
+    /// Whether the registry is enabled, so that computing a value is worthwhile.
     pub(crate) fn are_read(&self) -> bool {
         self.0.is_some()
     }
@@ -108,7 +109,7 @@ impl Metrics {
         }
     }
 
-    /// Shows a metric without labels before anything was counted.
+    /// Registers a metric, so that one without labels is exposed before its first sample.
     pub(crate) fn show(&self, metric: &'static Metric) {
         self.with(metric, |shown| {
             let none = match metric.sort.upper_bounds().len() {
@@ -133,12 +134,12 @@ impl Metrics {
         self.with(metric, |shown| drop(shown.values.insert(text(labels), Value::Number(value))));
     }
 
-    /// Forgets the value of these labels.
+    /// Removes the series with these labels.
     pub(crate) fn forget(&self, metric: &'static Metric, labels: Labels<'_>) {
         self.with(metric, |shown| drop(shown.values.remove(&text(labels))));
     }
 
-    /// Puts a value into a histogram.
+    /// Records a value in a histogram.
     pub(crate) fn observe(&self, metric: &'static Metric, labels: Labels<'_>, value: f64) {
         self.with(metric, |shown| {
             let bounds = metric.sort.upper_bounds();
@@ -151,12 +152,13 @@ impl Metrics {
         });
     }
 
-    /// Puts the seconds since `begun` into a histogram.
+    /// Records the seconds since `begun` in a histogram.
     pub(crate) fn took(&self, metric: &'static Metric, labels: Labels<'_>, begun: Instant) {
         self.observe(metric, labels, begun.elapsed().as_secs_f64());
     }
 
-    /// Has the values found out whenever somebody asks, by labels as [`text`] writes them.
+    /// Registers a callback that computes the values at scrape time, keyed by labels as [`text`] formats
+    /// them.
     pub(crate) fn read(
         &self,
         metric: &'static Metric,
@@ -165,11 +167,12 @@ impl Metrics {
         self.with(metric, |shown| shown.read = Some(Arc::new(read)));
     }
 
-    /// All of them, in Prometheus' text format.
+    /// Renders all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let Some(all) = &self.0 else { return out };
-        // Not under the lock: to find out takes the locks of controllers, who may count while they hold them.
+        // Release the lock first. The callbacks take controllers' locks, and controllers may record metrics
+        // while holding those.
         let all = lock(all).clone();
         for shown in all.values() {
             let read =
@@ -238,7 +241,7 @@ mod tests {
             b_seconds_bucket{x=\"y\",le=\"1\"} 2\nb_seconds_bucket{x=\"y\",le=\"+Inf\"} 3\nb_seconds_sum{x=\"y\"} 4.2\n\
             b_seconds_count{x=\"y\"} 3\n# HELP c C.\n# TYPE c gauge\nc{n=\"m\"} 1.5\n";
         assert_eq!(metrics.text(), expect);
-        // Nobody reads these.
+        // A disabled registry.
         let metrics = Metrics::default();
         metrics.show(&COUNT);
         assert_eq!(metrics.text(), "");

@@ -1,4 +1,4 @@
-//! Pods as controllers keep them: those that were made alike have one specification between them.
+//! The compact pod type in the controllers' caches. Pods created from the same template share one spec.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Deref, DerefMut};
@@ -16,12 +16,12 @@ use tree::{Value, json};
 
 use crate::workloads::{ControllerRevision, Job, ReplicaSet};
 
-/// What the volume with a pod's token is called, before its random part.
+/// The name prefix of the service account token volume, before its random suffix.
 const TOKEN: &str = "\"kube-api-access-";
-/// What takes the place of the random part.
+/// The placeholder for the random suffix.
 const RANDOM: &str = "00000";
 
-/// A pod that was read, and is not to be written: those that are made are [`api::core::v1::Pod`].
+/// A read-only cached pod. Pods that are written use [`api::core::v1::Pod`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(try_from = "Read")]
 pub(crate) struct Pod {
@@ -34,17 +34,17 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
-    /// For those who have a selector.
+    /// A label index of the pods, for lookups by selector.
     pub(crate) fn by_labels(pods: &Informer<Pod>) -> ByLabels<Pod> {
         ByLabels::new(pods.store(), Pod::labels)
     }
 
-    /// `spec.volumes`. The one with the token may have another pod's name for it.
+    /// `spec.volumes`. The token volume may carry the name that it has in another pod.
     pub(crate) fn volumes(&self) -> &[Volume] {
         self.volumes.as_deref().map(|volumes| volumes.list.as_slice()).unwrap_or_default()
     }
 
-    /// The names of the Secrets that it refers to, some perhaps twice.
+    /// The names of the Secrets that the pod refers to, possibly with duplicates.
     pub(crate) fn secrets(&self) -> Vec<String> {
         let mut all = secrets(&json!({"spec": self.spec.as_ref().map(|spec| &spec.rest)}));
         all.extend(self.volumes.iter().flat_map(|volumes| volumes.secrets.iter().cloned()));
@@ -52,8 +52,9 @@ impl Pod {
     }
 }
 
-/// A [`PodSpec`] without what the [`Pod`] keeps apart. Those fields are covered, so that who reads them here is told by the
-/// compiler, and does not find them empty. Of containers' variables only those that name a Secret are kept.
+/// A [`PodSpec`] without the fields that [`Pod`] stores separately. Those fields are shadowed, so that
+/// reading them here is a compile error instead of an empty value. Only the environment variables that refer
+/// to a Secret are kept.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Spec {
     rest: PodSpec,
@@ -79,11 +80,12 @@ fn secrets(pod: &Value) -> Vec<String> {
 #[derive(Debug, PartialEq)]
 struct Volumes {
     list: Vec<Volume>,
-    /// The Secrets that they name, mostly in sources that a [`Volume`] does not keep.
+    /// The Secrets that the volumes refer to, mostly in sources that [`Volume`] drops.
     secrets: Vec<String>,
 }
 
-/// What controllers read of [`v1::Volume`], which has room for every sort of source at once: kilobytes.
+/// The fields of [`v1::Volume`] that controllers read. The full type has a field for every source, and takes
+/// kilobytes.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Volume {
@@ -96,7 +98,7 @@ pub(crate) struct Volume {
     pub(crate) fc: Option<Box<v1::FCVolumeSource>>,
 }
 
-/// What controllers read of [`api::core::v1::PodStatus`]: a tenth of it, and in as little room.
+/// The fields of [`api::core::v1::PodStatus`] that controllers read, which are a tenth of its size.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Status {
@@ -133,7 +135,7 @@ impl Condition {
     }
 }
 
-/// How a container is.
+/// A container's status.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Container {
@@ -143,7 +145,7 @@ pub(crate) struct Container {
     pub(crate) resources: Option<Box<ResourceRequirements>>,
 }
 
-/// The claim that the scheduler made for extended resources.
+/// The claim that the scheduler created for extended resources.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ExtendedClaim {
@@ -152,7 +154,7 @@ pub(crate) struct ExtendedClaim {
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// A pod's metadata. Its labels are not where [`ObjectMeta`] has them, but shared by all pods that have the same.
+/// A pod's metadata. The labels are not stored in [`ObjectMeta`], but shared by all pods with equal labels.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Meta {
     rest: ObjectMeta,
@@ -177,7 +179,7 @@ impl TryFrom<ObjectMeta> for Meta {
     type Error = serde_json::Error;
 
     fn try_from(mut rest: ObjectMeta) -> serde_json::Result<Meta> {
-        // Lists are read into more room than they need.
+        // Deserialized lists have spare capacity.
         rest.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
         let same = |labels: Labels| shared(&LABELS, serde_json::to_string(&labels)?, |_| Ok(labels));
         let labels = rest.labels.take().map(same).transpose()?;
@@ -185,7 +187,7 @@ impl TryFrom<ObjectMeta> for Meta {
     }
 }
 
-/// What has labels, wherever it keeps them: of a [`Pod`], [`api::Metadata`] has none.
+/// Access to an object's labels, wherever they are stored. For a [`Pod`], [`api::Metadata`] has none.
 pub(crate) trait Labelled {
     fn labels(&self) -> Option<&Labels>;
 }
@@ -239,7 +241,7 @@ impl kinds::pod::AnyPod for Pod {
     }
 }
 
-/// A pod's JSON.
+/// A pod as it is deserialized.
 #[derive(Deserialize)]
 struct Read {
     #[serde(default)]
@@ -269,7 +271,7 @@ impl TryFrom<Read> for Pod {
 fn read_spec(text: &str) -> serde_json::Result<Spec> {
     let mut rest = PodSpec::read(text)?;
     for container in rest.init_containers.iter_mut().flatten().chain(&mut rest.containers) {
-        // Each has room for every sort of source.
+        // Each variable has a field for every kind of source, so it is large.
         if let Some(variables) = &mut container.env {
             variables.retain(|one| one.value_from.as_ref().is_some_and(|from| from.secret_key_ref.is_some()));
             variables.shrink_to_fit();
@@ -285,7 +287,7 @@ fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
     Ok(Volumes { list, secrets: secrets(&json!({"spec": {"volumes": whole}})) })
 }
 
-/// Takes the list of volumes out of a specification's text.
+/// Removes the list of volumes from a spec's JSON text, and returns it.
 fn take_volumes(spec: &mut String) -> Option<String> {
     let start = skim::member(spec.as_bytes(), 0, "volumes")?;
     let end = skim::skip(spec.as_bytes(), start)?;
@@ -294,14 +296,14 @@ fn take_volumes(spec: &mut String) -> Option<String> {
     Some(volumes)
 }
 
-/// A specification's text: its node, and the rest as it is for all pods that were made alike.
+/// Splits a spec's JSON text into the node name and the rest, which is equal for all pods of one template.
 fn split(text: &str) -> serde_json::Result<(Box<str>, String)> {
     let json = text.as_bytes();
     let place = skim::member(json, 0, "nodeName").and_then(|start| Some((start, skim::skip(json, start)?)));
     let (node, mut rest) = match place {
         None => (None, text.to_owned()),
         Some((start, end)) => {
-            // Without the member's name, and without one of its commas.
+            // Also remove the member's name and one adjacent comma.
             let before = text[..start].trim_end().trim_end_matches(':').trim_end();
             let (before, after) =
                 (before.strip_suffix("\"nodeName\"").unwrap_or(before).trim_end(), text[end..].trim_start());
@@ -321,10 +323,10 @@ fn split(text: &str) -> serde_json::Result<(Box<str>, String)> {
     Ok((node.unwrap_or_default(), rest))
 }
 
-/// What is in use, by its text.
+/// An interning pool of values, keyed by their JSON text.
 struct Pool<T> {
     known: HashMap<Box<str>, Weak<T>>,
-    /// With so many, those that nobody uses any more are forgotten.
+    /// At this size, unused entries are dropped.
     limit: usize,
 }
 
@@ -338,7 +340,7 @@ static SPECS: LazyLock<Mutex<Pool<Spec>>> = LazyLock::new(Mutex::default);
 static VOLUMES: LazyLock<Mutex<Pool<Volumes>>> = LazyLock::new(Mutex::default);
 static LABELS: LazyLock<Mutex<Pool<Labels>>> = LazyLock::new(Mutex::default);
 
-/// The one copy of what has this text. `read` makes it if there is none.
+/// The interned value for this text. `read` creates it if it is missing.
 fn shared<T>(
     pool: &Mutex<Pool<T>>,
     text: String,
@@ -358,7 +360,7 @@ fn shared<T>(
     Ok(new)
 }
 
-/// As if it had been made and read again.
+/// Converts a pod as if it had been created and read back.
 #[cfg(test)]
 impl From<api::core::v1::Pod> for Pod {
     fn from(pod: api::core::v1::Pod) -> Pod {
@@ -431,7 +433,7 @@ mod tests {
         check(json!({"containers": []}), json!({"containers": [], "nodeName": null}), true);
         check(json!({"containers": []}), json!({"containers": [], "hostname": "h"}), false);
         check(json!({"priority": 1}), json!({"nodeName": "n", "priority": 1}), true);
-        // A name that only begins as a token's does.
+        // A name that only has the same prefix as a token volume.
         check(spec("n1", "a", "i"), spec("n1", "b", "i"), false);
         let read = pod(&spec("n1", "abcde", "i"));
         assert_eq!(&*read.node_name, "n1");

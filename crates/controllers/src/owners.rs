@@ -1,4 +1,5 @@
-//! Controller references: which object looks after which, and how one comes to look after an orphan.
+//! Controller references: finding an object's controller, and adopting and releasing objects (upstream's
+//! `ControllerRefManager`).
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// A reference that makes `owner` the controller of what carries it.
+/// An owner reference that makes `owner` the controller.
 pub(crate) fn controller_ref<K: Kind>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.into(),
@@ -32,7 +33,7 @@ pub(crate) fn controller_ref<K: Kind>(owner: &K) -> OwnerReference {
     }
 }
 
-/// Files objects under their controller; orphans under their namespace and each of their labels.
+/// Indexes objects by their controller, and orphans by their namespace and each of their labels.
 const INDEX: &str = "controller";
 
 /// Prepares a store for [`owned`], [`siblings`] and [`candidates`].
@@ -46,25 +47,26 @@ pub(crate) fn index<K: Kind + Labelled>(store: &Store<K>) {
     });
 }
 
-/// The uid alone would not do: anybody can name it in another namespace.
+/// The UID alone is not enough, because an object in any other namespace can name it.
 fn place(namespace: &str, uid: &str) -> String {
     [namespace, uid].join("/")
 }
 
-/// What an owner controls, by name.
+/// The objects that an owner controls, sorted by name.
 pub(crate) fn owned<O: Kind, K: Kind>(owner: &O, store: &Store<K>) -> Vec<Arc<K>> {
     store.by_index(INDEX, &place(namespace(owner), uid(owner)))
 }
 
-/// All that have the controller of an object, if it has one.
+/// All objects with the same controller as this one, if it has a controller.
 pub(crate) fn siblings<K: Kind>(object: &K, store: &Store<K>) -> Option<Vec<Arc<K>>> {
     let owner = controller_of(object.metadata())?;
     Some(store.by_index(INDEX, &place(namespace(object), &owner.uid)))
 }
 
-/// What an owner controls, and at least the orphans that its selector matches, by name.
+/// The objects that an owner controls, plus at least the orphans that its selector matches, sorted by name.
 ///
-/// Both are of one moment: between two looks an adoption could show, the object be in neither, and another be made for it.
+/// Both come from one snapshot. With two reads, an object adopted in between would be in neither, and a
+/// replacement would be created.
 pub(crate) fn candidates<O: Kind, K: Kind>(owner: &O, selector: &Selector, store: &Store<K>) -> Vec<Arc<K>> {
     let namespace = namespace(owner);
     let orphans =
@@ -105,7 +107,8 @@ impl Owner for ReplicationController {
     }
 }
 
-/// Who might adopt an orphan. The store is indexed for this when the first one is seen, which in many clusters is never.
+/// The owners that might adopt an orphan. The index for this is built when the first orphan appears, which in
+/// many clusters is never.
 pub(crate) fn adopters<K: Owner, O: Kind + Labelled>(orphan: &O, store: &Store<K>) -> Vec<Arc<K>> {
     let owners = BySelector::new(store, |owner| match owner.selector() {
         all if all.is_everything() => Selector::nothing(),
@@ -114,18 +117,18 @@ pub(crate) fn adopters<K: Owner, O: Kind + Labelled>(orphan: &O, store: &Store<K
     owners.selecting(namespace(orphan), orphan.labels())
 }
 
-/// The object of this kind that a controller reference names, if it is still that one.
+/// The object of this kind that a controller reference names, if the UID still matches.
 pub(crate) fn owner_of<K: Kind>(meta: &ObjectMeta, store: &Store<K>) -> Option<Arc<K>> {
     let owner = controller_of(meta).filter(|owner| owner.kind == K::KIND)?;
     store.get_key(&sibling(meta, &owner.name)).filter(|found| uid(&**found) == owner.uid)
 }
 
-/// Whom a change of an object concerns: its owner, the one that it had before, and if it is an orphan all that
-/// might adopt it.
+/// The owners to sync after an event: the object's current owner, its previous owner and, for an orphan, all
+/// that might adopt it.
 pub(crate) fn concerned<K: Owner, O: Kind + Labelled>(event: &Event<O>, store: &Store<K>) -> Vec<Arc<K>> {
     let meta = event.object().metadata();
     let mut found: Vec<Arc<K>> = owner_of(meta, store).into_iter().collect();
-    // An orphan that is gone may have been adopted while the informer's connection was broken.
+    // A deleted orphan may have been adopted while the informer was disconnected.
     if meta.deletion_timestamp.is_some() && !matches!(event, Event::Deleted(_)) {
         return found;
     }
@@ -146,16 +149,16 @@ pub(crate) fn concerned<K: Owner, O: Kind + Labelled>(event: &Event<O>, store: &
     found
 }
 
-/// What an owner does about an object.
+/// What an owner does with an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// It is the owner's, and stays so.
+    /// The owner controls it and keeps it.
     Keep,
-    /// It is nobody's and matches.
+    /// It has no controller and matches the selector.
     Adopt,
-    /// It is the owner's and matches no longer.
+    /// The owner controls it, but it no longer matches.
     Release,
-    /// It is none of the owner's business.
+    /// The owner leaves it alone.
     Ignore,
 }
 
@@ -173,7 +176,7 @@ pub(crate) fn claim(owner: &ObjectMeta, object: &ObjectMeta, matches: bool) -> C
     }
 }
 
-/// Keeps, adopts and releases; answers the objects that are the owner's afterwards, in the given order.
+/// Keeps, adopts and releases objects. Returns those that the owner controls afterwards, in the given order.
 pub(crate) async fn claim_all<O: Kind, K: Kind + Labelled>(
     client: &Client,
     owner: &O,
@@ -184,8 +187,8 @@ pub(crate) async fn claim_all<O: Kind, K: Kind + Labelled>(
     claim_those(client, owner, matches, candidates, None).await
 }
 
-/// [`claim_all`] for an owner that looks at more than labels, or whose objects carry a finalizer of its own, which comes
-/// and goes with the reference.
+/// [`claim_all`] for an owner that matches on more than labels, or whose objects carry a finalizer that is
+/// added and removed with the reference.
 pub(crate) async fn claim_those<O: Kind, K: Kind>(
     client: &Client,
     owner: &O,
@@ -237,12 +240,16 @@ pub(crate) async fn claim_those<O: Kind, K: Kind>(
     }
 }
 
-/// The store may be behind: before the first adoption the owner itself is asked for.
+/// Reads the live owner before the first adoption, because the store may be stale.
 async fn may_adopt<O: Kind>(client: &Client, owner: &O) -> Result<()> {
-    let what = || format!("looking at {} {} before adopting", O::KIND, name(owner));
+    let what = || format!("getting {} {} before adopting", O::KIND, name(owner));
     let fresh = client.get::<O>(namespace(owner), name(owner)).await.doing(what)?;
     if uid(&fresh) != uid(owner) {
-        return Err(Error::NotYet(format!("{} {} is another object by now", O::KIND, name(owner))));
+        return Err(Error::NotYet(format!(
+            "{} {} was replaced by another object with the same name",
+            O::KIND,
+            name(owner)
+        )));
     }
     if fresh.metadata().deletion_timestamp.is_some() {
         return Err(Error::NotYet(format!("{} {} has just been deleted", O::KIND, name(owner))));
@@ -305,7 +312,7 @@ mod tests {
         }
     }
 
-    /// The subjects of upstream's `TestClaimPods`.
+    /// Cases from upstream's `TestClaimPods`.
     #[test]
     fn claims() {
         let meta = |uid: &str, owner: Option<&str>, deleted: bool| ObjectMeta {

@@ -1,5 +1,5 @@
-//! Makes and deletes the pods of an owner: with upstream's events about it, and never more in vain than one
-//! batch.
+//! Creates and deletes an owner's pods, and records upstream's events for that (upstream's `PodControl`). At
+//! most one batch of creations fails per sync.
 
 use api::core::v1;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::expectations::Expectations;
 use crate::observed::Pod;
 use crate::{Result, owners};
 
-/// What one controller makes and deletes pods with. What it is about to ask for, the controller notes in
-/// `expectations` first; what does not come about is taken back here.
+/// Creates and deletes pods for one controller. The controller first records its requests in `expectations`,
+/// and those that fail are removed from there by this type.
 pub(crate) struct PodControl {
     pub(crate) client: Client,
     pub(crate) recorder: Recorder,
@@ -23,17 +23,16 @@ pub(crate) struct PodControl {
 }
 
 impl PodControl {
-    /// Without any expectation.
+    /// Starts with no expectations.
     pub(crate) fn new(client: Client, recorder: Recorder, pods: &Store<Pod>) -> PodControl {
         PodControl { client, recorder, expectations: Expectations::of(pods) }
     }
 
-    /// Takes note of what an event shows of what was asked for. Answers those who are to look again although the pod does not
-    /// name them.
+    /// Updates the expectations from a pod event. Returns the owners to requeue that the pod does not name.
     pub(crate) fn see<K: Kind>(&self, event: &Event<Pod>, owners: &Store<K>) -> Vec<Key> {
         let pod = event.object();
         let Some(owner) = owners::owner_of(&pod.metadata, owners) else {
-            // After a break the last that is known of it may be from before its owner took it on.
+            // After a disconnect, the pod's last known state may predate its adoption.
             let deleted = matches!(event, Event::Deleted(_));
             return if deleted { self.expectations.gone(&key_of(&**pod)) } else { Vec::new() };
         };
@@ -46,8 +45,8 @@ impl PodControl {
         Vec::new()
     }
 
-    /// Makes pods in batches that double while they succeed, so that an owner whose pods are refused does not
-    /// ask for all of them. `pod` gives the pod of a number below `number`.
+    /// Creates pods in batches that double while they succeed, so that an owner whose pods are rejected does
+    /// not send all the requests. `pod` builds the pod for each index below `number`.
     pub(crate) async fn create<K: Kind>(
         &self,
         key: &Key,
@@ -70,7 +69,7 @@ impl PodControl {
                         let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                         self.recorder.event(owner, EventType::Normal, "SuccessfulCreate", message);
                     }
-                    // Every creation will fail until the namespace is gone: nothing to do, nothing to expect.
+                    // Every creation fails until the namespace is gone, so drop the expectation.
                     Err(error) if error.is_namespace_terminating() => self.expectations.creation_seen(key),
                     Err(error) => {
                         self.expectations.creation_seen(key);
@@ -88,7 +87,7 @@ impl PodControl {
         Ok(())
     }
 
-    /// Deletes pods, all at once.
+    /// Deletes pods concurrently.
     pub(crate) async fn delete<K: Kind>(&self, key: &Key, owner: &K, chosen: &[Arc<Pod>]) -> Result<()> {
         let options = DeleteOptions::default();
         let deletions =

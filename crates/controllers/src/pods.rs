@@ -1,4 +1,5 @@
-//! What controllers want to know about a pod.
+//! Functions on pods that several controllers share: phase, readiness, creation from a template and deletion
+//! order.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,10 +12,10 @@ use jiff::Timestamp;
 
 use crate::observed::{Condition, Pod, Status};
 
-/// The index that [`index_by_node`] makes.
+/// The index that [`index_by_node`] adds.
 pub(crate) const BY_NODE: &str = "spec.nodeName";
 
-/// Lets pods be found by their node, for all controllers that share the informer.
+/// Indexes pods by node, for all controllers that share the informer.
 pub(crate) fn index_by_node(pods: &Informer<Pod>) {
     pods.store().add_index(BY_NODE, |pod| {
         let node = node_name(pod);
@@ -27,17 +28,17 @@ pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// It has ended and will not run again.
+/// Whether the pod has succeeded or failed.
 pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// It counts as a replica: neither ended nor being deleted.
+/// Whether the pod counts as a replica: it is neither terminal nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// It is being deleted but has not ended.
+/// Whether the pod is being deleted but is not terminal yet.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_some()
 }
@@ -52,13 +53,13 @@ pub(crate) fn condition<'a>(status: Option<&'a Status>, kind: &str) -> Option<&'
     status?.conditions.iter().flatten().find(|condition| *condition.type_ == *kind)
 }
 
-/// The Ready condition holds.
+/// Whether the Ready condition is true.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod.status.as_ref(), "Ready").is_some_and(|ready| ready.is("True"))
 }
 
-/// An event after which a pod counts as before for who looks after it: it was bound, say, or its containers told of
-/// themselves.
+/// Whether an event leaves the pod unchanged for its controller's counts, as a binding or a container status
+/// update does.
 pub(crate) fn counts_as_before(event: &Event<Pod>) -> bool {
     let Event::Updated { old, new } = event else { return false };
     fn parts(pod: &Pod) -> impl PartialEq + '_ {
@@ -77,18 +78,18 @@ pub(crate) fn relabelled(event: &Event<Pod>) -> Option<&Pod> {
     }
 }
 
-/// An event that shows a pod ready that was not.
+/// Whether the event is a transition to ready.
 pub(crate) fn became_ready(event: &Event<Pod>) -> bool {
     matches!(event, Event::Updated { old, new } if !is_ready(old) && is_ready(new))
 }
 
-/// Since when it has been ready.
+/// When the pod became ready.
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let ready = condition(pod.status.as_ref(), "Ready").filter(|ready| ready.is("True"))?;
     ready.last_transition_time.as_ref().map(|time| time.0)
 }
 
-/// It has been ready for at least `min_ready` seconds.
+/// Whether the pod has been ready for at least `min_ready` seconds.
 pub(crate) fn is_available(pod: &Pod, min_ready: i32, now: Timestamp) -> bool {
     if !is_ready(pod) {
         return false;
@@ -106,7 +107,7 @@ fn until(since: Timestamp, seconds: i32, now: Timestamp) -> Duration {
     Duration::try_from(due.duration_since(now)).unwrap_or_default()
 }
 
-/// A pod from a template of the object that `parent` is the metadata of. The name is the server's to complete.
+/// Builds a pod from a template. `parent` is the owner's metadata. The API server generates the name.
 pub(crate) fn from_template(
     parent: &ObjectMeta,
     template: PodTemplateSpec,
@@ -130,14 +131,14 @@ pub(crate) fn from_template(
 
 /// `name-`, or the bare name where a dash would make it invalid.
 fn generate_prefix(name: &str) -> String {
-    // A generated name is cut to fit, so only what stands before the suffix must be valid.
+    // A generated name is truncated to fit, so only the prefix must be valid.
     let valid = apimachinery::names::is_dns1123_subdomain(&format!("{name}-x")).is_empty();
     if valid { format!("{name}-") } else { name.into() }
 }
 
-/// Sorts pods so that those whose deletion hurts least come first (upstream's ActivePodsWithRanks): not bound,
-/// pending, not ready, with many companions on the same node, ready for a short time, with many restarts,
-/// young. `rank` gives the number of companions.
+/// Sorts pods so that the cheapest to delete come first (upstream's ActivePodsWithRanks): unscheduled,
+/// pending, not ready, with many related pods on the same node, recently ready, with many restarts, young.
+/// `rank` returns the number of related pods.
 pub(crate) fn sort_for_deletion<P: AsRef<Pod>>(
     pods: &mut [P],
     rank: &BTreeMap<String, usize>,
@@ -156,7 +157,7 @@ fn compare_for_deletion(a: &Pod, b: &Pod, rank: &BTreeMap<String, usize>, now: T
     let companions = |pod| rank.get(node_name(pod)).copied().unwrap_or_default();
     let by_time = |a: Option<Timestamp>, b: Option<Timestamp>| match (a, b) {
         (Some(a), Some(b)) => magnitude(a, now).cmp(&magnitude(b, now)),
-        // One without a time is taken for the youngest.
+        // A missing time counts as the youngest.
         (a, b) => a.is_some().cmp(&b.is_some()),
     };
     let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -172,7 +173,7 @@ fn compare_for_deletion(a: &Pod, b: &Pod, rank: &BTreeMap<String, usize>, now: T
         .then_with(|| a.metadata.uid.cmp(&b.metadata.uid))
 }
 
-/// How far a pod has got, by its phase.
+/// Ranks a pod's progress by its phase.
 pub(crate) fn progress(pod: &Pod) -> u8 {
     match phase(pod) {
         "Running" => 2,
@@ -181,14 +182,14 @@ pub(crate) fn progress(pod: &Pod) -> u8 {
     }
 }
 
-/// Ages are compared by their order of magnitude, so that among pods of like age chance (the uid) decides and
-/// not always the youngest goes (KEP-2185).
+/// Ages are compared logarithmically, so that the UID decides randomly among pods of similar age, instead of
+/// always deleting the youngest (KEP-2185).
 fn magnitude(time: Timestamp, now: Timestamp) -> i64 {
     let age = now.duration_since(time).as_nanos();
     if age > 0 { i64::from(age.ilog2()) } else { -1 }
 }
 
-/// Most restarts of any container, and of any sidecar.
+/// The highest restart count of any container, and of any sidecar.
 pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else { return (0, 0) };
     let most = status.container_statuses.iter().flatten().map(|c| c.restart_count).max().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Which controllers there are, and which of them run.
+//! The list of controllers, and their selection by `--controllers`.
 
 use crate::context::Context;
 use crate::{
@@ -9,7 +9,8 @@ use crate::{
     ttlafterfinished, validatingadmissionpolicystatus, volume,
 };
 
-/// A controller: upstream's name, upstream's older name, its service account in kube-system, and how it begins.
+/// A controller: upstream's name and its older alias, its service account in kube-system, and its start
+/// function.
 pub(crate) struct Entry {
     pub(crate) name: &'static str,
     pub(crate) alias: &'static str,
@@ -17,8 +18,8 @@ pub(crate) struct Entry {
     pub(crate) start: fn(&Context),
 }
 
-/// Fills the tokens of service accounts, by which others may act: it runs whatever is selected, and as whoever runs all
-/// of them.
+/// The token controller issues the tokens that other controllers may need. It runs regardless of the
+/// selection, with the controller manager's own identity.
 const FIRST: &str = "serviceaccount-token-controller";
 
 const ALL: &[Entry] = &[
@@ -273,11 +274,12 @@ const ALL: &[Entry] = &[
     },
 ];
 
-/// Those that run only when they are named.
+/// Controllers that are off by default.
 const OFF: &[&str] =
     &["bootstrap-signer-controller", "token-cleaner-controller", "selinux-warning-controller"];
 
-/// Upstream's controllers that start nothing there either: their features are off in v1.36, or a cloud has them.
+/// Upstream controllers that do not start there either: their feature gates are off in v1.36, or they need a
+/// cloud provider.
 const GATED: &[(&str, &str)] = &[
     ("cloud-node-lifecycle-controller", "cloud-node-lifecycle"),
     (TRUST, TRUST),
@@ -295,7 +297,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|entry| entry.name)
 }
 
-/// What `--controllers` says of itself: every name that it takes, in upstream's words.
+/// The help text of `--controllers`, in upstream's wording, with every accepted name.
 pub fn help() -> String {
     let mut all: Vec<&str> = names().chain(GATED.iter().map(|(name, _)| *name)).collect();
     all.sort_unstable();
@@ -309,7 +311,8 @@ pub fn help() -> String {
     )
 }
 
-/// As upstream: of a controller that is named twice the first word counts, and `*` means those that are not named.
+/// Selects the controllers as upstream does: the first mention of a name wins, and `*` covers those not
+/// mentioned.
 pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, ConfigError> {
     for text in selection.iter().filter(|text| *text != "*") {
         let name = text.strip_prefix('-').unwrap_or(text);
@@ -318,7 +321,10 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
             continue;
         } else if GATED.iter().any(|(new, old)| [*new, *old].contains(&name)) {
             if wanted {
-                tracing::info!(controller = name, "this controller's feature is off");
+                tracing::info!(
+                    controller = name,
+                    "not starting the controller, because its feature is disabled"
+                );
             }
         } else {
             return Err(ConfigError(format!("{name:?} is not in the list of known controllers")));
@@ -337,7 +343,8 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
 }
 
 impl Entry {
-    /// Some have a flag or a gate of their own. Without it they do not begin, and get no service account.
+    /// Whether the controller's own flag or feature gate, if any, enables it. Otherwise it does not start and
+    /// gets no service account.
     pub(crate) fn is_switched_on(&self, config: &Config) -> bool {
         match self.name {
             "garbage-collector-controller" => config.enable_garbage_collector,
@@ -370,7 +377,7 @@ mod tests {
         check(&["*", "-namespace"], without(&[signer, cleaner, selinux, namespace]));
         check(&["-namespace", "*", "namespace"], without(&[signer, cleaner, selinux, namespace]));
         check(&["namespace", "-namespace"], Some(vec![FIRST, namespace]));
-        // As kubeadm has it.
+        // kubeadm's selection.
         check(&["*", "bootstrapsigner", "tokencleaner"], without(&[selinux]));
         check(
             &["*", "podgroup-protection-controller", "-ttl"],
@@ -381,7 +388,7 @@ mod tests {
         check(&["-nonsense", "*"], None);
     }
 
-    /// `cmd/kube-controller-manager/names` of v1.36 and the clouds' three.
+    /// `cmd/kube-controller-manager/names` of v1.36, plus the three cloud controllers.
     #[test]
     fn every_name_of_upstream_is_known_once() {
         const UPSTREAM: &str = "bootstrap-signer certificatesigningrequest-approving certificatesigningrequest-cleaner \

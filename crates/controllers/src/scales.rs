@@ -1,4 +1,4 @@
-//! How many pods an owner of any kind wants, through its subresource `scale`.
+//! A client for the `scale` subresource of any kind.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use api::autoscaling::v1::Scale;
 use client::{ApiResource, Client};
 use tokio::time::Instant;
 
-/// So long a discovery is believed in spite of a 404: mostly it is just the object that is missing.
-const BELIEVED: Duration = Duration::from_secs(30);
+/// How long cached discovery is trusted despite a 404, which usually means only that the object is missing.
+const DISCOVERY_TTL: Duration = Duration::from_secs(30);
 
-/// Why a scale is not known. The texts reach users in conditions and events.
+/// Why a scale cannot be read or written. Users see these messages in conditions and events.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScaleError {
     /// No resource has this kind.
@@ -27,22 +27,22 @@ pub(crate) enum ScaleError {
 }
 
 impl ScaleError {
-    /// The server has no such object, or no such subresource.
+    /// Whether the object or the subresource does not exist.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, ScaleError::Client(error) if error.is_not_found())
     }
 
-    /// Another writer was faster.
+    /// Whether this is a write conflict.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, ScaleError::Client(error) if error.is_conflict())
     }
 }
 
-/// Reads and writes scales, and remembers where kinds are served.
+/// Reads and writes scales, and caches discovery.
 pub(crate) struct Scales {
     client: Client,
     served: Mutex<Vec<ApiResource>>,
-    /// When that was found out.
+    /// When discovery last ran.
     discovered: Mutex<Instant>,
 }
 
@@ -51,7 +51,8 @@ impl Scales {
         Scales { client, served: Mutex::default(), discovered: Mutex::new(Instant::now()) }
     }
 
-    /// Where a kind is served; an empty `version` means any. The server is asked when it is not known yet.
+    /// The resource that serves a kind. An empty `version` means any. Discovery runs if the kind is not
+    /// cached.
     pub(crate) async fn resource(
         &self,
         group: &str,
@@ -72,7 +73,7 @@ impl Scales {
         })
     }
 
-    /// Whether a resource has the subresource, as the server says now.
+    /// Asks the API server whether a resource has the `scale` subresource.
     pub(crate) async fn has_scale(&self, resource: &ApiResource) -> Result<bool, ScaleError> {
         self.refresh().await?;
         let served = self.served();
@@ -88,7 +89,7 @@ impl Scales {
     ) -> Result<Scale, ScaleError> {
         let answer = self.client.dynamic(&resource.gvr).get_subresource(namespace, name, "scale").await;
         let missing = answer.as_ref().is_err_and(|error: &client::Error| error.is_not_found());
-        if missing && self.discovered().elapsed() >= BELIEVED {
+        if missing && self.discovered().elapsed() >= DISCOVERY_TTL {
             // Perhaps it is served in another version by now.
             self.served().clear();
         }

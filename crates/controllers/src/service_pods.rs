@@ -1,4 +1,5 @@
-//! What Endpoints and EndpointSlices have in common: which pods a Service has, under which addresses and ports.
+//! Code shared by the Endpoints and EndpointSlice controllers: a Service's pods, with their addresses and
+//! ports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,27 +15,27 @@ use crate::context::{name, namespace, uid};
 use crate::observed::Pod;
 use crate::pods;
 
-/// The annotation that says when what led to the last change happened.
+/// The annotation with the time of the pod or Service change that triggered the last update.
 pub(crate) const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// Flags of the controllers that look after Services' endpoints. The values of `default` are upstream's.
+/// Flags of the Endpoints and EndpointSlice controllers. `default` has upstream's values.
 #[derive(Clone, Debug)]
 pub struct EndpointsConfig {
-    /// Services whose Endpoints are worked on at the same time.
+    /// The number of concurrent Endpoints syncs.
     pub concurrent_endpoint_syncs: usize,
-    /// Changes of pods are gathered for so long before Endpoints change.
+    /// How long pod changes are batched before Endpoints are updated.
     pub endpoint_updates_batch_period: Duration,
-    /// Services whose EndpointSlices are worked on at the same time.
+    /// The number of concurrent EndpointSlice syncs.
     pub concurrent_service_endpoint_syncs: usize,
-    /// Changes of pods are gathered for so long before EndpointSlices change.
+    /// How long pod changes are batched before EndpointSlices are updated.
     pub endpointslice_updates_batch_period: Duration,
-    /// Endpoints in one slice, at most.
+    /// The maximum number of endpoints in one slice.
     pub max_endpoints_per_slice: usize,
-    /// Endpoints objects that are mirrored at the same time.
+    /// The number of concurrent mirroring syncs.
     pub mirroring_concurrent_service_endpoint_syncs: usize,
-    /// Changes of mirrored slices are gathered for so long.
+    /// How long changes of mirrored slices are batched.
     pub mirroring_endpointslice_updates_batch_period: Duration,
-    /// Addresses of a subset that are mirrored, at most.
+    /// The maximum number of mirrored addresses per subset.
     pub mirroring_max_endpoints_per_subset: usize,
 }
 
@@ -53,7 +54,7 @@ impl Default for EndpointsConfig {
     }
 }
 
-/// Sets an annotation, or takes it away.
+/// Sets or removes an annotation.
 pub(crate) fn annotate(meta: &mut ObjectMeta, key: &str, value: Option<String>) {
     let mut annotations = meta.annotations.take().unwrap_or_default();
     match value {
@@ -63,14 +64,14 @@ pub(crate) fn annotate(meta: &mut ObjectMeta, key: &str, value: Option<String>) 
     meta.annotations = (!annotations.is_empty()).then_some(annotations);
 }
 
-/// When the Services and pods that were seen last had changed, to tell what is behind the next change (upstream's
-/// `TriggerTimeTracker`).
+/// The last observed change times of Services and their pods, used to find what triggered the next update
+/// (upstream's `TriggerTimeTracker`).
 #[derive(Default)]
 pub(crate) struct TriggerTimes {
     seen: Mutex<BTreeMap<Key, Seen>>,
 }
 
-/// When a Service's pods became ready or ceased to be.
+/// The last readiness transition of each pod of a Service.
 type Seen = BTreeMap<String, Timestamp>;
 
 impl TriggerTimes {
@@ -94,7 +95,7 @@ impl TriggerTimes {
     }
 }
 
-/// The pods that a Service selects; `None` if the Service looks after its endpoints otherwise.
+/// The pods that a Service selects. `None` if its endpoints are not managed by a selector.
 pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>) -> Option<Vec<Arc<Pod>>> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -103,7 +104,7 @@ pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>) -> Option<Vec<Ar
     spec.selector.is_some().then(|| pods.matching(namespace(service), &service_selector(service)))
 }
 
-/// Whether a pod can have a place among the endpoints.
+/// Whether a pod should be listed in the endpoints.
 pub(crate) fn has_place(pod: &Pod, while_terminating: bool) -> bool {
     let addressed = pod.status.as_ref().is_some_and(|status| {
         status.pod_ip.as_deref().is_some_and(|ip| !ip.is_empty())
@@ -124,7 +125,7 @@ pub(crate) fn addresses(pod: &Pod, v6: bool) -> Vec<String> {
     parsed.filter(|ip| ip.is_ipv6() == v6).map(|ip| ip.to_string()).collect()
 }
 
-/// The pod's port that a Service's port means; `None` if the pod has no port of that name.
+/// The pod's port that a Service port targets. `None` if the pod has no port of that name.
 pub(crate) fn find_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
     let wanted = match &port.target_port {
         None => return Some(port.port),
@@ -143,7 +144,7 @@ pub(crate) fn find_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
         .map(|p| p.container_port)
 }
 
-/// The hostname under which DNS knows the pod as part of this Service.
+/// The pod's DNS hostname within this Service.
 pub(crate) fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.clone().filter(|hostname| !hostname.is_empty())?;
@@ -162,7 +163,7 @@ pub(crate) fn target(pod: &Pod) -> ObjectReference {
     }
 }
 
-/// Whether a Service has an address of its own.
+/// Whether a Service has a cluster IP.
 pub(crate) fn has_cluster_ip(service: &Service) -> bool {
     let ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
     !matches!(ip, "" | "None")
@@ -173,7 +174,7 @@ pub(crate) fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
 }
 
-/// Lets Services, and changes of pods that concern their endpoints, into a queue; the latter after `batch`.
+/// Queues Services when they change, and `batch` after a pod change that affects their endpoints.
 pub(crate) fn follow(
     services: &Informer<Service>,
     pods: &Informer<Pod>,
@@ -186,7 +187,7 @@ pub(crate) fn follow(
     pods.add_handler(move |event| queue_services(event, &known, &into, batch));
 }
 
-/// Queues the Services that a pod belongs or belonged to, if the change can concern their endpoints.
+/// Queues the Services that select or selected a pod, if the change can affect their endpoints.
 fn queue_services(
     event: &Event<Pod>,
     services: &BySelector<Service>,
@@ -203,7 +204,7 @@ fn queue_services(
     }
 }
 
-/// What of a pod shows in endpoints.
+/// The parts of a pod that appear in endpoints.
 fn relevant(pod: &Pod) -> impl PartialEq + '_ {
     let spec = pod.spec.as_ref();
     let status = pod.status.as_ref();
@@ -242,7 +243,7 @@ mod tests {
         check(&[("a", 20)], None);
         check(&[("a", 20), ("b", 30), ("c", 25)], Some(25));
         check(&[("a", 40), ("b", 30), ("c", 25)], Some(40));
-        // One that goes leaves no trace of when.
+        // A deleted pod provides no trigger time.
         check(&[("b", 30), ("c", 25)], None);
         times.forget(&Key::new("n", "s"));
         check(&[("b", 30)], Some(10));

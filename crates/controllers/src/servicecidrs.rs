@@ -1,5 +1,5 @@
-//! Keeps a ServiceCIDR as long as addresses come from it, and says that it is ready (upstream's
-//! `service-cidr-controller`, KEP-1880).
+//! The ServiceCIDR controller (upstream's `service-cidr-controller`, KEP-1880). It keeps a ServiceCIDR while
+//! addresses are allocated from it, and sets its Ready condition.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::error::Doing;
 
 const WORKERS: usize = 5;
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// As whom it writes conditions.
+/// The field manager for its conditions.
 const MANAGER: &str = "service-cidr-controller";
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
-/// API servers have heard of a deletion after this time, and allocate no more from the range.
+/// After this time, all API servers have seen a deletion and stopped allocating from the CIDR.
 const GRACE: Duration = Duration::from_secs(10);
 
 pub(crate) fn start(context: &Context) {
@@ -34,12 +34,12 @@ pub(crate) fn start(context: &Context) {
         addresses: addresses.store().clone(),
         queue: WorkQueue::new(),
     });
-    // A range may contain others, and there are few of them: any change is looked at for all.
+    // CIDRs may contain one another, and there are few, so any change queues all of them.
     let this = controller.clone();
     cidrs.add_handler(move |_| this.all());
     let this = controller.clone();
     addresses.add_handler(move |event| {
-        // Only a range that is to go waits for addresses to go.
+        // Only a terminating ServiceCIDR waits for addresses to be deleted.
         if matches!(event, client::Event::Deleted(_)) {
             this.all();
         }
@@ -59,18 +59,18 @@ struct Controller {
     queue: WorkQueue<Key>,
 }
 
-/// What is to be done about one ServiceCIDR.
+/// What to do with one ServiceCIDR.
 #[derive(Debug, PartialEq)]
 enum Plan {
     Nothing,
-    /// The finalizer, if it is not there, and this condition, if it differs.
+    /// Add the finalizer if it is missing, and set this condition if it differs.
     Keep {
         protect: bool,
         condition: Option<Condition>,
     },
-    /// Nobody needs it; look again after this time.
+    /// It is unused. Sync again after this delay.
     Wait(Duration),
-    /// Nobody needs it: the finalizer goes.
+    /// It is unused. Remove the finalizer.
     Release,
 }
 
@@ -102,7 +102,7 @@ fn plan(
     }
 }
 
-/// Some address is in this range and in no other one.
+/// Whether some address is in this ServiceCIDR and in no other.
 fn is_needed(
     cidr: &ServiceCIDR,
     all: &[Arc<ServiceCIDR>],
@@ -119,7 +119,7 @@ fn is_needed(
     })
 }
 
-/// The condition as it should be, if it is not so.
+/// The desired condition, if it differs from the current one.
 fn changed(
     cidr: &ServiceCIDR,
     status: &str,
@@ -158,7 +158,7 @@ impl Controller {
             labels.and_then(|labels| labels.get(MANAGED_BY.0)).is_some_and(|by| by == MANAGED_BY.1)
         });
         let of_services = of_services.filter_map(|address| name(&**address).parse().ok());
-        let doing = || format!("keeping ServiceCIDR {key}");
+        let doing = || format!("updating ServiceCIDR {key}");
         match plan(&cidr, &self.cidrs.list(), of_services, self.context.clock.now()) {
             Plan::Nothing => {}
             Plan::Wait(left) => self.queue.add_after(key, left),
@@ -213,7 +213,7 @@ mod tests {
         Arc::new(tree::from_value(object).unwrap())
     }
 
-    /// The subjects of upstream's `TestControllerSync` and `TestController_canDeleteCIDR`.
+    /// Cases from upstream's `TestControllerSync` and `TestController_canDeleteCIDR`.
     #[test]
     fn plans() {
         let check = |all: &[Arc<ServiceCIDR>], addresses: &[&str], expect: &str| {

@@ -1,5 +1,5 @@
-//! What the controllers that make EndpointSlices have in common: how endpoints and ports are told apart, and how
-//! slices are written.
+//! Code shared by the controllers that write EndpointSlices: the identity of endpoints and ports, and the API
+//! writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,8 +29,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Rather than to delete a slice and create another of the same kind of addresses, the one is given the other's
-    /// content, where `may` allows it.
+    /// Replaces a deletion and a creation of the same address type with one update, where `may` allows it.
     pub(crate) fn recycle(&mut self, may: impl Fn(&EndpointSlice) -> bool) {
         let mut kept = Vec::new();
         for old in std::mem::take(&mut self.delete) {
@@ -52,7 +51,7 @@ impl Changes {
         self.create.len() + self.update.len() + self.delete.len()
     }
 
-    /// Writes them, and counts them there; `of` says whose they are.
+    /// Writes the changes and counts them in the metric. `of` names their owner in errors.
     pub(crate) async fn write(
         self,
         client: &Client,
@@ -94,7 +93,7 @@ impl Changes {
     }
 }
 
-/// Ports as they tell groups of slices apart, in order.
+/// The sorted ports that identify a group of slices.
 pub(crate) type Ports = Vec<(Option<String>, Option<String>, Option<i32>, Option<String>)>;
 
 pub(crate) fn port_key(ports: Option<&[EndpointPort]>) -> Ports {
@@ -104,8 +103,8 @@ pub(crate) fn port_key(ports: Option<&[EndpointPort]>) -> Ports {
     key
 }
 
-/// What makes two endpoints the same one: addresses, host name, and the pod's namespace and name. Everything else may
-/// change in place.
+/// The identity of an endpoint: its addresses, hostname, and pod namespace and name. Everything else can be
+/// updated in place.
 pub(crate) type EndpointKey = (Vec<String>, Option<String>, Option<(Option<String>, Option<String>)>);
 
 pub(crate) fn endpoint_key(endpoint: &Endpoint) -> EndpointKey {
@@ -115,7 +114,7 @@ pub(crate) fn endpoint_key(endpoint: &Endpoint) -> EndpointKey {
     (addresses, endpoint.hostname.clone(), target)
 }
 
-/// Whether two endpoints of the same key say the same. What hints say is decided later.
+/// Whether two endpoints with the same key are equal, ignoring hints, which are computed later.
 pub(crate) fn same(a: &Endpoint, b: &Endpoint) -> bool {
     let target = |endpoint: &Endpoint| {
         let target = endpoint.target_ref.clone();
@@ -126,7 +125,7 @@ pub(crate) fn same(a: &Endpoint, b: &Endpoint) -> bool {
 
 /// How many endpoints are new, changed and gone once these changes of `existing` slices are written.
 pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -> [usize; 3] {
-    // The ports stand once for all endpoints that have them: there may be thousands of both.
+    // Ports are stored once per group of endpoints, because there may be thousands of both.
     type All<'a> = BTreeMap<(&'a str, Ports), BTreeMap<EndpointKey, &'a Endpoint>>;
     fn all<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> All<'a> {
         let mut all = All::new();
@@ -157,7 +156,7 @@ pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -
     [is - kept, changed, was - kept]
 }
 
-/// Shows a controller's [`sizes`] as these gauges, in their order.
+/// Exposes a controller's [`sizes`] as these gauges, in order.
 pub(crate) fn show_sizes(
     metrics: &Metrics,
     gauges: [&'static Metric; 3],
@@ -174,7 +173,8 @@ pub(crate) fn show_sizes(
     }
 }
 
-/// How many slices a controller has, how many endpoints are in them, and how many slices of at most `max` would do.
+/// A controller's number of slices, its number of endpoints, and the fewest slices of `max` endpoints that
+/// would hold them.
 fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f64; 3] {
     let mut services: BTreeMap<Key, BTreeMap<(&str, Ports), usize>> = BTreeMap::new();
     let (mut slices, mut endpoints) = (0, 0);
@@ -186,14 +186,14 @@ fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f64; 3] {
         slices += 1;
         endpoints += here;
     }
-    // A Service without endpoints has an empty one.
+    // A Service without endpoints has one empty slice.
     let wanted = |groups: &BTreeMap<_, usize>| {
         groups.values().map(|endpoints| endpoints.div_ceil(max.max(1))).sum::<usize>().max(1)
     };
     [slices, endpoints, services.values().map(wanted).sum()].map(|count| count as f64)
 }
 
-/// Whether a slice has a name such as the API server makes up for those of a Service. It cuts a long beginning short.
+/// Whether a slice's name could have been generated for this Service. The API server truncates long prefixes.
 pub(crate) fn is_named_after(slice: &Key, service: &Key) -> bool {
     let named = match service.name.get(..BASE_MAX) {
         Some(cut) => slice.name.starts_with(cut),
@@ -209,7 +209,7 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
     managed.then(|| Some(Key::new(namespace(slice), labels.get(SERVICE_NAME)?))).flatten()
 }
 
-/// The Services that a change of a slice concerns. A controller's own writes concern nobody.
+/// The Services to sync after a slice event. The controller's own writes are ignored.
 pub(crate) fn concerned(event: &Event<EndpointSlice>, written: &Written, manager: &str) -> Vec<Key> {
     let slice = event.object();
     if matches!(event, Event::Deleted(_)) {

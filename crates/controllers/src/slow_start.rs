@@ -1,11 +1,12 @@
-//! Doing many things alike, of which all may be refused for one reason, such as a quota.
+//! Slow start for many similar requests that may all fail for one reason, such as a quota (upstream's
+//! `slowStartBatch`).
 
 use std::future::Future;
 
 use futures::future::join_all;
 
-/// Does something to each item, in batches that double while they succeed; after a batch in which something failed
-/// no other follows. The answers are those of the items that were tried, in their order.
+/// Processes the items in batches that double while they succeed, and stops after a batch with a failure.
+/// Returns the results of the items that were tried, in order.
 pub(crate) async fn slow_start<T, R, E, F: Future<Output = Result<R, E>>>(
     items: Vec<T>,
     act: impl Fn(T) -> F,

@@ -1,4 +1,4 @@
-//! The controllers that were chosen, from their configuration to their end.
+//! Builds and runs the selected controllers.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::registry::{Entry, choose};
 use crate::{Config, ConfigError, Metrics, nodeipam};
 
-/// Makes the client that acts as a service account of kube-system.
+/// Creates a client that acts as a service account in kube-system.
 type Identities = Box<dyn Fn(&'static str) -> Client + Send>;
 
 /// Controllers ready to run.
@@ -22,7 +22,8 @@ pub struct Controllers {
 }
 
 impl Controllers {
-    /// Checks the configuration. Nothing is asked of the API server yet. Queues count where the client does.
+    /// Validates the configuration, without contacting the API server. Queue metrics go to the client's
+    /// registry.
     pub fn build(
         config: Config,
         client: Client,
@@ -51,22 +52,22 @@ impl Controllers {
         Ok(Controllers { context, chosen, identities: None })
     }
 
-    /// Lets every controller act under an identity of its own, as upstream's
-    /// `--use-service-account-credentials` does. `make` gets the name of a service account in kube-system,
-    /// upstream's for that controller (`deployment-controller`; several controllers may share one), and answers
-    /// with a client of that identity. What all controllers share, the informers, stays with the client that
-    /// [`Controllers::build`] got.
+    /// Gives every controller its own identity, like upstream's `--use-service-account-credentials`.
+    ///
+    /// `make` receives the name of the controller's service account in kube-system and returns a client with
+    /// that identity. The names are upstream's, such as `deployment-controller`, and several controllers may
+    /// share one. The shared informers keep using the client that was passed to [`Controllers::build`].
     pub fn with_identities(mut self, make: impl Fn(&'static str) -> Client + Send + 'static) -> Controllers {
         self.identities = Some(Box::new(make));
         self
     }
 
-    /// What they count. Nobody counts where the client does not.
+    /// The controllers' metrics. They are disabled unless the client has metrics.
     pub fn metrics(&self) -> Metrics {
         self.context.metrics.clone()
     }
 
-    /// Runs until `shutdown`, then until every task has ended.
+    /// Runs until `shutdown`, then waits for all tasks to finish.
     pub async fn run(mut self, shutdown: CancellationToken) {
         self.context.shutdown = shutdown.clone();
         for entry in &self.chosen {

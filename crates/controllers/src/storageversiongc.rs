@@ -1,5 +1,6 @@
-//! Takes API servers that are gone out of the StorageVersions, where each says in which version it writes a resource
-//! (KEP-2339). A server is there as long as it has a Lease in kube-system (KEP-1965).
+//! The StorageVersion garbage collector (KEP-2339). It removes the entries of API servers that no longer
+//! exist from StorageVersions, where each server publishes its encoding version of a resource. A server
+//! exists while it has a Lease in kube-system (KEP-1965).
 
 use std::sync::Arc;
 
@@ -61,7 +62,7 @@ impl Controller {
                 client.update_status(&wanted).await.map(drop)
             }
             Plan::Delete => {
-                // A server that has just started may have put itself in.
+                // Use a precondition, because a newly started server may have added its entry.
                 let resource_version = version.metadata.resource_version.clone();
                 let preconditions = Some(Preconditions { uid: None, resource_version });
                 let options = DeleteOptions { preconditions, ..DeleteOptions::default() };
@@ -70,18 +71,19 @@ impl Controller {
         };
         match answer {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.doing(|| format!("taking servers that are gone out of StorageVersion {key}")),
+            answer => answer.doing(|| format!("removing stale API servers from StorageVersion {key}")),
         }
     }
 
-    /// Only the API server can say no: the informer may not have heard of a new server yet.
+    /// Whether a server exists. A miss is confirmed with the API server, because the informer may not have a
+    /// new Lease yet.
     async fn is_there(&self, id: &str) -> Result<bool> {
         if self.leases.get(SYSTEM, id).is_some_and(|lease| is_of_a_server(&lease)) {
             return Ok(true);
         }
         match self.context.client.get::<Lease>(SYSTEM, id).await {
             Err(error) if error.is_not_found() => Ok(false),
-            answer => answer.map(|lease| is_of_a_server(&lease)).doing(|| format!("looking for Lease {id}")),
+            answer => answer.map(|lease| is_of_a_server(&lease)).doing(|| format!("getting Lease {id}")),
         }
     }
 }
@@ -104,7 +106,7 @@ enum Plan {
     Delete,
 }
 
-/// What becomes of a StorageVersion without the servers that are `gone`.
+/// What to do with a StorageVersion once the `gone` servers are removed.
 fn plan(version: &StorageVersion, gone: &[&str], now: Time) -> Plan {
     let stays = |server: &&ServerStorageVersion| !gone.contains(&&*server.api_server_id);
     let left: Vec<_> = servers(version).iter().filter(stays).cloned().collect();
@@ -151,7 +153,7 @@ mod tests {
         assert_eq!(got, expect);
     }
 
-    /// The subjects of upstream's `Test_StorageVersionUpdatedWithAllEncodingVersionsEqualOnLeaseDeletion`,
+    /// Cases from upstream's `Test_StorageVersionUpdatedWithAllEncodingVersionsEqualOnLeaseDeletion`,
     /// `…WithDifferentEncodingVersionsOnLeaseDeletion` and `Test_StorageVersionDeletedOnLeaseDeletion`.
     #[test]
     fn servers_that_are_gone() {

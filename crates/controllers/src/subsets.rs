@@ -1,5 +1,5 @@
-//! The canonical form of an Endpoints object: every address stands with all the ports that it shares with the same
-//! others (upstream's `RepackSubsets`).
+//! The canonical form of an Endpoints object's subsets: ports that have the same addresses share one subset
+//! (upstream's `RepackSubsets`).
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,21 @@ use api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset};
 
 /// Name, protocol, number, application protocol.
 type PortKey = (Option<String>, Option<String>, i32, Option<String>);
-/// Address, and the uid of what has it.
+/// The IP address, and the UID of its target.
 type AddressKey = (String, Option<String>);
 
-/// The number of an address, and whether it is ready.
+/// The index of an address, and whether it is ready.
 type Member = (usize, bool);
 
-/// Pairs of an address and a port; more are left out. Neither list has a limit, and only a thousand addresses are kept in the end.
+/// The maximum number of address and port pairs. More are dropped. Neither input list has a limit, and only a
+/// thousand addresses are kept in the end.
 const MOST_PAIRS: usize = 1_000_000;
 
-/// The form itself can be a product: where each port has one address of its own, all others stand once for every port, and
-/// so they do in slices. So many bytes of addresses may stand a second time or more; further ones are left out.
+/// The maximum bytes of repeated addresses. More are dropped. The canonical form can be quadratic: if each
+/// port has one address of its own, all shared addresses are repeated for every port, in slices too.
 const MOST_REPEATED: usize = 32 << 20;
 
-/// About the room that an address takes as an endpoint. What it refers to has no limit.
+/// The approximate size of an address as an endpoint. Its target reference is unbounded.
 fn size(address: &EndpointAddress) -> usize {
     let reference = address.target_ref.iter().flat_map(|to| {
         [&to.api_version, &to.field_path, &to.kind, &to.name, &to.namespace, &to.resource_version, &to.uid]
@@ -29,20 +30,20 @@ fn size(address: &EndpointAddress) -> usize {
     512 + texts.flatten().map(String::len).sum::<usize>()
 }
 
-/// Addresses and their ports under way to their canonical form.
+/// A builder that collects addresses and ports for the canonical form.
 #[derive(Default)]
 pub(crate) struct Subsets {
-    /// Each once, with a number by which its ports know it.
+    /// Each distinct address, with the index by which ports refer to it.
     addresses: BTreeMap<AddressKey, (usize, EndpointAddress)>,
-    /// By port, or for those without any.
+    /// The addresses of each port. `None` holds those without ports.
     ports: BTreeMap<Option<PortKey>, Vec<Member>>,
     pairs: usize,
-    /// How often an address was left without some of its ports.
+    /// How often an address was dropped from some of its ports.
     left_out: usize,
 }
 
 impl Subsets {
-    /// From what an object has.
+    /// Starts from an object's existing subsets.
     pub(crate) fn read(subsets: &[EndpointSubset]) -> Subsets {
         let mut all = Subsets::default();
         for subset in subsets {
@@ -56,11 +57,11 @@ impl Subsets {
         all
     }
 
-    /// Adds an address with its ports, if it has any. Not ready anywhere is not ready.
+    /// Adds an address with its ports, if it has any. Not ready takes precedence over ready.
     pub(crate) fn add(&mut self, address: &EndpointAddress, ports: &[EndpointPort], ready: bool) {
         let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone());
         let next = self.addresses.len();
-        // The first of an address stands for all that come after it.
+        // The first occurrence of an address represents all later ones.
         let number =
             self.addresses.entry((address.ip.clone(), uid)).or_insert_with(|| (next, address.clone())).0;
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
@@ -78,7 +79,7 @@ impl Subsets {
 
     /// The subsets, and how often an address was left out of one.
     pub(crate) fn pack(mut self) -> (Vec<EndpointSubset>, usize) {
-        // Numbered anew in their own order, so that the order in which they came does not show.
+        // Renumber in sorted order, so that the result does not depend on the input order.
         let (mut places, mut addresses) = (vec![0; self.addresses.len()], Vec::new());
         for (number, address) in self.addresses.into_values() {
             places[number] = addresses.len();
@@ -87,7 +88,7 @@ impl Subsets {
         let mut by_members: BTreeMap<Vec<Member>, Vec<EndpointPort>> = BTreeMap::new();
         for (port, mut members) in self.ports {
             members.iter_mut().for_each(|member| member.0 = places[member.0]);
-            // Not ready comes first, and stays.
+            // Not ready sorts first, so it survives deduplication.
             members.sort_unstable();
             members.dedup_by_key(|member| member.0);
             let port = port.map(|(name, protocol, port, app_protocol)| EndpointPort {
@@ -169,7 +170,7 @@ mod tests {
         check(json!([[["1"], [], [80]], [["1"], [], [81]]]), json!([[["1"], [], [80, 81]]]));
         check(json!([[["1/a"], [], [80]], [["1/b"], [], [80]]]), json!([[["1/a", "1/b"], [], [80]]]));
         check(json!([[["1"], [], [80]], [[], ["1"], [80]]]), json!([[[], ["1"], [80]]]));
-        // Two have both ports, the third has one of them: that one's addresses are three.
+        // Two addresses have both ports and a third has only one, so that port has three addresses.
         check(
             json!([[["1", "2"], [], [80, 81]], [["3"], [], [81]]]),
             json!([[["1", "2"], [], [80]], [["1", "2", "3"], [], [81]]]),

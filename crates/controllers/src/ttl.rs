@@ -1,5 +1,5 @@
-//! Tells kubelets, by an annotation on their nodes, how long they may keep Secrets and ConfigMaps: the longer, the more
-//! nodes there are.
+//! The TTL controller. It annotates nodes with how long their kubelets may cache Secrets and ConfigMaps. The
+//! time grows with the number of nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +14,8 @@ use crate::error::Doing;
 const WORKERS: usize = 5;
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
-/// From how many nodes down and up to how many a step holds, and its seconds. The steps overlap, so that one node more
-/// or less does not change all others again and again.
+/// The minimum and maximum node count of each step, and its TTL in seconds. The steps overlap, so that adding
+/// or removing one node does not keep rewriting all the others.
 const STEPS: [(usize, usize, u32); 5] =
     [(0, 100, 0), (90, 500, 15), (450, 1000, 30), (900, 2000, 60), (1800, usize::MAX, 300)];
 
@@ -31,7 +31,7 @@ pub(crate) fn start(context: &Context) {
             Event::Updated { .. } => {}
         }
         now.store(next(now.load(Ordering::Relaxed), count), Ordering::Relaxed);
-        // Every node reports every few seconds: so each hears of a new step soon.
+        // Every node is updated every few seconds, so each gets a new TTL soon.
         if !matches!(event, Event::Deleted(_)) {
             into.add(key_of(&**event.object()));
         }

@@ -1,6 +1,6 @@
-//! How hard the controllers work: upstream's `--concurrent-*` and the like, with upstream's defaults.
+//! The controllers' concurrency settings: upstream's `--concurrent-*` flags, with upstream's defaults.
 
-/// How many objects a controller looks at at once.
+/// The number of concurrent syncs per controller.
 #[derive(Clone, Debug)]
 pub struct Concurrency {
     /// `--concurrent-deployment-syncs`

@@ -1,7 +1,9 @@
-//! The kinds that hold a pod's template and pile up, as controllers keep them: whole, but with the template as text.
+//! Compact cached forms of the numerous kinds that hold a pod template. They have all fields, but keep the
+//! template as JSON text.
 //!
-//! Typed, a template takes ten times the room of its JSON, since a variable or a volume has room for every sort of source.
-//! Most are history, and none is looked into but to make pods or to compare it.
+//! A typed template takes ten times the memory of its JSON, because each variable and volume has a field for
+//! every kind of source. Most of these objects are only history, and a template is read only to create pods
+//! or to compare it.
 
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use tree::{Value, json};
 
 use crate::{Error, Result};
 
-/// JSON as it came, and is written again. Cheap to clone.
+/// Raw JSON, which is serialized again unchanged. Cheap to clone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Json(Arc<RawValue>);
@@ -34,7 +36,7 @@ impl Json {
     }
 }
 
-/// To the byte: what is unequal may still mean the same.
+/// Compares bytes, so unequal values may still be equivalent.
 impl PartialEq for Json {
     fn eq(&self, other: &Json) -> bool {
         self.0.get() == other.0.get()
@@ -52,10 +54,10 @@ pub(crate) struct Template {
 
 impl Template {
     /// # Errors
-    /// Its text is no pod's specification, which no API server lets in.
+    /// The text is not a valid pod spec, which no API server would accept.
     pub(crate) fn typed(&self) -> Result<PodTemplateSpec> {
         let spec = self.spec.as_ref().map(|spec| PodSpec::read(spec.0.get())).transpose();
-        let spec = spec.map_err(|error| Error::NotYet(format!("the template cannot be read: {error}")))?;
+        let spec = spec.map_err(|error| Error::NotYet(format!("cannot parse the pod template: {error}")))?;
         Ok(PodTemplateSpec { metadata: self.metadata.clone(), spec })
     }
 
@@ -80,7 +82,8 @@ impl From<&PodTemplateSpec> for Template {
     }
 }
 
-/// A struct with the name and the fields of one of the API: those that are always written, then the optional ones.
+/// Defines a struct with the name and fields of an API type: first the fields that are always serialized,
+/// then the optional ones.
 macro_rules! like {
     ($(#[$more:meta])? $group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),+ $(,)? }) => {
         #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -91,12 +94,12 @@ macro_rules! like {
             $(#[serde(skip_serializing_if = "Option::is_none")] pub(crate) $option: Option<$of>,)+
         }
 
-        // Does not compile once the API has another field, which a write would drop.
+        // Fails to compile if the API type gains a field, which a write would otherwise drop.
         const _: fn($group::$name) = |$group::$name { $($field: _,)+ $($option: _,)+ }| ();
     };
 }
 
-/// The same of a kind.
+/// Like `like!`, for a top-level kind.
 macro_rules! kind {
     ($group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),+ }) => {
         like!($group::$name { $($field: $ty),+; $($option: $of),+ });
@@ -173,7 +176,7 @@ mod tests {
             "backoffLimitPerIndex": 0, "ttlSecondsAfterFinished": 1,
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"ofNextYear": [1]}}}});
         assert_eq!(tree::to_value(Job::read(&job.to_string()).unwrap()).unwrap(), job);
-        // A revision's data cannot be changed, not even in its order.
+        // A revision's data is immutable, including the order of its keys.
         let revision = r#"{"apiVersion":"apps/v1","kind":"ControllerRevision","metadata":{},"revision":0,"data":{"b":1.0,"a":2}}"#;
         assert_eq!(serde_json::to_string(&ControllerRevision::read(revision).unwrap()).unwrap(), revision);
     }

@@ -1,5 +1,5 @@
-//! What a controller has written and its informer has not yet shown: acting on the older state would make a
-//! second one of what was just made.
+//! Tracks a controller's writes until its informer shows them. Acting on the older state would repeat the
+//! write, for example by creating a duplicate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,26 +15,26 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// An object was written and came back.
+    /// Records the object that a write returned.
     pub(crate) fn note(&self, object: &impl Object) {
         self.lock().insert(key_of(object), Receipt::of(object));
     }
 
-    /// An object is gone.
+    /// Forgets a deleted object.
     pub(crate) fn gone(&self, key: &Key) {
         self.lock().remove(key);
     }
 
-    /// Whether this is the state that was written last, so that it says nothing new. It may be, though this says no.
+    /// Whether this is the state that the controller last wrote. False negatives are possible.
     pub(crate) fn is_own<K: Kind>(&self, object: &K) -> bool {
         let versions = self.lock();
         versions.get(&key_of(object)).is_some_and(|write| write.version == version(object))
     }
 
-    /// An object, unless it is gone.
+    /// Gets an object from the store, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`Error::Behind`] while the store shows it older than it was written.
+    /// [`Error::Behind`] while the store's version is older than the last write.
     pub(crate) fn current<K: Kind>(&self, store: &Store<K>, key: &Key) -> Result<Option<Arc<K>>> {
         let behind = self.behind(store, |written| written == key);
         match store.get_key(key) {
@@ -43,13 +43,14 @@ impl Written {
         }
     }
 
-    /// Whether the store is behind what was written, for any object that `concerns`. To be asked before the store is read: a no
-    /// says nothing of what was read earlier.
+    /// Whether the store lags behind a write of any object that `concerns` selects. Call it before reading
+    /// the store, because `false` says nothing about earlier reads.
     pub(crate) fn behind<K: Kind>(&self, store: &Store<K>, concerns: impl Fn(&Key) -> bool) -> bool {
         let mut versions = self.lock();
-        // What has shown is forgotten, or every sync of a burst would go through all writes of it.
+        // Forget observed writes. Otherwise every sync in a burst would iterate over all of the burst's
+        // writes.
         versions.retain(|key, write| {
-            // The object is there before its handlers run, and the store is past it only after them.
+            // The store has the object before its handlers run, but `is_past` holds only after them.
             !store.is_past(*write)
                 && store.get_key(key).is_none_or(|object| version(&*object) < write.version)
         });

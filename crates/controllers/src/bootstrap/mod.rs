@@ -1,5 +1,7 @@
-//! Bootstrap tokens, by which new nodes come to trust a cluster and it them: [`signer`] signs what they read first,
-//! [`token_cleaner`] deletes the tokens when they have run out.
+//! Controllers for bootstrap tokens, which establish trust between a new node and the cluster.
+//!
+//! [`signer`] signs the `cluster-info` ConfigMap that a joining node reads first. [`token_cleaner`] deletes
+//! expired tokens.
 
 pub(crate) mod signer;
 pub(crate) mod token_cleaner;
@@ -26,7 +28,7 @@ fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
     found.and_then(|bytes| std::str::from_utf8(&bytes.0).ok()).unwrap_or_default()
 }
 
-/// When a token ends; one whose date cannot be read has ended long ago.
+/// The token's expiry time. An unparsable date counts as long expired.
 fn expiration(secret: &Secret) -> Option<Timestamp> {
     match data(secret, "expiration") {
         "" => None,

@@ -1,5 +1,5 @@
-//! Signs the kubeconfig in `kube-public/cluster-info` with every bootstrap token, so that a node that knows a token can
-//! tell that it is the cluster's.
+//! The bootstrap signer. It signs the kubeconfig in `kube-public/cluster-info` with every bootstrap token, so
+//! that a node that has a token can verify it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// Id and secret of a token that may sign now.
+/// The token's ID and secret, if it is currently valid for signing.
 fn token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     let (id, value) = (data(secret, "token-id"), data(secret, "token-secret"));
     let word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -65,7 +65,7 @@ fn token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     good.then_some((id, value))
 }
 
-/// A JSON web signature without the content (RFC 7515, appendix F).
+/// A JSON web signature with detached content (RFC 7515, appendix F).
 fn sign(content: &str, id: &str, secret: &str) -> String {
     let part = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let header = part(format!(r#"{{"alg":"HS256","kid":"{id}"}}"#).as_bytes());
@@ -74,7 +74,7 @@ fn sign(content: &str, id: &str, secret: &str) -> String {
     format!("{header}..{}", part(signature.as_ref()))
 }
 
-/// The map with a signature for each token and no others; nothing if it is so already.
+/// The ConfigMap with exactly one signature per token, or `None` if it is already up to date.
 fn plan(map: &ConfigMap, secrets: &[Arc<Secret>], now: Timestamp) -> Option<ConfigMap> {
     let before = map.data.as_ref()?;
     let content = before.get("kubeconfig")?;
@@ -136,7 +136,7 @@ mod tests {
         check(content, "joshua", "my voice is my passcode", known);
     }
 
-    /// The subjects of upstream's `TestValidateSecretForSigning`.
+    /// Cases from upstream's `TestValidateSecretForSigning`.
     #[test]
     fn which_tokens_sign() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
@@ -155,7 +155,7 @@ mod tests {
         check("ABCDEF", &[], false);
     }
 
-    /// The subjects of upstream's `TestSimpleSign` and `TestRemoveSignature`.
+    /// Cases from upstream's `TestSimpleSign` and `TestRemoveSignature`.
     #[test]
     fn the_map() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();

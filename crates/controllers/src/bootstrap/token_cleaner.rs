@@ -1,4 +1,4 @@
-//! Deletes bootstrap tokens that have run out.
+//! The token cleaner, which deletes expired bootstrap tokens.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Approves the requests of kubelets for client certificates, if the API server says that whoever asks may have one:
-//! for itself (`selfnodeclient`), or for any node (`nodeclient`).
+//! The CSR approver. It approves a kubelet's request for a client certificate if a SubjectAccessReview shows
+//! that the requester may have one for itself (`selfnodeclient`) or for any node (`nodeclient`).
 
 use std::sync::Arc;
 
@@ -25,15 +25,15 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// A permission by which a request is approved: the subresource of `certificatesigningrequests` that whoever asks may
-/// create, and what the approval says.
+/// A permission that gets a CSR approved: the subresource of `certificatesigningrequests` that the requester
+/// must be allowed to create, and the approval message.
 type Way = (&'static str, &'static str);
 
 const SELF: Way =
     ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.");
 const NODE: Way = ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
 
-/// The permissions to ask for, one after the other; none if this is nothing to approve.
+/// The permissions to check, in order. Empty if this controller does not approve the CSR.
 fn plan(request: &CertificateSigningRequest) -> Result<&'static [Way], String> {
     let settled = is_issued(request) || has(request, "Approved") || has(request, "Denied");
     if settled || request.spec.signer_name != KUBELET_CLIENT {
@@ -77,7 +77,7 @@ impl Controller {
         }
         match ways {
             [] => Ok(()),
-            // The permission may still come.
+            // The permission may still be granted later.
             ways => {
                 let tried: Vec<&str> = ways.iter().map(|(subresource, _)| *subresource).collect();
                 let what =
@@ -108,7 +108,7 @@ impl Controller {
             ..SubjectAccessReview::default()
         };
         let answer = self.client.create(&review).await;
-        let answer = answer.doing(|| format!("asking whether csr {} may be approved", name(request)))?;
+        let answer = answer.doing(|| format!("checking whether csr {} may be approved", name(request)))?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     use api::ByteString;
     use tree::json;
 
-    /// The subjects of upstream's `TestRecognizers`.
+    /// Cases from upstream's `TestRecognizers`.
     #[test]
     fn ways() {
         let client = ["digital signature", "client auth"];

@@ -1,5 +1,5 @@
-//! Making a certificate out of a request: what upstream's `PermissiveSigningPolicy` lets through, and nothing else
-//! that a request may carry.
+//! A certificate authority (CA) that issues certificates for CSRs. It copies only the parts of a CSR that
+//! upstream's `PermissiveSigningPolicy` allows.
 
 use apimachinery::time::format;
 use jiff::Timestamp;
@@ -11,17 +11,18 @@ use yasna::models::{ObjectIdentifier, TaggedDerValue};
 use yasna::tags::{TAG_GENERALIZEDTIME, TAG_OID, TAG_PRINTABLESTRING, TAG_UTCTIME, TAG_UTF8STRING};
 use yasna::{DERWriterSeq, PCBit, Tag};
 
-/// Certificates count from this many seconds ago, since clocks differ.
+/// Seconds by which certificates are backdated, to allow for clock skew.
 const BACKDATE: i64 = 300;
-/// Those that live for less than this end as late as was asked; of others the backdating is taken off.
+/// Certificates with a shorter lifetime (in seconds) expire exactly as requested. For longer ones, the
+/// backdating is subtracted from the lifetime.
 const SHORT: i64 = 8 * 3600;
 
-/// Why an authority cannot be used, or does not sign.
+/// Why a CA cannot be loaded or cannot sign.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("the authority's certificate cannot be read: {0}")]
+    #[error("cannot parse the CA certificate: {0}")]
     Certificate(String),
-    #[error("the authority's key cannot be read: {0}")]
+    #[error("cannot parse the CA key: {0}")]
     Key(String),
     #[error("private key does not match public key")]
     Mismatch,
@@ -33,21 +34,21 @@ pub(super) enum Error {
     Past(String),
 }
 
-/// Who signs.
+/// A CA's certificate data and signing key.
 pub(super) struct Authority {
     key: PrivateKey,
-    /// Its name in DER.
+    /// The CA's subject, in DER.
     name: Vec<u8>,
     key_id: Option<Vec<u8>>,
     not_after: i64,
 }
 
-/// For what, and for how long.
+/// The usages and lifetime of a certificate to issue.
 pub(super) struct Terms<'a> {
     pub(super) usages: &'a [String],
     pub(super) seconds: i64,
     pub(super) now: Timestamp,
-    /// Random.
+    /// A random serial number.
     pub(super) serial: [u8; 16],
 }
 
@@ -66,7 +67,7 @@ const USAGES: [(&str, u16); 10] = [
 
 const PURPOSE: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 
-/// The last byte of `1.3.6.1.5.5.7.3.N`, or a whole identifier, in the order in which they are written.
+/// Extended key usages, in output order: the last byte of `1.3.6.1.5.5.7.3.N`, or a complete OID.
 const PURPOSES: [(&str, &[u8]); 13] = [
     ("any", &[0x55, 0x1d, 0x25, 0x00]),
     ("server auth", &[1]),
@@ -109,7 +110,7 @@ impl Authority {
         })
     }
 
-    /// The certificate for a request, in PEM.
+    /// Issues the certificate for a CSR, in PEM.
     pub(super) fn sign(&self, asked: &Asked, terms: &Terms<'_>) -> Result<String, Error> {
         let now = terms.now.as_second();
         let from = now - BACKDATE;
@@ -185,7 +186,7 @@ impl Authority {
             let oids = purposes.iter().map(|id| (TAG_OID, id.as_slice()));
             all.push(extension(37, false, &sequence_of_primitives(oids)));
         }
-        // No authority.
+        // Basic constraints: not a CA.
         all.push(extension(19, true, &sequence(|_| ())));
         if let Some(id) = &self.key_id {
             all.push(extension(35, false, &sequence_of_primitives([(Tag::context(0), id.as_slice())])));
@@ -229,7 +230,7 @@ fn extension(number: u8, critical: bool, content: &[u8]) -> Vec<u8> {
     })
 }
 
-/// A BIT STRING without the zeros at its end.
+/// A BIT STRING without trailing zeros.
 fn bit_string(bits: u16) -> Vec<u8> {
     let length = 16 - bits.trailing_zeros() as usize;
     yasna::construct_der(|der| der.write_bitvec_bytes(&bits.to_be_bytes()[..length.div_ceil(8)], length))
@@ -247,7 +248,7 @@ fn algorithm(of: Algorithm) -> &'static [u8] {
     }
 }
 
-/// A `Name`: all values of one attribute stand together.
+/// Encodes a `Name`, grouping all values of the same attribute.
 fn name(subject: &[(u8, String)]) -> Vec<u8> {
     sequence(|name| {
         for kind in ATTRIBUTES.into_iter().filter(|kind| subject.iter().any(|(other, _)| other == kind)) {
@@ -263,7 +264,7 @@ fn name(subject: &[(u8, String)]) -> Vec<u8> {
     })
 }
 
-/// A PrintableString where its few characters do, else UTF-8.
+/// A PrintableString if its character set suffices, otherwise a UTF8String.
 fn string(text: &str) -> TaggedDerValue {
     let printable = |byte: u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte);
     primitive(if text.bytes().all(printable) { TAG_PRINTABLESTRING } else { TAG_UTF8STRING }, text.as_bytes())
@@ -360,7 +361,7 @@ mod tests {
         assert_eq!(kinds, [6, 8, 7, 9, 17, 10, 11, 3, 5]);
     }
 
-    /// The subjects of upstream's `TestCertificateAuthority`.
+    /// Cases from upstream's `TestCertificateAuthority`.
     #[test]
     fn lives() {
         let (certificate, key) = AUTHORITIES[0];
@@ -383,13 +384,13 @@ mod tests {
         check(DAY, 60, Ok((-300, 60)));
         check(2 * DAY, DAY, Ok((-300, DAY - 300)));
         check(DAY, 2 * DAY, Ok((-300, DAY)));
-        // Beyond 2049 the time is written in another way.
+        // Times after 2049 use a different encoding.
         check(40 * 365 * DAY, 40 * 365 * DAY, Ok((-300, 40 * 365 * DAY - 300)));
         check(0, 3600, Err("refusing to sign a certificate that expired in the past: NotAfter="));
         check(-300, 3600, Err("the signer has expired: NotAfter="));
     }
 
-    /// The subjects of upstream's `TestKeyUsagesFromStrings`.
+    /// Cases from upstream's `TestKeyUsagesFromStrings`.
     #[test]
     fn key_usages() {
         let (certificate, key) = AUTHORITIES[0];

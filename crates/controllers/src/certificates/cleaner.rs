@@ -1,4 +1,5 @@
-//! Deletes certificate signing requests that are settled, or that nobody settles.
+//! The CSR cleaner, which deletes CertificateSigningRequests that are finished or have been pending for too
+//! long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use crate::Result;
 use crate::context::{Context, enqueue_unless_deleted, uid};
 use crate::error::Doing;
 
-/// How long a request stays that was signed, denied or has failed.
+/// How long an issued, denied or failed CSR is kept.
 const SETTLED: SignedDuration = SignedDuration::from_hours(1);
-/// How long one stays that waits for its approval or its certificate.
+/// How long a CSR may wait for its approval or its certificate.
 const PENDING: SignedDuration = SignedDuration::from_hours(24);
 
 pub(crate) fn start(context: &Context) {
@@ -36,7 +37,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// When a request is to be deleted, if nothing more happens to it.
+/// When the CSR should be deleted, unless it changes before then.
 fn plan(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let after = |since: Option<&Time>, time: SignedDuration| since?.0.checked_add(time).ok();
     let issued = is_issued(request);
@@ -76,7 +77,7 @@ impl Controller {
         let Some(due) = plan(&request) else { return Ok(()) };
         let left = due.duration_since(self.context.clock.now());
         if let Ok(left) = Duration::try_from(left) {
-            // Times are written in whole seconds.
+            // Timestamps have a resolution of one second.
             self.queue.add_after(key, left + Duration::from_secs(1));
             return Ok(());
         }
@@ -96,7 +97,7 @@ mod tests {
     use api::ByteString;
     use tree::json;
 
-    /// The subjects of upstream's `TestCleanerWithApprovedExpiredCSR`.
+    /// Cases from upstream's `TestCleanerWithApprovedExpiredCSR`.
     #[test]
     fn ends() {
         let hours = |expect: Option<i64>| expect.map(|hours| hours * 3600);

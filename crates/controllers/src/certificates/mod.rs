@@ -1,6 +1,8 @@
-//! CertificateSigningRequests: [`approver`] says yes to kubelets that may ask, [`signer`] signs what was approved,
-//! [`cleaner`] deletes what is settled or forgotten. [`kinds::certificates::signers`] is what is asked for and who may
-//! ask for what, [`authority`] makes the certificate.
+//! Controllers for CertificateSigningRequests (CSRs).
+//!
+//! [`approver`] approves the CSRs of authorized kubelets, [`signer`] signs approved CSRs, and [`cleaner`]
+//! deletes finished or abandoned ones. [`kinds::certificates::signers`] parses a CSR and checks it against
+//! its signer's rules, and [`authority`] issues the certificate.
 
 pub(crate) mod approver;
 mod authority;
@@ -9,7 +11,7 @@ pub(crate) mod signer;
 
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 
-/// Upstream's name for the queues of all of them.
+/// Upstream's work queue name for all of these controllers.
 const QUEUE: &str = "certificate";
 const WORKERS: usize = 5;
 
@@ -17,7 +19,7 @@ fn conditions(request: &CertificateSigningRequest) -> &[CertificateSigningReques
     request.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// It has a condition of this type, whatever its status: a decision cannot be taken back.
+/// Whether the CSR has a condition of this type. Its status is ignored, because a decision cannot be revoked.
 fn has(request: &CertificateSigningRequest, kind: &str) -> bool {
     conditions(request).iter().any(|condition| condition.type_ == kind)
 }

@@ -1,4 +1,4 @@
-//! Signs approved requests to the signers of `kubernetes.io`, each with its own authority.
+//! The CSR signer. It signs approved CSRs for the `kubernetes.io` signers, each with its own CA.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,15 +17,15 @@ use crate::context::{Context, enqueue_unless_deleted, name};
 use crate::error::Doing;
 use crate::{Error, Result};
 
-/// Nobody gets a certificate for less, whatever is asked.
+/// The minimum certificate lifetime in seconds, whatever the CSR requests.
 const SHORTEST: i64 = 600;
 
-/// Where the certificate and the key of an authority are read, both in PEM, as they are now.
+/// A source for the current certificate and key of a CA, both in PEM.
 #[derive(Clone)]
 pub struct AuthorityFiles(Arc<dyn Fn() -> io::Result<[Vec<u8>; 2]> + Send + Sync>);
 
 impl AuthorityFiles {
-    /// `read` answers with certificate and key; it is asked again whenever something is signed.
+    /// `read` returns the certificate and the key. It is called again for every signature.
     pub fn new(read: impl Fn() -> io::Result<[Vec<u8>; 2]> + Send + Sync + 'static) -> AuthorityFiles {
         AuthorityFiles(Arc::new(read))
     }
@@ -37,7 +37,7 @@ impl fmt::Debug for AuthorityFiles {
     }
 }
 
-/// With which authority each signer signs; none for those that do not.
+/// The CA of each signer. `None` disables that signer.
 #[derive(Clone, Debug, Default)]
 pub struct Signers {
     /// `kubernetes.io/kubelet-serving`
@@ -51,7 +51,7 @@ pub struct Signers {
 }
 
 impl Signers {
-    /// One authority for all.
+    /// Uses one CA for all signers.
     pub fn all(files: &AuthorityFiles) -> Signers {
         let one = || Some(files.clone());
         Signers {
@@ -62,7 +62,7 @@ impl Signers {
         }
     }
 
-    /// Nobody signs anything.
+    /// Whether all signers are disabled.
     pub fn is_empty(&self) -> bool {
         self.by_name().next().is_none()
     }
@@ -77,7 +77,7 @@ impl Signers {
         all.into_iter().filter_map(|(name, files)| Some((name, files.as_ref()?)))
     }
 
-    /// What is wrong with the files as they are now.
+    /// Checks that the CA files can currently be loaded.
     pub(crate) fn check(&self) -> Result<(), String> {
         for (name, files) in self.by_name() {
             let fault = |what: String| format!("failed to init {name} certificate controller: {what}");
@@ -96,7 +96,7 @@ pub(crate) fn start(context: &Context) {
         .map(|(name, files)| (name, Signer { files: files.clone(), held: Mutex::default() }))
         .collect();
     if signers.is_empty() {
-        tracing::info!("no authority is given; certificate signing requests stay unsigned");
+        tracing::info!("no signing CA is configured; certificate signing requests stay unsigned");
         return;
     }
     let requests = context.informers.get::<CertificateSigningRequest>();
@@ -114,7 +114,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// The files of an authority, and what they said when they were last good.
+/// A CA's files, and their last valid content.
 struct Signer {
     files: AuthorityFiles,
     held: Mutex<Option<Held>>,
@@ -126,7 +126,8 @@ struct Held {
 }
 
 impl Signer {
-    /// Files that do not read, or do not belong together, leave things as they were: they may be half written.
+    /// The current CA. If the files are unreadable or do not match, the previous CA stays in use, because
+    /// they may be partly written.
     fn current(&self) -> Result<Arc<Authority>, String> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let read = (self.files.0)().map_err(|error| error.to_string());
@@ -140,7 +141,7 @@ impl Signer {
         match (fresh, &*held) {
             (Ok(fresh), _) => Ok(held.insert(fresh).authority.clone()),
             (Err(error), Some(held)) => {
-                tracing::warn!(error, "the authority's files are not good; signing with what they were");
+                tracing::warn!(error, "cannot reload the CA files; signing with the previous CA");
                 Ok(held.authority.clone())
             }
             (Err(error), None) => Err(error),
@@ -148,10 +149,10 @@ impl Signer {
     }
 }
 
-/// What becomes of a request.
+/// What to do with a CSR.
 #[derive(Debug, PartialEq)]
 enum Plan {
-    /// It is not for us to sign, or not yet.
+    /// It is for another signer, or is not ready to be signed.
     Leave,
     /// It can never be signed.
     Fail(String),
@@ -173,7 +174,7 @@ fn plan(request: &CertificateSigningRequest) -> Result<Plan, String> {
     })
 }
 
-/// For how many seconds a certificate is made.
+/// The lifetime of the certificate, in seconds.
 fn seconds(asked: Option<i32>, longest: Duration) -> i64 {
     let longest = i64::try_from(longest.as_secs()).unwrap_or(i64::MAX);
     asked.map_or(longest, |asked| i64::from(asked).max(SHORTEST).min(longest))
@@ -250,7 +251,7 @@ mod tests {
         request
     }
 
-    /// The subjects of upstream's `TestHandle`.
+    /// Cases from upstream's `TestHandle`.
     #[test]
     fn plans() {
         let client = ["digital signature", "client auth"];
@@ -276,7 +277,7 @@ mod tests {
         check(&other, "leave");
     }
 
-    /// The subjects of upstream's `Test_signer_duration`.
+    /// Cases from upstream's `Test_signer_duration`.
     #[test]
     fn durations() {
         let year = Duration::from_secs(365 * 86_400);

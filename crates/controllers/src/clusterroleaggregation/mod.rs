@@ -1,5 +1,5 @@
-//! Fills cluster roles that are made of others (`admin`, `edit`, `view`): their rules are the union of the
-//! rules of all roles that their selectors match.
+//! The ClusterRole aggregation controller. It sets the rules of an aggregated role (`admin`, `edit`, `view`)
+//! to the union of the rules of all roles that its selectors match.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::error::Doing;
 
 const WORKERS: usize = 1;
 const MANAGER: &str = "clusterrole-aggregation-controller";
-/// The index of the roles that are made of others, all under one value.
+/// The index of aggregated roles, all under one value.
 const AGGREGATED: &str = "aggregated";
 
 pub(crate) fn start(context: &Context) {
@@ -49,7 +49,7 @@ fn selectors(role: &ClusterRole) -> impl Iterator<Item = Selector> {
     role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten()).map(selector)
 }
 
-/// The rules that an aggregated role should have: each once, in the order of its selectors and then of names.
+/// The desired rules of an aggregated role, without duplicates, ordered by selector and then by role name.
 fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Vec<PolicyRule> {
     let mut rules: Vec<PolicyRule> = Vec::new();
     for selector in selectors(role) {
@@ -82,7 +82,7 @@ impl Controller {
         if !rules.is_empty() {
             object["rules"] = json!(rules);
         }
-        // Whoever applies the role's other fields keeps them.
+        // Other field managers keep ownership of the role's other fields.
         let patch = Patch::Apply { object, field_manager: MANAGER.into(), force: true };
         match self.client.patch::<ClusterRole>("", &key.name, &patch).await {
             Err(error) if error.is_not_found() => Ok(()),
@@ -95,7 +95,7 @@ impl Controller {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestSyncClusterRole`.
+    /// Cases from upstream's `TestSyncClusterRole`.
     #[test]
     fn rules_are_united() {
         let role = |name: &str, label: &str, resources: &[&str]| -> Arc<ClusterRole> {

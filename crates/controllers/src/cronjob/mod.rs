@@ -1,6 +1,7 @@
-//! Starts a Job whenever a CronJob is due.
+//! The CronJob controller, which starts a Job whenever a CronJob is due.
 //!
-//! [`plan`] decides, on the times of [`schedule`]. Between two starts nothing runs: the queue brings the key back.
+//! [`plan`] decides what to do, using the times from [`schedule`]. Nothing polls between two starts: the key
+//! is requeued with a delay.
 
 mod plan;
 mod schedule;
@@ -24,7 +25,7 @@ use schedule::Schedule;
 
 const LATE: Metric = Metric::histogram(
     "cronjob_controller_job_creation_skew_duration_seconds",
-    "How long after its time a Job was made.",
+    "Time between a Job's scheduled start and its creation.",
     (1.0, 2.0, 10),
 );
 
@@ -86,7 +87,7 @@ impl Controller {
         if times(old) == times(new) {
             return self.queue.add(key);
         }
-        // Starts that the new schedule would have had before now are not made up for.
+        // Runs that the new schedule would have had in the past are not started.
         match Schedule::of(new, &self.context.config.time_zone) {
             Ok(schedule) => {
                 let status = new.status.clone().unwrap_or_default();
@@ -109,9 +110,10 @@ impl Controller {
         let mut status = cron.status.clone().unwrap_or_default();
         if jobs.iter().any(|job| plan::surprises(&status, job)) {
             let fresh = self.client.get::<CronJob>(&key.namespace, &key.name).await;
-            cron = Arc::new(
-                fresh.doing(|| format!("looking at CronJob {key}, which has a job that it does not name"))?,
-            );
+            cron =
+                Arc::new(fresh.doing(|| {
+                    format!("getting CronJob {key}, whose status lacks one of its running Jobs")
+                })?);
             status = cron.status.clone().unwrap_or_default();
         }
         for job in plan::outdated(&cron, &jobs) {
@@ -131,7 +133,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Brings the status up to date and starts a job if one is due. Answers when to look again.
+    /// Updates the status and starts a Job if one is due. Returns the delay until the next sync.
     async fn advance(
         &self,
         cron: &CronJob,
@@ -153,7 +155,7 @@ impl Controller {
                     self.recorder.event(cron, EventType::Normal, "MissingJob", message);
                     plan::retire(status, &uid);
                 }
-                answer => drop(answer.doing(|| format!("looking for the active Job {name}"))?),
+                answer => drop(answer.doing(|| format!("getting the active Job {name}"))?),
             }
         }
         let now = self.context.clock.now();
@@ -174,10 +176,11 @@ impl Controller {
     }
 
     async fn begin(&self, cron: &CronJob, status: &mut CronJobStatus, at: Timestamp) -> Result<()> {
-        // Else one that is gone would start its job again whenever the garbage collector has removed that.
+        // Read the live CronJob. A deleted one would otherwise recreate its Job each time the garbage
+        // collector removes it.
         let key = key_of(cron);
         let fresh = self.client.get::<CronJob>(&key.namespace, &key.name).await;
-        let fresh = fresh.doing(|| format!("looking at CronJob {key}, which is due"))?;
+        let fresh = fresh.doing(|| format!("getting CronJob {key} before starting a Job"))?;
         if fresh.metadata.resource_version != cron.metadata.resource_version {
             return Err(Error::Behind(format!("CronJob {key}")));
         }
@@ -188,7 +191,7 @@ impl Controller {
                 let message = format!("Get job: {}", error.chain());
                 self.recorder.event(cron, EventType::Warning, "FailedGet", message);
             });
-            let job = job.doing(|| format!("looking at the Job {name} that is to be replaced"))?;
+            let job = job.doing(|| format!("getting Job {name} in order to replace it"))?;
             if !self.delete(cron, status, &job).await {
                 return Err(Error::NotYet(format!("could not replace job {}", key_of(&job))));
             }
@@ -205,10 +208,10 @@ impl Controller {
             }
             // Nothing can be created until the namespace is gone.
             Err(error) if error.is_namespace_terminating() => return Ok(()),
-            // Made before, and the status was not written any more; or it is somebody else's.
+            // Either an earlier sync created it and failed to write the status, or it has another owner.
             Err(error) if error.is_already_exists() => {
                 let found = self.client.get::<v1::Job>(namespace(cron), name(&wanted)).await;
-                let found = found.doing(|| format!("looking at the Job {} that is there", name(&wanted)))?;
+                let found = found.doing(|| format!("getting the existing Job {}", name(&wanted)))?;
                 let own = owners::controller_of(&found.metadata).is_some_and(|owner| owner.uid == uid(cron));
                 if !own || plan::is_active(status, uid(&found)) {
                     return Ok(());
@@ -225,7 +228,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Deletes a job with its pods; false if that failed.
+    /// Deletes a Job and its pods. Returns false on failure.
     async fn delete(&self, cron: &CronJob, status: &mut CronJobStatus, job: &Job) -> bool {
         let options =
             DeleteOptions { propagation_policy: Some("Background".into()), ..DeleteOptions::default() };

@@ -1,4 +1,4 @@
-//! What a CronJob needs: its status kept, old jobs removed, and now and then a new one.
+//! Pure planning for a CronJob: its status, the old Jobs to delete, and when to start a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::context::{name, uid};
 use crate::workloads::Job;
 use crate::{job, owners};
 
-/// When the job should have been started, as an annotation of it.
+/// The Job annotation that holds its scheduled start time.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// Type, reason and message.
 pub(crate) type Said = (EventType, &'static str, String);
 
-/// Those finished jobs that are older than the ones the history keeps.
+/// The finished Jobs that exceed the history limits.
 pub(crate) fn outdated(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let spec = &cron.spec;
     let limits =
@@ -35,7 +35,7 @@ pub(crate) fn outdated(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
         let mut ended: Vec<Arc<Job>> = jobs.iter().filter(ended).cloned().collect();
         ended.sort_by_key(|job| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
-            // One that never started is taken for the newest.
+            // A Job that never started sorts as the newest.
             (start.is_none(), start.map(|time| time.0), job.metadata.name.clone())
         });
         ended.truncate(ended.len().saturating_sub(limit));
@@ -49,7 +49,7 @@ pub(crate) fn is_active(status: &CronJobStatus, uid: &str) -> bool {
     status.active.iter().flatten().any(|active| active.uid.as_deref() == Some(uid))
 }
 
-/// Takes a job out of the active ones.
+/// Removes a Job from `status.active`.
 pub(crate) fn retire(status: &mut CronJobStatus, uid: &str) {
     if let Some(active) = &mut status.active {
         active.retain(|active| active.uid.as_deref() != Some(uid));
@@ -59,12 +59,12 @@ pub(crate) fn retire(status: &mut CronJobStatus, uid: &str) {
     }
 }
 
-/// Whether a job runs that the status does not know: the status may be an old one.
+/// Whether a Job is running but missing from the status, which may then be stale.
 pub(crate) fn surprises(status: &CronJobStatus, job: &Job) -> bool {
     job::finished(job).is_none() && !is_active(status, uid(job))
 }
 
-/// Takes in what has become of the jobs.
+/// Updates the status from the state of the Jobs. Returns the events to record.
 pub(crate) fn take_in(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Said> {
     let mut said = Vec::new();
     for job in jobs {
@@ -92,9 +92,9 @@ pub(crate) fn take_in(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Said
 pub(crate) enum Next {
     /// Nothing until the CronJob is changed.
     Rest,
-    /// Look again after this time.
+    /// Sync again after this delay.
     Wait(Duration),
-    /// Start the job of this time.
+    /// Start the Job scheduled for this time.
     Start(Timestamp),
 }
 
@@ -150,7 +150,7 @@ fn decide(
     };
     let since = last_start(cron, status);
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-    // What is older than the deadline will not be started any more.
+    // Runs older than the starting deadline are skipped.
     let oldest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());
     let due = match schedule.due(oldest.map_or(since, |oldest| oldest.max(since)), now) {
         Ok(due) => due,
@@ -177,12 +177,13 @@ fn decide(
         said.push((EventType::Normal, "JobAlreadyActive", message.into()));
         return wait();
     }
-    // The end of that job brings the key back.
+    // The key is requeued when that Job finishes.
     if is_held_back(cron, status, jobs, due.at) { Next::Rest } else { Next::Start(due.at) }
 }
 
-/// Whether `Forbid` holds the job of a time back for an earlier one whose start never got into the status. That is known by its
-/// name: one that a user has made from the CronJob has the same owner, and holds nothing back.
+/// Whether `Forbid` blocks a run because of an earlier Job whose start was never recorded in the status. Such
+/// a Job is recognized by its name: a Job that a user created from the CronJob has the same owner, but blocks
+/// nothing.
 fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp) -> bool {
     let unrecorded = minute(last_start(cron, status)) + 1..minute(at);
     let prefix = format!("{}-", name(cron));
@@ -192,13 +193,13 @@ fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: T
     cron.spec.concurrency_policy.as_deref() == Some("Forbid") && minutes.any(|own| unrecorded.contains(&own))
 }
 
-/// The time of the last job, else that of the CronJob itself.
+/// The last schedule time, or else the CronJob's creation time.
 pub(crate) fn last_start(cron: &CronJob, status: &CronJobStatus) -> Timestamp {
     let time = status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
     time.map_or(Timestamp::UNIX_EPOCH, |time| time.0)
 }
 
-/// The same for the same time, so that no job is made twice: the minutes since 1970.
+/// The name is derived from the scheduled time (minutes since 1970), so that no Job is created twice.
 fn job_name(cron: &CronJob, at: Timestamp) -> String {
     format!("{}-{}", name(cron), minute(at))
 }
@@ -207,7 +208,7 @@ fn minute(at: Timestamp) -> i64 {
     at.as_second().div_euclid(60)
 }
 
-/// The job of a time.
+/// Builds the Job for a scheduled time.
 pub(crate) fn job(cron: &CronJob, at: Timestamp) -> v1::Job {
     let spec = cron.spec.clone();
     let zone = spec.time_zone.as_deref().and_then(cron::time_zone).unwrap_or(TimeZone::UTC);
@@ -230,7 +231,7 @@ pub(crate) fn job(cron: &CronJob, at: Timestamp) -> v1::Job {
     }
 }
 
-/// Notes a job that was just started.
+/// Records a newly started Job in the status.
 pub(crate) fn started(status: &mut CronJobStatus, job: ObjectReference, at: Timestamp) {
     status.active.get_or_insert_default().push(job);
     status.last_schedule_time = Some(api::meta::v1::Time(at));

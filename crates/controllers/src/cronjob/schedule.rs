@@ -1,4 +1,4 @@
-//! When a CronJob is due, as upstream reckons it.
+//! Computes when a CronJob is due, in the same way as upstream.
 
 use std::time::Duration;
 
@@ -7,33 +7,33 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kinds::cron;
 
-/// A start is looked for this much after it is due, so that clocks may differ a little.
+/// The sync runs this long after the scheduled time, to allow for clock skew.
 const PADDING: Duration = Duration::from_millis(100);
-/// More missed starts than this are said aloud.
+/// More missed starts than this cause a warning event.
 const MANY: i64 = 100;
 
-/// A schedule with the zone that it is read in.
+/// A cron schedule and its time zone.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     times: cron::Schedule,
     zone: TimeZone,
 }
 
-/// The last start that should have been by now.
+/// The most recent scheduled time that is not in the future.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Due {
     pub(crate) at: Timestamp,
-    /// So many before it were missed that something is wrong.
+    /// Too many earlier starts were missed.
     pub(crate) many_missed: bool,
 }
 
-/// A schedule that names days that never come, or not twice.
+/// The schedule names days that never occur, or occur only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("time difference between two schedules is less than 1 second")]
 pub(crate) struct Never;
 
 impl Schedule {
-    /// Of a CronJob; `local` is the zone of those that name none.
+    /// Parses a CronJob's schedule. `local` is the default time zone.
     pub(crate) fn of(cron: &CronJob, local: &TimeZone) -> Result<Schedule, cron::Error> {
         let spec = &cron.spec;
         let zone = spec.time_zone.as_deref().and_then(cron::time_zone).unwrap_or_else(|| local.clone());
@@ -44,7 +44,7 @@ impl Schedule {
         self.times.next(after, &self.zone)
     }
 
-    /// The last time not after `now` of those after `since`.
+    /// The latest scheduled time after `since` and not after `now`.
     pub(crate) fn due(&self, since: Timestamp, now: Timestamp) -> Result<Option<Due>, Never> {
         let first = self.next(since).ok_or(Never)?;
         if now < first {
@@ -58,8 +58,8 @@ impl Schedule {
         if apart < 1 {
             return Err(Never);
         }
-        // Not every time is walked through, there may be millions: the distance of the first two says about how many
-        // there were, and from shortly before the last the schedule itself is asked.
+        // There may be millions of scheduled times, so do not iterate over all. Estimate their number from
+        // the interval between the first two, and iterate only from shortly before the last.
         let missed = now.duration_since(first).as_secs() / apart + 1;
         let near = SignedDuration::from_secs((missed - 2).saturating_mul(apart));
         let mut last = None;
@@ -71,7 +71,7 @@ impl Schedule {
         Ok(last.map(|at| Due { at, many_missed: missed > MANY }))
     }
 
-    /// How long until the next start, `since` being the last one.
+    /// The time until the next start, given that the last was at `since`.
     pub(crate) fn wait(&self, since: Timestamp, now: Timestamp) -> Duration {
         let from = match self.due(since, now) {
             Ok(Some(due)) => due.at,
@@ -98,7 +98,7 @@ mod tests {
         format!("2026-03-{text}Z").parse().unwrap()
     }
 
-    /// The subjects of upstream's `TestMostRecentScheduleTime`.
+    /// Cases from upstream's `TestMostRecentScheduleTime`.
     #[test]
     fn last_due() {
         let check = |text: &str, since: &str, now: &str, expect: Option<(&str, bool)>| {
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(never, Err(Never));
     }
 
-    /// The subjects of upstream's `TestNextScheduleTimeDuration`.
+    /// Cases from upstream's `TestNextScheduleTimeDuration`.
     #[test]
     fn waits() {
         let check = |text: &str, zone: &str, since: &str, now: &str, expect: u128| {
@@ -132,7 +132,7 @@ mod tests {
         check("0 * * * *", "UTC", "02T10:00:00", "02T13:10:00", 50 * 60);
         check("0 * * * *", "UTC", "02T10:00:00", "20T13:10:00", 50 * 60);
         check("0 9 * * *", "Asia/Tokyo", "02T10:00:00", "02T23:00:00", 3600);
-        // The hour that summer time takes away.
+        // The hour that is skipped when daylight saving time begins.
         check("30 2 * * *", "Europe/Berlin", "28T01:30:00", "28T02:00:00", (46 * 60 + 30) * 60);
         check("@every 90s", "UTC", "02T10:00:00", "02T10:00:30", 60);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! How long a node's failed pod stays before it is replaced: the kubelet may refuse the next one too.
+//! Back-off for replacing a failed DaemonSet pod on a node, because the kubelet may reject the next one too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use jiff::Timestamp;
 const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(15 * 60);
 
-/// The last failure of each set and node, and the pause after it.
+/// The last failure per DaemonSet and node, and the back-off after it.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     by_key: BTreeMap<String, (Duration, Timestamp)>,
 }
 
 impl Failures {
-    /// A failed pod is found. Answers how long it has to stay; `None`: it can go, and the next pause will be twice as
-    /// long. After a quiet time of twice the longest pause all is forgotten.
+    /// Records a failed pod and returns the remaining back-off. `None` means that the pod can be deleted, and
+    /// doubles the next back-off. An entry expires after twice the maximum back-off without failures.
     pub(super) fn pause(&mut self, key: String, now: Timestamp) -> Option<Duration> {
         let since = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
-        // After the clock was set back a pause would last until it has caught up.
+        // If the clock was set back, the back-off would otherwise last until it catches up.
         self.by_key.values_mut().for_each(|(_, at)| *at = now.min(*at));
         self.by_key.retain(|_, (_, at)| since(*at) <= LONGEST * 2);
         let next = match self.by_key.get(&key) {
@@ -36,7 +36,7 @@ impl Failures {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestDaemonKillFailedPodsBackoff`.
+    /// Cases from upstream's `TestDaemonKillFailedPodsBackoff`.
     #[test]
     fn pauses_double() {
         let mut failures = Failures::default();

@@ -1,6 +1,7 @@
-//! Runs one pod of each DaemonSet on every node that it is for.
+//! The DaemonSet controller, which runs one pod on every eligible node.
 //!
-//! `placement` is which nodes those are, `plan` which pods are made and deleted, `revision` what the templates were.
+//! `placement` finds the eligible nodes, `plan` decides which pods to create and delete, and `revision`
+//! maintains the ControllerRevisions.
 
 mod failures;
 mod placement;
@@ -27,7 +28,7 @@ use placement::{Daemon, Verdict};
 use plan::{Plan, Seen};
 
 const WORKERS: usize = 2;
-/// So many pods at most are made, and so many deleted, in one sync.
+/// The maximum number of pod creations, and of deletions, in one sync.
 const BURST: usize = 250;
 
 pub(crate) fn start(context: &Context) {
@@ -124,14 +125,14 @@ impl Controller {
         for ds in owners::concerned(event, &self.sets) {
             let min_ready = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
-                // Times are written in whole seconds.
+                // Timestamps have a resolution of one second.
                 self.queue.add_after(key_of(&*ds), Duration::from_secs(min_ready + 1));
             }
             self.queue.add(key_of(&*ds));
         }
     }
 
-    /// Queues the sets for which a node's change makes a difference.
+    /// Queues the DaemonSets that a node's change affects.
     fn node_changed(&self, node: &str) {
         let Some(found) = self.nodes.get("", node) else { return };
         let there = self.pods.by_index(pods::BY_NODE, node);
@@ -142,7 +143,8 @@ impl Controller {
             .collect();
         for ds in self.sets.list() {
             let has_pod = owners.contains(uid(&*ds));
-            // Also where a pod is in its place: a node that comes back has it still, and the status does not count it.
+            // Even if the pod is already there: a node that returns still has it, but the status does not
+            // count it.
             let concerns = has_pod || Daemon::new(&ds).verdict(&found) == Verdict::Run;
             if concerns {
                 self.queue.add(key_of(&*ds));
@@ -160,12 +162,12 @@ impl Controller {
             self.control.recorder.event(&*ds, EventType::Warning, "SelectingAll", message);
             return Ok(());
         }
-        // The garbage collector may have taken its revisions already: nothing can be said of its pods.
+        // The garbage collector may have deleted its revisions already, so its pods cannot be classified.
         if ds.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
         let selector = ds.selector();
-        // Before the pods are looked up: what has only been seen after that is not among them.
+        // Check before listing the pods, or the list could miss a pod that is observed in between.
         let ready = self.control.expectations.satisfied(&key);
         let candidates = owners::candidates(&*ds, &selector, &self.pods);
         let pods = owners::claim_all(&self.control.client, &*ds, &selector, candidates).await?;
@@ -199,7 +201,7 @@ impl Controller {
             self.queue.add_after(key, Duration::from_secs(wait));
         }
         if ds.status.as_ref() != Some(&status) {
-            // Its conditions are other people's.
+            // Other clients write its conditions.
             let written =
                 write_shared_status(&self.control.client, &*ds, &ds.metadata, ds.spec.as_ref(), &status)
                     .await;
@@ -208,8 +210,7 @@ impl Controller {
         done
     }
 
-    /// Puts pods where they are missing and takes them from where they are not to be; when all is in place, goes on
-    /// with an update.
+    /// Creates missing pods and deletes misplaced ones. Once all are in place, continues the rolling update.
     async fn update(&self, key: &Key, seen: &Seen<'_>) -> Result<()> {
         let mut plan = {
             let mut failures = self.failures.lock().unwrap_or_else(|poisoned| poisoned.into_inner());

@@ -1,4 +1,4 @@
-//! Where a DaemonSet's pods belong, and what a pod needs to get there.
+//! Decides which nodes should run a DaemonSet's pod, and builds the pod for a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::history::REVISION_HASH;
 use crate::observed::Pod;
 use crate::{owners, pods};
 
-/// The annotation of a DaemonSet that counts its templates, and the label of a pod that has its count: what there was
-/// before revisions.
+/// The DaemonSet annotation and the pod label that hold the template generation. They predate
+/// ControllerRevisions.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 const POD_GENERATION: &str = "pod-template-generation";
 const NAME: &str = "metadata.name";
 
-/// Taints that no daemon minds.
+/// Taints that every daemon pod tolerates.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -30,26 +30,26 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// One that a daemon in the host's network does not mind either.
+/// An additional taint that daemon pods in the host network tolerate.
 const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// Pods by the node that they are on or meant for.
+/// Pods by the node that they are bound to or target.
 pub(super) type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
 
-/// What a DaemonSet makes of one node.
+/// Whether a DaemonSet's pod should run on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// A pod belongs there.
+    /// A pod should run there.
     Run,
-    /// A pod that is there may stay.
+    /// An existing pod may keep running.
     Stay,
-    /// No pod may be there.
+    /// No pod may run there.
     Leave,
 }
 
-/// A DaemonSet's pods, as far as they are alike.
+/// The parts that all pods of a DaemonSet have in common.
 pub(super) struct Daemon {
-    /// With tolerations; a node's name is still wanted.
+    /// Includes the tolerations, but not yet the node.
     spec: PodSpec,
 }
 
@@ -65,7 +65,7 @@ impl Daemon {
                 effect: Some(effect.into()),
                 ..Toleration::default()
             };
-            // One that only limits its time gives way.
+            // Replace a toleration that differs only in `tolerationSeconds`.
             let same = |own: &Toleration| Toleration { toleration_seconds: None, ..own.clone() } == wanted;
             match tolerations.iter_mut().find(|own| same(own)) {
                 Some(own) => *own = wanted,
@@ -75,7 +75,7 @@ impl Daemon {
         Daemon { spec }
     }
 
-    /// Whether a pod belongs on this node: the scheduler's own questions, asked beforehand.
+    /// Whether a pod should run on this node, by the same checks that the scheduler will make.
     pub(super) fn verdict(&self, node: &Node) -> Verdict {
         let only = self.spec.node_name.as_deref().unwrap_or_default();
         if !(only.is_empty() || only == name(node))
@@ -95,7 +95,7 @@ impl Daemon {
         }
     }
 
-    /// The pod for a node. The scheduler binds it: affinity leaves no other node.
+    /// Builds the pod for a node. The scheduler binds it, and its node affinity allows no other node.
     pub(super) fn pod(&self, ds: &DaemonSet, hash: &str, node: &str) -> v1::Pod {
         let mut template = ds.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
         let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
@@ -112,7 +112,8 @@ impl Daemon {
     }
 }
 
-/// Requires one node, in the place of whatever else was required, which that node meets.
+/// Replaces the required node affinity with one that selects only this node, which satisfies the original
+/// terms.
 fn pin(affinity: &mut Affinity, node: &str) {
     let this =
         NodeSelectorRequirement { key: NAME.into(), operator: "In".into(), values: Some(vec![node.into()]) };
@@ -122,7 +123,7 @@ fn pin(affinity: &mut Affinity, node: &str) {
         Some(NodeSelector { node_selector_terms: vec![term] });
 }
 
-/// The node that a pod is on or meant for.
+/// The node that a pod is bound to or targets.
 pub(super) fn target(pod: &Pod) -> Option<&str> {
     if !pods::node_name(pod).is_empty() {
         return Some(pods::node_name(pod));
@@ -141,7 +142,7 @@ fn generation(ds: &DaemonSet) -> Option<i64> {
     ds.metadata.annotations.as_ref()?.get(GENERATION)?.parse().ok()
 }
 
-/// Whether a pod is of the newest template.
+/// Whether a pod was created from the current template.
 pub(super) fn is_updated(ds: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let label = |key: &str| pod.metadata.labels.as_deref().and_then(|labels| labels.get(key));
     let same_hash = !hash.is_empty() && label(REVISION_HASH).is_some_and(|own| own == hash);

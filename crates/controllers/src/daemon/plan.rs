@@ -1,4 +1,4 @@
-//! On which nodes a DaemonSet's pods are made, which pods go, and what its status is.
+//! Pure planning for a DaemonSet: the nodes that need a pod, the pods to delete, and the status.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,19 +18,19 @@ use crate::context::{name, namespace, uid, unless_zero};
 use crate::observed::Pod;
 use crate::pods;
 
-/// What a plan is made from.
+/// The observed state that a plan is computed from.
 pub(super) struct Seen<'a> {
     pub(super) ds: &'a DaemonSet,
     pub(super) daemon: &'a Daemon,
     /// By name.
     pub(super) nodes: &'a BTreeMap<String, Arc<Node>>,
     pub(super) by_node: &'a ByNode,
-    /// The newest revision's.
+    /// The hash of the current revision.
     pub(super) hash: &'a str,
     pub(super) now: Timestamp,
 }
 
-/// What to do.
+/// The actions of one sync.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Nodes that get a pod.
@@ -38,18 +38,19 @@ pub(super) struct Plan {
     pub(super) delete: Vec<Arc<Pod>>,
     /// Type, reason and message.
     pub(super) events: Vec<(EventType, &'static str, String)>,
-    /// When to look again, for failed pods that stay a while.
+    /// When to sync again, for failed pods that are in back-off.
     pub(super) again: Option<Duration>,
 }
 
 impl Plan {
-    /// There is nothing to do.
+    /// Whether there is nothing to do.
     pub(super) fn is_empty(&self) -> bool {
         self.create.is_empty() && self.delete.is_empty()
     }
 }
 
-/// Pods by the node that they are on or meant for; without those that have ended and wait for somebody else.
+/// Groups pods by the node that they are bound to or target. Terminal pods that are already being deleted are
+/// skipped.
 pub(super) fn by_node(pods: &[Arc<Pod>]) -> ByNode {
     let mut by_node = ByNode::new();
     for pod in pods {
@@ -59,7 +60,7 @@ pub(super) fn by_node(pods: &[Arc<Pod>]) -> ByNode {
             by_node.entry(node.into()).or_default().push(pod.clone());
         }
     }
-    // The oldest first, before it those that are bound.
+    // Bound pods first, then oldest first.
     for pods in by_node.values_mut() {
         pods.sort_by_key(|pod| {
             let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -100,7 +101,7 @@ pub(super) fn min_ready(ds: &DaemonSet) -> i32 {
     ds.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
 }
 
-/// One pod on each node where it belongs, and none elsewhere.
+/// Plans for exactly one pod on each eligible node, and none elsewhere.
 pub(super) fn manage(seen: &Seen, failures: &mut Failures) -> Plan {
     let mut plan = Plan::default();
     for (at, node) in seen.nodes {
@@ -112,14 +113,14 @@ pub(super) fn manage(seen: &Seen, failures: &mut Failures) -> Plan {
             verdict => keep(seen, at, pods, verdict, failures, &mut plan),
         }
     }
-    // The scheduler will never bind these, and the pod garbage collector only looks at pods that are bound.
+    // The scheduler will never bind these, and the pod garbage collector handles only bound pods.
     for (_, pods) in seen.by_node.iter().filter(|(node, _)| !seen.nodes.contains_key(*node)) {
         plan.delete.extend(pods.iter().filter(|pod| pods::node_name(pod).is_empty()).cloned());
     }
     plan
 }
 
-/// Of the pods on a node those that have ended go, and those that are too many.
+/// Deletes the terminal and the surplus pods on a node.
 fn keep(
     seen: &Seen,
     node: &str,
@@ -161,7 +162,7 @@ fn keep(
     if run.len() < 2 {
         return;
     }
-    // Two may be there while the old one is ready and the new one not yet available.
+    // Two pods may coexist while the old one is ready and the new one is not yet available.
     let is_new = |pod: &Arc<Pod>| super::revision::label(pod).unwrap_or_default() == seen.hash;
     let (mut new, mut old) = (None, None);
     for pod in run {
@@ -195,12 +196,12 @@ fn rolling(ds: &DaemonSet) -> Option<&api::apps::v1::RollingUpdateDaemonSet> {
     strategy.rolling_update.as_ref().filter(|_| strategy.type_.as_deref() == Some("RollingUpdate"))
 }
 
-/// On so many nodes there may be two pods.
+/// The number of nodes that may have two pods.
 fn surge(ds: &DaemonSet, nodes: usize) -> usize {
     scaled(rolling(ds).and_then(|rolling| rolling.max_surge.as_ref()), nodes)
 }
 
-/// Whether pods are replaced without being deleted by hand.
+/// Whether the update strategy replaces pods automatically.
 pub(super) fn is_rolling(ds: &DaemonSet) -> bool {
     let strategy = ds.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("RollingUpdate")
@@ -219,20 +220,20 @@ pub(super) fn roll(seen: &Seen) -> Plan {
         return roll_over(seen, &by_node, wanted, most);
     }
     let unavailable = rolling(seen.ds).and_then(|rolling| rolling.max_unavailable.as_ref());
-    // Neither surge nor unavailability would never move.
+    // With zero surge and zero unavailability, the update would never progress.
     let most = scaled(unavailable, wanted).max(usize::from(wanted > 0));
     let (mut missing, mut candidates) = (0, Vec::new());
     let mut plan = Plan::default();
     for pods in by_node.values() {
         match seen.pair(pods) {
             Some([None, Some(old)]) if seen.is_available(old) => candidates.push(old.clone()),
-            // Nobody misses this one.
+            // This pod is unavailable, so replacing it costs no availability.
             Some([None, Some(old)]) => {
                 plan.delete.push(old.clone());
                 missing += 1;
             }
             Some([Some(new), None]) if seen.is_available(new) => {}
-            // What is too much or too little here is not an update's matter.
+            // Surplus or missing pods are not the update's concern.
             _ => missing += 1,
         }
     }
@@ -240,7 +241,8 @@ pub(super) fn roll(seen: &Seen) -> Plan {
     plan
 }
 
-/// The same with surge: the new pod comes first, and the old one goes when that is available.
+/// A rolling update with surge: the new pod is created first, and the old one is deleted once the new one is
+/// available.
 fn roll_over(seen: &Seen, by_node: &ByNode, wanted: usize, most: usize) -> Plan {
     let mut plan = Plan::default();
     let (mut surging, mut available) = (0, 0);
@@ -269,12 +271,12 @@ fn roll_over(seen: &Seen, by_node: &ByNode, wanted: usize, most: usize) -> Plan 
         }
     }
     plan.create.extend(candidates.into_iter().take(most.saturating_sub(surging)));
-    // Where pods move to other nodes, the old ones go only when as many as wanted are available.
+    // When pods move to other nodes, the old ones are deleted only once the desired number is available.
     plan.delete.extend(misplaced.into_iter().take(available.saturating_sub(wanted)));
     plan
 }
 
-/// The status. With `observed` the newest generation has been dealt with.
+/// Computes the status. `observed` means that the current generation has been processed.
 pub(super) fn status(seen: &Seen, observed: bool) -> DaemonSetStatus {
     let old = seen.ds.status.clone().unwrap_or_default();
     let (mut wanted, mut there, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);

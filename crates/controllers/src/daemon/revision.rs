@@ -1,4 +1,4 @@
-//! A DaemonSet's revisions: the one that holds its template, and those before.
+//! The ControllerRevisions of a DaemonSet: the one for its current template, and the older ones.
 
 use std::sync::Arc;
 
@@ -17,18 +17,19 @@ use crate::observed::{Labelled, Pod};
 use crate::workloads::ControllerRevision;
 use crate::{Error, Result, history, owners};
 
-/// The hash by which pods are told to be of a revision.
+/// The hash with which pods of this revision are labelled.
 pub(super) fn hash(revision: &ControllerRevision) -> &str {
     label(revision).unwrap_or_default()
 }
 
-/// The same of a pod or a revision.
+/// The revision hash label of a pod or a revision.
 pub(super) fn label(of: &impl Labelled) -> Option<&str> {
     of.labels()?.get(REVISION_HASH).map(String::as_str)
 }
 
 impl Controller {
-    /// The revision of the set's template, made if there is none and the newest in any case, and the others, sorted.
+    /// Returns the revision for the current template and the other revisions, sorted. The current one is
+    /// created if missing, and always gets the highest number.
     pub(super) async fn revisions(
         &self,
         ds: &DaemonSet,
@@ -80,7 +81,8 @@ impl Controller {
         if history::held(&revision).is_some_and(|data| history::holds(&found, &data)) {
             return Ok(Arc::new(found));
         }
-        // Another template has the same hash. The count that makes another one is only raised if it was the newest.
+        // Hash collision with another template. Increment the collision count, but only if the cached count
+        // was current.
         let mut fresh = client.get::<DaemonSet>(namespace(ds), name(ds)).await.doing(doing)?;
         let count = |ds: &DaemonSet| ds.status.as_ref().and_then(|status| status.collision_count);
         if count(&fresh) != count(ds) {
@@ -92,7 +94,7 @@ impl Controller {
         Err(taken).doing(doing)
     }
 
-    /// Several revisions hold the same: the pods of the others become the kept one's.
+    /// Merges revisions with the same template, relabelling their pods for the one that is kept.
     async fn merge(
         &self,
         kept: &ControllerRevision,

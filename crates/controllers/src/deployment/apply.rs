@@ -1,4 +1,4 @@
-//! Carries out what a rollout has decided: makes, sizes and deletes ReplicaSets and writes the status.
+//! The API writes of a rollout: creates, scales and deletes ReplicaSets, and writes the status.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::workloads::{Deployment, ReplicaSet, ReplicaSetSpec};
 use crate::{Result, owners};
 
 impl Controller {
-    /// Makes the ReplicaSet of the Deployment's template if there is none.
+    /// Creates the ReplicaSet for the Deployment's template if it does not exist.
     pub(super) async fn ensure_new(&self, rollout: &mut Rollout) -> Result<()> {
         if rollout.new.is_some() {
             return Ok(());
@@ -37,7 +37,7 @@ impl Controller {
                     let message = format!("Failed to create new replica set {set_name:?}: {}", error.chain());
                     if status::deadline(&rollout.d).is_some() {
                         self.progress(rollout, "False", "ReplicaSetCreateError", message.clone());
-                        // The refusal is what is reported; whether noting it succeeds matters less.
+                        // Report the creation error, even if the status write fails too.
                         let _ = self.write_rollout(rollout).await;
                     }
                     self.recorder.event(&rollout.d, EventType::Warning, "ReplicaSetCreateError", message);
@@ -59,9 +59,10 @@ impl Controller {
         if dirty { self.write_rollout(rollout).await } else { Ok(()) }
     }
 
-    /// A ReplicaSet of the name is there: made by us a moment ago, or with the same hash by chance.
+    /// Handles a name that is taken, either by a ReplicaSet that this controller just created or by a hash
+    /// collision.
     async fn collide(&self, rollout: &mut Rollout, set_name: &str, error: client::Error) -> Result<()> {
-        let doing = || format!("looking at ReplicaSet {set_name}");
+        let doing = || format!("getting ReplicaSet {set_name}");
         let found = self.client.get::<ReplicaSet>(namespace(&rollout.d), set_name).await.doing(doing)?;
         let ours = owners::controller_of(&found.metadata).is_some_and(|owner| owner.uid == uid(&rollout.d));
         let template = found.spec.as_ref().and_then(|spec| spec.template.as_ref());
@@ -78,7 +79,8 @@ impl Controller {
         Err(error).doing(|| format!("creating ReplicaSet {set_name}, whose name is taken"))
     }
 
-    /// Sizes one ReplicaSet. With `annotate` its note of the Deployment's size is written in any case.
+    /// Scales one ReplicaSet. With `annotate`, its replica annotations are updated even if its size is
+    /// unchanged.
     pub(super) async fn resize(&self, rollout: &mut Rollout, step: Step, annotate: bool) -> Result<()> {
         let Some(set) = rollout.all().into_iter().find(|rs| name(*rs) == step.name).cloned() else {
             return Ok(());
@@ -132,7 +134,7 @@ impl Controller {
         let now = self.context.now();
         let wanted = status::rollout(&rollout.d, &rollout.all(), rollout.new.as_ref(), &now);
         if rollout.d.status.as_ref() == Some(&wanted) {
-            // A rollout that does not move is looked at again when its deadline is over.
+            // Sync a stalled rollout again when its progress deadline expires.
             if let Some(left) = status::times_out_in(&rollout.d, &wanted, now.0) {
                 self.queue.add_after(key_of(&rollout.d), left);
             }
@@ -152,7 +154,7 @@ impl Controller {
         let doing = || format!("writing the status of Deployment {}", name(&d));
         let revision = |d: &Deployment| d.metadata.annotations.as_ref()?.get(revision::REVISION).cloned();
         let written = match self.client.update_status(&d).await {
-            // It is gone, and with it everything that there was to say.
+            // The Deployment was deleted, so there is no status to write.
             Err(error) if error.is_not_found() => return Ok(d),
             written => written.doing(doing)?,
         };
@@ -167,7 +169,7 @@ impl Controller {
     }
 }
 
-/// The ReplicaSet for the Deployment's template, not yet sized.
+/// Builds the ReplicaSet for the Deployment's template, without its replica count.
 fn new_set(d: &Deployment) -> Result<ReplicaSet> {
     let spec = d.spec.clone().unwrap_or_default();
     let collisions = d.status.as_ref().and_then(|status| status.collision_count);

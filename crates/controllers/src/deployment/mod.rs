@@ -1,7 +1,7 @@
-//! Rolls a Deployment's pods from one template to the next by sizing ReplicaSets.
+//! The Deployment controller, which rolls pods from one template to the next by scaling ReplicaSets.
 //!
-//! The numbers are worked out in `size`, conditions in `status`, revisions in `revision`; which way to go in
-//! `plan`; here is the order of things; `apply` carries it out.
+//! `plan` chooses what a sync does. `size` computes replica counts, `status` the conditions, and `revision`
+//! the revisions. This module orders the steps, and `apply` makes the API calls.
 
 mod apply;
 mod plan;
@@ -67,11 +67,11 @@ struct Controller {
     sets: Store<ReplicaSet>,
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
-    /// ReplicaSets, whose sizes are worked out from one another.
+    /// Tracks writes of ReplicaSets, because their sizes are computed from one another.
     written: Written,
 }
 
-/// A Deployment and its ReplicaSets in the course of one sync.
+/// A Deployment and its ReplicaSets during one sync.
 struct Rollout {
     d: Deployment,
     new: Option<ReplicaSet>,
@@ -91,7 +91,7 @@ impl Rollout {
         self.old.iter().filter(|rs| size(rs) > 0).cloned().collect()
     }
 
-    /// Puts a ReplicaSet in the place of the one of its name.
+    /// Replaces the ReplicaSet that has the same name.
     fn put(&mut self, changed: ReplicaSet) {
         let place = self.old.iter_mut().chain(&mut self.new).find(|rs| name(*rs) == name(&changed));
         if let Some(place) = place {
@@ -110,7 +110,7 @@ impl Controller {
         }
     }
 
-    /// With strategy Recreate the new pods wait for the last old one to go.
+    /// With the Recreate strategy, new pods wait until the last old one is gone.
     fn pod_deleted(&self, pod: &Pod) {
         if let Some(set) = owners::owner_of(&pod.metadata, &self.sets)
             && let Some(d) = owners::owner_of(&set.metadata, &self.deployments)
@@ -168,7 +168,7 @@ impl Controller {
         }
     }
 
-    /// A pause is noted so that the time of it does not count as lack of progress.
+    /// Records a pause in the status, so that the paused time does not count towards the progress deadline.
     async fn note_pause(&self, rollout: &mut Rollout) -> Result<()> {
         let Some((reason, message)) = plan::pause_note(&rollout.d) else { return Ok(()) };
         self.progress(rollout, "Unknown", reason, message.into());
@@ -180,7 +180,7 @@ impl Controller {
         status::set(rollout.d.status.get_or_insert_default(), condition);
     }
 
-    /// Gives the new ReplicaSet, if there is one, its revision, and the Deployment the same.
+    /// Sets the revision annotation on the new ReplicaSet, if there is one, and on the Deployment.
     async fn note_revision(&self, rollout: &mut Rollout) -> Result<()> {
         let Some(new) = &rollout.new else { return Ok(()) };
         let next = revision::next_revision(&rollout.old);
@@ -267,7 +267,8 @@ impl Controller {
     async fn scale(&self, rollout: &mut Rollout) -> Result<()> {
         if let Some(one) = size::active_or_latest(rollout.new.as_ref(), &rollout.old) {
             let step = Step { name: name(one).into(), size: wanted(&rollout.d) };
-            // Also if a rollout has just given it this size: else it seems to need scaling for ever, and the rollout stands.
+            // Annotate even if a rollout just set this size. Otherwise every sync looks like a scaling event,
+            // and the rollout stalls.
             let annotate = size(one) > 0;
             return self.resize(rollout, step, annotate).await;
         }

@@ -1,15 +1,15 @@
-//! Which way a sync goes, and what is noted of a pause. Pure.
+//! Pure planning for a Deployment: which action a sync takes, and how a pause is recorded.
 
 use super::size::{self, wanted};
 use super::{Rollout, revision, rollback, status};
 use crate::workloads::{Deployment, DeploymentSpec};
 
-/// What a sync does.
+/// The action of one sync.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// To this revision.
+    /// Roll back to this revision.
     RollBack(i64),
-    /// The rollout does not go on. With `clean_up`, history beyond the limit goes.
+    /// Scale without continuing the rollout. With `clean_up`, also delete history beyond the limit.
     Scale {
         clean_up: bool,
     },
@@ -23,14 +23,14 @@ pub(super) enum Way {
 pub(super) fn way(spec: &DeploymentSpec, rollout: &Rollout) -> Way {
     let back_to = rollback::wanted(&rollout.d);
     if spec.paused == Some(true) {
-        // A rollback that waits needs the history.
+        // A pending rollback needs the history.
         return Way::Scale { clean_up: back_to.is_none() };
     }
     if let Some(revision) = back_to {
         return Way::RollBack(revision);
     }
-    // Several with pods (adopted ones, say) are scaled together only in a rolling update; else it goes on until
-    // there is one.
+    // Several active ReplicaSets (adopted ones, for example) are scaled together only in a rolling update.
+    // Otherwise the rollout continues until one is left.
     let can_scale =
         size::is_rolling(&rollout.d) || size::active_or_latest(rollout.new.as_ref(), &rollout.old).is_some();
     if can_scale && is_scaled(rollout) {
@@ -43,14 +43,15 @@ pub(super) fn way(spec: &DeploymentSpec, rollout: &Rollout) -> Way {
     }
 }
 
-/// Whether the Deployment's size is not the one that its active ReplicaSets were sized for.
+/// Whether `spec.replicas` differs from the value that the active ReplicaSets were sized for.
 fn is_scaled(rollout: &Rollout) -> bool {
     rollout.active().iter().any(|set| {
         size::annotation(set, revision::DESIRED_REPLICAS).is_some_and(|size| size != wanted(&rollout.d))
     })
 }
 
-/// Reason and message for the condition Progressing, if a pause has begun or ended and it does not say so yet.
+/// The reason and message for the Progressing condition, if it does not yet show that the Deployment was
+/// paused or resumed.
 pub(super) fn pause_note(d: &Deployment) -> Option<(&'static str, &'static str)> {
     status::deadline(d)?;
     let paused = d.spec.as_ref().is_some_and(|spec| spec.paused == Some(true));
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
     use crate::workloads::ReplicaSet;
 
-    /// Of a size, and sized for a Deployment of another.
+    /// A ReplicaSet with `replicas` pods, sized for a Deployment with `desired` replicas.
     fn set((replicas, desired): (i32, &str)) -> ReplicaSet {
         tree::from_value(json!({"metadata": {"annotations": {(revision::DESIRED_REPLICAS): desired}},
             "spec": {"replicas": replicas, "selector": {}}}))
@@ -94,12 +95,12 @@ mod tests {
         check("RollingUpdate", false, "", &[], Way::Roll);
         check("Recreate", false, "", &[(3, "3")], Way::Recreate);
         check("Other", false, "", &[], Way::Unknown("Other".into()));
-        // A new size comes before the rollout; empty sets do not tell of one.
+        // Scaling takes precedence over the rollout. Empty ReplicaSets do not indicate a scaling event.
         check("RollingUpdate", false, "", &[(1, "2"), (1, "2")], Way::Scale { clean_up: false });
         check("RollingUpdate", false, "", &[(0, "2"), (3, "3")], Way::Roll);
         check("Recreate", false, "", &[(2, "2")], Way::Scale { clean_up: false });
         check("Recreate", false, "", &[(1, "2"), (1, "2")], Way::Recreate);
-        // A rollback comes before that, and a pause before everything.
+        // A rollback takes precedence over scaling, and a pause over everything.
         check("RollingUpdate", false, "4", &[(2, "2")], Way::RollBack(4));
         check("RollingUpdate", true, "4", &[(3, "3")], Way::Scale { clean_up: false });
         check("RollingUpdate", true, "", &[(3, "3")], Way::Scale { clean_up: true });

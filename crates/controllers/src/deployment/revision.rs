@@ -1,18 +1,18 @@
-//! Revisions: which ReplicaSet is a Deployment's newest, and the annotations that tell.
+//! Deployment revisions: finds the new ReplicaSet and maintains the revision annotations.
 
 use super::size::{age_key, max_surge, wanted};
 use crate::workloads::{Deployment, ReplicaSet};
 
-/// The revision of a ReplicaSet, and of the Deployment that it is the newest of.
+/// The revision of a ReplicaSet. A Deployment has that of its new ReplicaSet.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Revisions that a ReplicaSet had before, separated by commas.
 pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// The Deployment's size when the ReplicaSet was last sized.
+/// The Deployment's `spec.replicas` when the ReplicaSet was last scaled.
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
-/// The same with surge.
+/// The desired replicas plus the surge.
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
-/// Annotations of a Deployment that its ReplicaSets do not get.
+/// Annotations that are not copied from a Deployment to its ReplicaSets.
 pub(super) const NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -22,7 +22,7 @@ pub(super) const NOT_COPIED: [&str; 6] = [
     "deprecated.deployment.rollback.to",
 ];
 
-/// Characters that the history may have.
+/// The maximum length of the revision history annotation.
 const HISTORY: usize = 2000;
 
 /// The new ReplicaSet (the oldest whose template is the Deployment's) and the others.
@@ -36,7 +36,7 @@ pub(super) fn split(d: &Deployment, mut sets: Vec<ReplicaSet>) -> (Option<Replic
     (place.map(|place| sets.remove(place)), sets)
 }
 
-/// A ReplicaSet's revision; 0 if it has none, `None` if it is no number.
+/// A ReplicaSet's revision: 0 if it has none, `None` if it is not a number.
 pub(super) fn revision(rs: &ReplicaSet) -> Option<i64> {
     match rs.metadata.annotations.as_ref().and_then(|annotations| annotations.get(REVISION)) {
         None => Some(0),
@@ -44,13 +44,13 @@ pub(super) fn revision(rs: &ReplicaSet) -> Option<i64> {
     }
 }
 
-/// The one after the highest revision.
+/// The highest revision plus one.
 pub(super) fn next_revision(sets: &[ReplicaSet]) -> i64 {
     sets.iter().filter_map(revision).max().unwrap_or_default().max(0).saturating_add(1)
 }
 
-/// Gives the newest ReplicaSet the Deployment's annotations, its revision and (if it is being made) its sizes.
-/// Answers whether anything changed.
+/// Gives the new ReplicaSet the Deployment's annotations, its revision and, on creation, its replica
+/// annotations. Returns whether anything changed.
 pub(super) fn annotate_new(d: &Deployment, rs: &mut ReplicaSet, new_revision: i64, exists: bool) -> bool {
     let annotations = rs.metadata.annotations.get_or_insert_default();
     let before = annotations.clone();
@@ -80,7 +80,7 @@ pub(super) fn annotate_new(d: &Deployment, rs: &mut ReplicaSet, new_revision: i6
 fn extend_history(history: &str, revision: &str) -> Option<String> {
     let mut room = HISTORY.checked_sub(revision.len())?;
     let mut parts = vec![revision];
-    // From the newest, as far as there is room: a user may have written a hundred thousand.
+    // Keep the newest entries that fit. A user may have written a hundred thousand.
     for part in history.rsplit(',').filter(|part| !part.is_empty()) {
         let Some(left) = room.checked_sub(part.len() + 1) else { break };
         room = left;
@@ -90,7 +90,7 @@ fn extend_history(history: &str, revision: &str) -> Option<String> {
     Some(parts.join(","))
 }
 
-/// Notes the Deployment's size on a ReplicaSet. Answers whether anything changed.
+/// Records the Deployment's size on a ReplicaSet. Returns whether anything changed.
 pub(super) fn annotate_size(d: &Deployment, rs: &mut ReplicaSet) -> bool {
     let annotations = rs.metadata.annotations.get_or_insert_default();
     let sizes = [(DESIRED_REPLICAS, wanted(d)), (MAX_REPLICAS, wanted(d) + max_surge(d))];
@@ -105,7 +105,7 @@ pub(super) fn annotate_size(d: &Deployment, rs: &mut ReplicaSet) -> bool {
     changed
 }
 
-/// Old ReplicaSets that the history limit leaves no place for, and that hold nothing any more.
+/// Old ReplicaSets that exceed the history limit and have no pods.
 pub(super) fn superfluous<'a>(d: &Deployment, old: &'a [ReplicaSet]) -> Vec<&'a ReplicaSet> {
     let limit = d.spec.as_ref().and_then(|spec| spec.revision_history_limit).unwrap_or(i32::MAX);
     if limit == i32::MAX {
@@ -146,7 +146,7 @@ mod tests {
         .unwrap()
     }
 
-    /// The subjects of upstream's `TestFindNewReplicaSet` and `TestFindOldReplicaSets`.
+    /// Cases from upstream's `TestFindNewReplicaSet` and `TestFindOldReplicaSets`.
     #[test]
     fn the_new_set_is_known_by_its_template() {
         let sets = vec![set("c", "1", "1"), set("b", "2", "2"), set("a", "3", "x")];
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(next_revision(&[set("a", "1", &i64::MAX.to_string())]), i64::MAX);
     }
 
-    /// The subjects of upstream's `TestAnnotationUtils`.
+    /// Cases from upstream's `TestAnnotationUtils`.
     #[test]
     fn annotations_of_the_new_set() {
         let d = deployment(
@@ -180,12 +180,12 @@ mod tests {
         let next = extend_history(&long, "1400").unwrap();
         assert_eq!(next.len(), 1999);
         assert!(next.starts_with("1001,") && next.ends_with(",1400"));
-        // As long as an annotation may be.
+        // The maximum size of an annotation.
         assert_eq!(extend_history(&"1,".repeat(130_000), "22"), Some("1,".repeat(999) + "22"));
         assert_eq!(extend_history("1", &"0".repeat(HISTORY + 1)), None);
     }
 
-    /// The subjects of upstream's `TestDeploymentController_cleanupDeployment`.
+    /// Cases from upstream's `TestDeploymentController_cleanupDeployment`.
     #[test]
     fn only_empty_sets_beyond_the_limit_go() {
         let mut sets = vec![set("c", "1", "4"), set("b", "1", "2"), set("a", "1", "3"), set("d", "1", "1")];

@@ -1,5 +1,5 @@
-//! Rolling back by annotation, which is what clients of the first API versions ask for. Today's `kubectl rollout undo`
-//! writes the old template itself.
+//! Rollback by annotation, which clients of the earliest API versions use. Current versions of `kubectl
+//! rollout undo` write the old template themselves.
 
 use client::EventType;
 use kinds::pod_template::TEMPLATE_HASH;
@@ -13,12 +13,12 @@ use crate::workloads::{Deployment, ReplicaSet};
 
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
-/// The revision that is asked for; 0 is the last one.
+/// The requested revision. 0 means the previous one.
 pub(super) fn wanted(d: &Deployment) -> Option<i64> {
     d.metadata.annotations.as_ref()?.get(ROLLBACK_TO)?.parse().ok()
 }
 
-/// What becomes of a Deployment that is to go back to a revision, and what is said about it.
+/// The result of a rollback: the updated Deployment, and the event to record.
 struct Outcome {
     deployment: Deployment,
     event: (EventType, &'static str, String),
@@ -50,7 +50,8 @@ fn plan(d: &Deployment, sets: &[&ReplicaSet], to: i64) -> Outcome {
         labels.remove(TEMPLATE_HASH);
     }
     spec.template = template;
-    // The annotations belong to the revision, among them what `kubectl rollout history` shows as the cause.
+    // The annotations belong to the revision, including the change cause that `kubectl rollout history`
+    // shows.
     let is_copied = |key: &String| !NOT_COPIED.contains(&key.as_str());
     let annotations = deployment.metadata.annotations.get_or_insert_default();
     annotations.retain(|key, _| !is_copied(key));

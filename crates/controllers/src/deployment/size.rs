@@ -1,5 +1,5 @@
-//! How large each ReplicaSet of a Deployment should be: rolling updates, proportional scaling, and the numbers
-//! they rest on.
+//! Computes the replica count of each ReplicaSet of a Deployment, for rolling updates and proportional
+//! scaling.
 
 use api::intstr::IntOrString;
 use apimachinery::intstr;
@@ -25,18 +25,18 @@ pub(super) fn size(rs: &ReplicaSet) -> i32 {
     rs.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// `status.availableReplicas`, as far as they are to stay: those above the wanted size are about to go, though the
-/// status may not say so yet.
+/// `status.availableReplicas`, capped at `spec.replicas`. Surplus pods are about to be deleted, though the
+/// status may not show that yet.
 pub(super) fn available(rs: &ReplicaSet) -> i32 {
     rs.status.as_ref().and_then(|status| status.available_replicas).unwrap_or_default().min(size(rs))
 }
 
-/// Sum of the wanted sizes.
+/// The sum of `spec.replicas`.
 pub(super) fn total<'a>(sets: impl IntoIterator<Item = &'a ReplicaSet>) -> i32 {
     sum(sets.into_iter().map(size))
 }
 
-/// Each count may be the largest there is; so may their sum, but no more.
+/// A saturating sum, because each count may be `i32::MAX`.
 pub(super) fn sum(counts: impl Iterator<Item = i32>) -> i32 {
     counts.fold(0, i32::saturating_add)
 }
@@ -46,7 +46,8 @@ pub(super) fn is_rolling(d: &Deployment) -> bool {
     d.spec.as_ref().and_then(|spec| spec.strategy.as_ref()?.type_.as_deref()) == Some("RollingUpdate")
 }
 
-/// Surge and unavailability in pods. Both zero would never move, so then one may be unavailable.
+/// `maxSurge` and `maxUnavailable` in pods. If both are zero, one pod may be unavailable, or the rollout
+/// would never progress.
 fn fenceposts(d: &Deployment) -> (i32, i32) {
     let rolling = d.spec.as_ref().and_then(|spec| spec.strategy.as_ref()?.rolling_update.as_ref());
     let scaled = |value: Option<&IntOrString>, up: bool| -> i32 {
@@ -63,12 +64,12 @@ fn fenceposts(d: &Deployment) -> (i32, i32) {
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
-/// So many pods may be above the wanted number during a rolling update. The two can always be added.
+/// How many pods may exceed `spec.replicas` during a rolling update. The sum of the two never overflows.
 pub(super) fn max_surge(d: &Deployment) -> i32 {
     if is_rolling(d) { fenceposts(d).0.min(i32::MAX.saturating_sub(wanted(d))) } else { 0 }
 }
 
-/// So many pods may be missing during a rolling update.
+/// How many pods may be unavailable during a rolling update.
 pub(super) fn max_unavailable(d: &Deployment) -> i32 {
     if !is_rolling(d) || wanted(d) == 0 {
         return 0;
@@ -76,7 +77,7 @@ pub(super) fn max_unavailable(d: &Deployment) -> i32 {
     fenceposts(d).1.min(wanted(d))
 }
 
-/// The size of the new ReplicaSet, given what all of them want together.
+/// The size of the new ReplicaSet, given the total size of all ReplicaSets.
 pub(super) fn new_size(d: &Deployment, total: i32, new: i32) -> i32 {
     if !is_rolling(d) {
         return wanted(d);
@@ -88,8 +89,8 @@ pub(super) fn new_size(d: &Deployment, total: i32, new: i32) -> i32 {
     new + room.min(wanted(d) - new)
 }
 
-/// What a rolling update takes from the old ReplicaSets now: first what is not available anyway, then as many
-/// as availability allows. `old` are the active ones; the oldest gives first.
+/// Scales down the old ReplicaSets in a rolling update: first by their unavailable pods, then as far as
+/// availability allows. `old` are the active ones, and the oldest shrinks first.
 pub(super) fn shrink_old(d: &Deployment, old: &[ReplicaSet], new: &ReplicaSet) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut old: Vec<(&ReplicaSet, i32)> = old.iter().map(|rs| (rs, size(rs))).collect();
@@ -139,20 +140,20 @@ pub(super) fn active_or_latest<'a>(
     }
 }
 
-/// A rollout to this ReplicaSet is complete: it has all the pods, and they are available.
+/// Whether the rollout to this ReplicaSet is complete: it has all the pods, and they are available.
 pub(super) fn is_saturated(d: &Deployment, rs: &ReplicaSet) -> bool {
     let desired = annotation(rs, DESIRED_REPLICAS);
     size(rs) == wanted(d) && desired == Some(wanted(d)) && available(rs) == wanted(d)
 }
 
-/// A size that an annotation holds.
+/// Parses a replica count from an annotation.
 pub(super) fn annotation(rs: &ReplicaSet, key: &str) -> Option<i32> {
     let text = rs.metadata.annotations.as_ref()?.get(key)?;
     text.parse().ok().filter(|number| *number >= 0)
 }
 
-/// Proportional scaling: when a Deployment is scaled in the middle of a rollout, each active ReplicaSet gets
-/// its share, so that a scale-up does not hasten the rollout. Answers the new size of each, the largest first.
+/// Proportional scaling: when a Deployment is scaled during a rollout, each active ReplicaSet gets its share,
+/// so that a scale-up does not speed up the rollout. Returns the new size of each, largest first.
 pub(super) fn proportional(d: &Deployment, active: &[ReplicaSet]) -> Vec<Step> {
     let allowed = if wanted(d) > 0 { wanted(d) + max_surge(d) } else { 0 };
     let to_add = allowed - total(active);
@@ -270,7 +271,7 @@ mod tests {
             assert_eq!(text(&steps), expect, "{old:?} {new}");
         };
         // Upstream's TestDeploymentController_reconcileOldReplicaSets.
-        // Both zero would never move: one may be missing then.
+        // If both limits are zero, one pod may be unavailable.
         check(10, json!(0), json!(0), &["o 10 10"], "n 0 0", "o=9");
         check(10, json!(0), json!(2), &["o 10 10"], "n 0 0", "o=8");
         check(10, json!(0), json!(2), &["o 10 8"], "n 0 0", "o=8");
@@ -279,9 +280,9 @@ mod tests {
         check(10, json!(2), json!(0), &["o 10 10"], "n 2 2", "o=8");
         check(4, json!(0), json!(1), &["a 2 0", "b 2 2"], "n 0 0", "a=1");
         check(3, json!(1), json!(0), &["a 1 1", "b 2 2"], "n 1 1", "a=0");
-        // A status that still counts a pod which is about to go.
+        // The status still counts a pod that is about to be deleted.
         check(4, json!(1), json!(0), &["o 3 4"], "n 2 2", "o=2");
-        // Unavailable pods of a stuck rollout give way to the next one.
+        // Unavailable pods of a stuck rollout are deleted to make way for the next rollout.
         check(10, json!(3), json!(2), &["good 8 8", "bad 5 0"], "n 0 0", "bad=0");
         check(1, json!(1), json!(0), &["a 2147483647 0", "b 1 1"], "n 0 0", "a=1");
     }

@@ -18,7 +18,7 @@ pub(super) const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 pub(super) const PAUSED: &str = "DeploymentPaused";
 pub(super) const RESUMED: &str = "DeploymentResumed";
 
-/// A condition that begins now.
+/// A condition whose transition time is now.
 pub(super) fn condition(
     kind: &str,
     status: &str,
@@ -41,8 +41,8 @@ pub(super) fn find<'a>(status: Option<&'a DeploymentStatus>, kind: &str) -> Opti
     status?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
-/// Sets a condition, unless one of the same status and reason is there; the time of the last transition
-/// changes only with the status.
+/// Sets a condition, unless one with the same status and reason exists. `lastTransitionTime` changes only
+/// when the status does.
 pub(super) fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     if let Some(current) = find(Some(status), &condition.type_)
         && current.status == condition.status
@@ -56,7 +56,6 @@ pub(super) fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondit
     status.conditions.get_or_insert_default().push(condition);
 }
 
-/// Removes a condition.
 pub(super) fn remove(status: &mut DeploymentStatus, kind: &str) {
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|condition| condition.type_ != kind);
@@ -71,7 +70,7 @@ pub(super) fn deadline(d: &Deployment) -> Option<i32> {
     d.spec.as_ref().and_then(|spec| spec.progress_deadline_seconds).filter(|seconds| *seconds != i32::MAX)
 }
 
-/// The numbers, and whether enough is available. `all` includes the new ReplicaSet.
+/// Computes the replica counts and the Available condition. `all` includes the new ReplicaSet.
 pub(super) fn calculate(
     d: &Deployment,
     all: &[&ReplicaSet],
@@ -111,7 +110,7 @@ pub(super) fn calculate(
     status
 }
 
-/// All pods are of the newest template and available.
+/// Whether all pods are up to date and available.
 pub(super) fn is_complete(d: &Deployment, status: &DeploymentStatus) -> bool {
     let is_all = |count: Option<i32>| count.unwrap_or_default() == wanted(d);
     is_all(status.updated_replicas)
@@ -120,7 +119,7 @@ pub(super) fn is_complete(d: &Deployment, status: &DeploymentStatus) -> bool {
         && status.observed_generation.unwrap_or_default() >= d.metadata.generation.unwrap_or_default()
 }
 
-/// There are more new, fewer old, more ready or more available pods than before.
+/// Whether there are more new, fewer old, more ready or more available pods than before.
 fn is_progressing(d: &Deployment, status: &DeploymentStatus) -> bool {
     let before = d.status.clone().unwrap_or_default();
     let count = |number: Option<i32>| number.unwrap_or_default();
@@ -143,7 +142,8 @@ fn is_timed_out(d: &Deployment, status: &DeploymentStatus, now: Timestamp) -> bo
     }
 }
 
-/// When a rollout will have timed out unless it moves. One that was finished never does, whatever becomes of its pods.
+/// The time until a rollout exceeds its progress deadline. A completed rollout never does, whatever happens
+/// to its pods.
 pub(super) fn times_out_in(d: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
     let (seconds, current) = (deadline(d)?, find(Some(status), PROGRESSING)?);
     if is_complete(d, status) || matches!(current.reason.as_deref(), Some(NEW_AVAILABLE | TIMED_OUT)) {
@@ -154,7 +154,7 @@ pub(super) fn times_out_in(d: &Deployment, status: &DeploymentStatus, now: Times
     Some(Duration::from_secs(left + 1))
 }
 
-/// [`calculate`] in a rollout: with how it goes on, and what the ReplicaSets fail at.
+/// [`calculate`] plus the Progressing and ReplicaFailure conditions, for use during a rollout.
 pub(super) fn rollout(
     d: &Deployment,
     all: &[&ReplicaSet],
@@ -179,7 +179,7 @@ pub(super) fn rollout(
         } else if is_progressing(d, &status) {
             let message = format!("{who} is progressing.");
             let mut progress = condition(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
-            // Here the time of the last update must move although status and reason stay the same.
+            // `lastUpdateTime` must advance here, although status and reason are unchanged.
             if let Some(current) = current.filter(|current| current.status == "True") {
                 progress.last_transition_time = current.last_transition_time.clone();
             }
@@ -247,7 +247,7 @@ mod tests {
             "lastUpdateTime": time, "lastTransitionTime": time}])
     }
 
-    /// The subjects of upstream's `TestSyncRolloutStatus`.
+    /// Cases from upstream's `TestSyncRolloutStatus`.
     #[test]
     fn conditions_in_a_rollout() {
         let check = |status: Value, new: &str, old: &str, second: i64, expect: &[&str]| {
@@ -265,7 +265,7 @@ mod tests {
                 .collect();
             assert_eq!(got, expect);
         };
-        // Progress moves the time.
+        // Progress advances the update time.
         check(
             json!({"replicas": 5, "updatedReplicas": 1, "conditions": progressing("ReplicaSetUpdated", 10)}),
             "n 2 1 1",
@@ -273,7 +273,7 @@ mod tests {
             20,
             &["Available=True MinimumReplicasAvailable@20", "Progressing=True ReplicaSetUpdated@20"],
         );
-        // No progress, but still in time.
+        // No progress, but within the deadline.
         let stuck = json!({"replicas": 5, "updatedReplicas": 2, "readyReplicas": 4, "availableReplicas": 4,
             "conditions": progressing("ReplicaSetUpdated", 10)});
         check(

@@ -1,4 +1,5 @@
-//! Evicts pods whose devices have NoExecute taints that their claims do not tolerate, or not for longer (KEP-5055).
+//! The device taint eviction controller (KEP-5055). It evicts pods whose devices have NoExecute taints that
+//! their claims do not tolerate, or no longer tolerate.
 
 mod plan;
 
@@ -22,11 +23,13 @@ use plan::{evict_at, is_tainted, pool, pools};
 const NAME: &str = "device-taint-eviction-controller";
 const BY_POOL: &str = "pool";
 
-const DELETED: Metric =
-    Metric::counter("device_taint_eviction_controller_pod_deletions_total", "Pods that were evicted.");
+const DELETED: Metric = Metric::counter(
+    "device_taint_eviction_controller_pod_deletions_total",
+    "Number of pods evicted because of a taint.",
+);
 const LATE: Metric = Metric::bounds(
     "device_taint_eviction_controller_pod_deletion_duration_seconds",
-    "How long after its time a pod was evicted.",
+    "Time between a pod's eviction becoming due and its deletion.",
     &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0],
 );
 
@@ -66,7 +69,7 @@ pub(crate) fn start(context: &Context) {
     slices.add_handler(move |event| {
         let slice = event.object();
         let pool = pool(&slice.spec.driver, &slice.spec.pool.name);
-        // One that is new may also take the place of a tainted one.
+        // A new slice may also supersede a tainted one.
         let before = matches!(event, Event::Updated { old, .. } if is_tainted(old));
         if before || is_tainted(slice) || this.slices.by_index(BY_POOL, &pool).iter().any(|s| is_tainted(s)) {
             this.claims.by_index(BY_POOL, &pool).iter().for_each(|claim| this.look_at_users(claim));

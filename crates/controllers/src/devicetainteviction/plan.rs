@@ -1,4 +1,4 @@
-//! When a pod has to go because of its devices' taints.
+//! Computes when a pod must be evicted because of its devices' taints.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::pods;
 
 const NO_EXECUTE: &str = "NoExecute";
 
-/// A pool of devices, as indexes have it.
+/// The index key of a device pool.
 pub(super) fn pool(driver: &str, name: &str) -> String {
     format!("{driver}/{name}")
 }
@@ -27,7 +27,7 @@ pub(super) fn pools(claim: &ResourceClaim) -> Vec<String> {
     pools
 }
 
-/// The slice has a device that pods may have to leave.
+/// Whether the slice has a device with a taint that can evict pods.
 pub(super) fn is_tainted(slice: &ResourceSlice) -> bool {
     let devices = slice.spec.devices.iter().flatten();
     devices.flat_map(|device| device.taints.iter().flatten()).any(|taint| taint.effect == NO_EXECUTE)
@@ -36,7 +36,7 @@ pub(super) fn is_tainted(slice: &ResourceSlice) -> bool {
 fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let key = text(&toleration.key);
-    // Only those that say so are about eviction.
+    // Only tolerations with an explicit NoExecute effect apply to eviction.
     let about = toleration.effect.as_deref() == Some(NO_EXECUTE) && (key.is_empty() || key == taint.key);
     about
         && match toleration.operator.as_deref().unwrap_or_default() {
@@ -46,7 +46,7 @@ fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
         }
 }
 
-/// When a taint ends the use of a device; never if that is tolerated for good.
+/// When a taint evicts the users of a device. `None` if it is tolerated forever.
 fn ends(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
     let added = taint.time_added.as_ref()?.0;
     let mut shortest = None;
@@ -58,7 +58,8 @@ fn ends(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timesta
     Some(added.saturating_add(more).unwrap_or(Timestamp::MAX))
 }
 
-/// When the pod has to go; `None` if it may stay. `claim` finds a claim of its namespace, `slices` those of a pool.
+/// When the pod must be evicted, or `None` if it may stay. `claim` looks up a claim in its namespace, and
+/// `slices` the slices of a pool.
 pub(super) fn evict_at(
     pod: &Pod,
     claim: impl Fn(&str) -> Option<Arc<ResourceClaim>>,
@@ -80,7 +81,7 @@ pub(super) fn evict_at(
         let devices = allocation.and_then(|allocation| allocation.devices.as_ref());
         for used in devices.iter().flat_map(|devices| devices.results.iter().flatten()) {
             let slices = slices(&pool(&used.driver, &used.pool));
-            // Older ones are what the driver is about to take away.
+            // The driver is about to delete the slices of older generations.
             let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
             let current = slices.iter().filter(|slice| Some(slice.spec.pool.generation) == newest);
             let mut devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
@@ -120,7 +121,7 @@ mod tests {
         Arc::new(tree::from_value(claim).unwrap())
     }
 
-    /// The subjects of upstream's `TestController`.
+    /// Cases from upstream's `TestController`.
     #[test]
     fn evictions() {
         let pod = |node: &str| -> Pod {

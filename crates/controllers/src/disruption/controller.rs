@@ -1,4 +1,5 @@
-//! Keeps the status of PodDisruptionBudgets, which the API server asks before it evicts a pod.
+//! The disruption controller. It maintains the status of PodDisruptionBudgets, which the API server checks
+//! before it evicts a pod.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ struct Controller {
     stale: WorkQueue<Key>,
 }
 
-/// Why it is not known how many pods there should be. The text goes into events and the condition.
+/// Why the expected number of pods cannot be determined. The text appears in events and in the condition.
 #[derive(Debug, thiserror::Error)]
 enum Unknown {
     #[error(transparent)]
@@ -92,11 +93,11 @@ enum Unknown {
     NoOwner(String),
 }
 
-/// What the owners of a budget's pods want.
+/// The total desired scale of the controllers of a budget's pods.
 #[derive(Default)]
 struct Wanted {
     sum: i32,
-    /// Pods that nobody looks after.
+    /// Pods without a controller.
     unmanaged: Vec<String>,
 }
 
@@ -105,7 +106,8 @@ impl Controller {
         let pod = event.object();
         let of = |pod: &Pod| self.by_selector.selecting(namespace(pod), pod.metadata.labels.as_deref());
         let (before, found) = (crate::pods::relabelled(event).map(of).unwrap_or_default(), of(pod));
-        // All that count it or have counted it: one that is not told lets other pods be evicted by what is no longer so.
+        // Queue every budget that selects or selected the pod. A stale budget would allow evictions that it
+        // should not.
         before.iter().chain(&found).for_each(|budget| self.queue.add(key_of(&**budget)));
         if let [budget, _, ..] = found.as_slice() {
             let (ns, pod_name, chosen) = (namespace(&**pod), name(&**pod), name(&**budget));
@@ -148,7 +150,7 @@ impl Controller {
             self.write(&budget, status).await?;
         }
         if let Some(left) = plan.recheck {
-            // At the very moment it still counts as going.
+            // Exactly at the deadline, the pod still counts as disrupted.
             self.queue.add_after(key, wait(left) + Duration::from_millis(1));
         }
         Ok(())
@@ -175,7 +177,7 @@ impl Controller {
         Ok(amounts)
     }
 
-    /// The sum over all different owners of the pods.
+    /// Sums the desired replicas of the pods' distinct controllers.
     async fn wanted(&self, pods: &[Arc<Pod>]) -> Result<Wanted, Unknown> {
         let mut by_owner: BTreeMap<String, i32> = BTreeMap::new();
         let mut unmanaged = Vec::new();
@@ -198,7 +200,8 @@ impl Controller {
         Ok(Wanted { sum, unmanaged })
     }
 
-    /// Uid and wanted replicas of an owner that is in a store; of the Deployment, where one owns the ReplicaSet.
+    /// The UID and desired replicas of a controller that is in an informer's store. For a ReplicaSet that a
+    /// Deployment owns, those of the Deployment.
     fn known_scale(&self, owner: &OwnerReference, namespace: &str) -> Option<(String, i32)> {
         let found = |own: &str, replicas: Option<i32>| {
             (own == owner.uid).then(|| (owner.uid.clone(), replicas.unwrap_or(1)))
@@ -227,7 +230,7 @@ impl Controller {
         }
     }
 
-    /// The same for an owner of any kind, from its subresource `scale`.
+    /// Reads the UID and desired replicas of a controller of any kind from its `scale` subresource.
     async fn asked_scale(
         &self,
         owner: &OwnerReference,
@@ -263,7 +266,7 @@ impl Controller {
         }
     }
 
-    /// Takes back that a pod is about to be disrupted when it has not gone for long.
+    /// Resets a stale DisruptionTarget condition on a pod that was not deleted in time.
     async fn sync_stale(&self, key: Key) -> Result<()> {
         let Some(pod) = self.pods.get_key(&key) else { return Ok(()) };
         let Some(left) = plan::stale_in(&pod, self.context.clock.now()) else { return Ok(()) };
@@ -274,7 +277,9 @@ impl Controller {
         let change = Patch::Strategic(plan::stays(&pod, self.context.now()));
         match self.client.patch_status::<Pod>(&key.namespace, &key.name, &change).await {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("resetting the disruption of pod {key}")),
+            answer => {
+                answer.map(|_| ()).doing(|| format!("resetting the DisruptionTarget condition of pod {key}"))
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How many disruptions a budget allows, from its pods and from how many their owners want.
+//! Computes how many disruptions a budget allows, from its pods and their controllers' desired replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use crate::context::{name, uid, whole_seconds};
 use crate::observed::Pod;
 use crate::pods;
 
-/// So long after its eviction a pod is expected to be seen going; then it counts again.
+/// An evicted pod is expected to be deleted within this time. After that it counts again.
 const DELETION: SignedDuration = SignedDuration::from_mins(2);
-/// So long the condition DisruptionTarget may be true on a pod that does not go.
+/// How long DisruptionTarget may stay true on a pod that is not being deleted.
 const STALE: SignedDuration = SignedDuration::from_mins(2);
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// Whether the budget is a share, so that it must be known how many pods their owners want.
+/// Whether the budget is relative, and so needs the desired scale of the pods' controllers.
 pub(super) fn is_share(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// How many pods there should be and how many of them must stay healthy. `pods` are there, `wanted` is what their
-/// owners want, which counts when [`is_share`].
+/// The expected number of pods, and how many must stay healthy. `pods` is the number that exist. `wanted` is
+/// their controllers' desired scale, which is used if [`is_share`].
 pub(super) fn amounts(
     spec: &PodDisruptionBudgetSpec,
     pods: i32,
@@ -43,14 +43,14 @@ pub(super) fn amounts(
     }
 }
 
-/// What follows from one look at a budget.
+/// The result of one sync of a budget.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// What to write; `None` if it is so already.
+    /// The status to write, or `None` if it is up to date.
     pub(super) status: Option<PodDisruptionBudgetStatus>,
-    /// Pods that were evicted and did not go.
+    /// Pods that were evicted but not deleted in time.
     pub(super) stayed: Vec<Arc<Pod>>,
-    /// When a pod that was evicted would have to be gone.
+    /// The time until the deletion of an evicted pod is overdue.
     pub(super) recheck: Option<SignedDuration>,
 }
 
@@ -78,12 +78,13 @@ pub(super) fn plan(
     let is_going = |pod: &Pod| {
         let evicted = disrupted.get(name(pod));
         let soon = evicted.is_some_and(|at| at.0.saturating_add(DELETION).unwrap_or(at.0) > now);
-        // One that the pod garbage collector has failed still says that it is ready.
+        // A pod that the pod garbage collector marked as failed still has the Ready condition.
         !pods::is_active(pod) || soon
     };
     let healthy = pods.iter().filter(|pod| !is_going(pod) && pods::is_ready(pod)).count();
     let healthy = i32::try_from(healthy).unwrap_or(i32::MAX);
-    // A budget that expects no pods allows nothing: its first ones may appear before the next look.
+    // A budget that expects no pods allows no disruptions, because its first pods may appear before the next
+    // sync.
     let allowed = if expected > 0 { healthy.saturating_sub(desired).max(0) } else { 0 };
     let generation = budget.metadata.generation.unwrap_or_default();
     let (status, reason) =
@@ -111,7 +112,7 @@ pub(super) fn plan(
     plan
 }
 
-/// The status when it cannot be worked out: nothing is allowed.
+/// The status after a failed sync, which allows no disruptions.
 pub(super) fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> PodDisruptionBudgetStatus {
     let mut status = budget.status.clone().unwrap_or_default();
     status.disruptions_allowed = Some(0);
@@ -146,8 +147,8 @@ fn set_allowed(
     }
 }
 
-/// In what time the condition DisruptionTarget of a pod is stale; `None` if it never will be: the kubelet's own
-/// holds until the pod ends, however long that takes.
+/// The time until a pod's DisruptionTarget condition is stale, or `None` if it never will be. A condition
+/// that the kubelet set holds until the pod terminates, however long that takes.
 pub(super) fn stale_in(pod: &Pod, now: Timestamp) -> Option<SignedDuration> {
     if pod.metadata.deletion_timestamp.is_some() || pods::is_terminal(pod) {
         return None;
@@ -160,7 +161,7 @@ pub(super) fn stale_in(pod: &Pod, now: Timestamp) -> Option<SignedDuration> {
     Some((STALE - now.duration_since(since)).max(SignedDuration::ZERO))
 }
 
-/// The change by which a pod's condition says that it stays after all.
+/// The patch that sets the pod's DisruptionTarget condition to false.
 pub(super) fn stays(pod: &Pod, now: Time) -> tree::Value {
     tree::json!({"metadata": {"uid": uid(pod)}, "status": {"conditions": [{
         "type": super::TARGET, "status": "False", "reason": null, "message": null,
@@ -256,7 +257,8 @@ mod tests {
         check("rrd", 3, 2, &[], json!([2, 0, "InsufficientPods", [], [], null]));
         check("", 0, 0, &[], json!([0, 0, "InsufficientPods", [], [], null]));
         check("r", 0, 0, &[], json!([1, 0, "InsufficientPods", [], [], null]));
-        // Evicted ones do not count until they are late; of those that go or are gone there is no more word.
+        // Evicted pods do not count until they are overdue. Terminating and deleted pods are dropped from the
+        // status.
         check("rrr", 3, 1, &[("p0", 20)], json!([2, 1, "SufficientPods", ["p0"], [], 100]));
         check(
             "rrr",
@@ -274,7 +276,7 @@ mod tests {
         let mut budget = budget(json!({}), json!({}));
         budget.status = plan(&budget, &pods("rr"), 2, 1, at(0)).status;
         assert!(plan(&budget, &pods("rr"), 2, 1, at(-5)).status.is_none());
-        // The transition's time stays while the condition's status does.
+        // The transition time changes only with the condition's status.
         let three = plan(&budget, &pods("rrr"), 3, 1, at(-5)).status.unwrap();
         assert_eq!(three.conditions.as_ref().unwrap()[0].last_transition_time.0, at(0));
         let failed = failed(&budget, "no owner", at(-9));

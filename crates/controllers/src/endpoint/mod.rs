@@ -1,4 +1,5 @@
-//! Keeps each Service's Endpoints object, which EndpointSlices have replaced for all but old clients.
+//! The Endpoints controller, which maintains each Service's Endpoints object. Only old clients still use
+//! these instead of EndpointSlices.
 
 mod plan;
 
@@ -44,7 +45,7 @@ pub(crate) fn start(context: &Context) {
             }
         }
     });
-    // Of Services that went while nobody looked, Endpoints may be left.
+    // Endpoints may be left over from Services that were deleted while the controller was not running.
     let (this, wait) = (controller.clone(), context.clone());
     context.spawn(async move {
         if wait.informers.wait_for_sync(&wait.shutdown).await {

@@ -1,4 +1,4 @@
-//! The Endpoints object that a Service should have.
+//! Computes the desired Endpoints object of a Service.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use crate::subsets::Subsets;
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// Addresses in one object, at most.
+/// The maximum number of addresses in one object.
 const CAPACITY: usize = 1000;
 
-/// The object to write; `None` if `current` is right. `trigger` is when what led to this happened.
+/// The object to write, or `None` if `current` is up to date. `trigger` is the time of the change that caused
+/// this sync.
 pub(super) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -45,7 +46,7 @@ pub(super) fn plan(
     annotate(&mut wanted.metadata, OVER_CAPACITY, truncated.then(|| "truncated".into()));
     let same = current.is_some_and(|current| {
         let before = current.subsets.as_deref().unwrap_or_default();
-        // Others may have written the same in another order.
+        // Another client may have written the same content in a different order.
         current.metadata == wanted.metadata
             && (before == subsets || Subsets::read(before).pack().0 == subsets)
     });
@@ -103,7 +104,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Subsets {
     subsets
 }
 
-/// Cuts to the capacity: each subset keeps its share, and what is not ready goes first.
+/// Truncates the subsets proportionally to the capacity, dropping not-ready addresses first.
 fn truncate(subsets: &mut [EndpointSubset]) -> bool {
     let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
     let ready: usize = subsets.iter().map(|subset| count(&subset.addresses)).sum();
@@ -186,7 +187,7 @@ mod tests {
             json!({"x": "y", "endpoints.kubernetes.io/managed-by": "endpoint-controller"})
         );
         assert!(plan(&service(), &pods, Some(&made), None).is_none());
-        // The time of the trigger comes with a change, and makes none.
+        // The trigger time is written along with a change, but does not cause a write by itself.
         let at = Some(Timestamp::UNIX_EPOCH);
         assert!(plan(&service(), &pods, Some(&made), at).is_none());
         let changed = plan(&service(), &pods[1..], Some(&made), at).unwrap();

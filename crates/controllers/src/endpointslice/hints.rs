@@ -1,5 +1,8 @@
-//! Which zones and nodes should use an endpoint: their own (`spec.trafficDistribution`, KEP-4444), or shares by the
-//! processors of the zones (the annotation `service.kubernetes.io/topology-mode: Auto`, KEP-2433).
+//! Topology hints for EndpointSlices, which say which zones and nodes should use an endpoint.
+//!
+//! With `spec.trafficDistribution` (KEP-4444), an endpoint serves its own zone or node. With the annotation
+//! `service.kubernetes.io/topology-mode: Auto` (KEP-2433), endpoints are allocated in proportion to each
+//! zone's CPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +12,11 @@ use api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZon
 use apimachinery::quantity::Quantity;
 use client::{EventType, Key};
 
-/// How much more than its share an endpoint may have to bear.
+/// The fraction by which an endpoint's load may exceed its fair share.
 const OVERLOAD: f64 = 0.2;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// All slices of a Service and family, with what becomes of them.
+/// All slices of one Service and address family, grouped by the planned action.
 #[derive(Debug, Default)]
 pub(super) struct Slices {
     pub(super) create: Vec<EndpointSlice>,
@@ -22,7 +25,7 @@ pub(super) struct Slices {
 }
 
 impl Slices {
-    /// Slices that were right until now are written too if their hints are `wrong`.
+    /// Schedules an update for otherwise unchanged slices whose hints are `wrong`.
     fn recheck(&mut self, mut wrong: impl FnMut(&EndpointSlice) -> bool) {
         let (bad, good) = std::mem::take(&mut self.unchanged).into_iter().partition(|slice| wrong(slice));
         self.unchanged = good;
@@ -52,7 +55,7 @@ fn for_zone(name: &str) -> Option<Vec<ForZone>> {
     Some(vec![ForZone { name: name.into() }])
 }
 
-/// Every endpoint for its own zone, and with `nodes` first for its own node.
+/// Hints every endpoint for its own zone and, with `nodes`, for its own node.
 fn prefer_own(slices: &mut Slices, nodes: bool) {
     let hints = |endpoint: &Endpoint| {
         let for_zones = endpoint.zone.as_ref().and_then(|zone| for_zone(zone));
@@ -76,14 +79,14 @@ struct Allocation {
     desired: f64,
 }
 
-/// What is known about zones, and which Services have shares in them.
+/// The zones' CPU shares and the Services' allocations (upstream's `TopologyCache`).
 #[derive(Debug, Default)]
 pub(super) struct Topology {
-    /// Each zone's share of the processors; `None` if there is one zone only or some node does not say.
+    /// Each zone's share of the CPUs. `None` if there is only one zone, or a node lacks the information.
     shares: Option<BTreeMap<String, f64>>,
-    /// Endpoints for each zone, by Service and family.
+    /// The number of endpoints hinted for each zone, by Service and address family.
     given: BTreeMap<Key, BTreeMap<String, BTreeMap<String, usize>>>,
-    /// Services whose users have been told.
+    /// Services for which an event has been recorded.
     told: BTreeSet<Key>,
 }
 
@@ -91,7 +94,7 @@ pub(super) struct Topology {
 pub(super) type Said = (EventType, &'static str, String);
 
 impl Topology {
-    /// Takes in the nodes, and names the Services whose endpoints would now bear too much.
+    /// Updates the zones' shares from the nodes. Returns the Services whose endpoints are now overloaded.
     pub(super) fn set_nodes(&mut self, nodes: &[Arc<Node>]) -> Vec<Key> {
         self.shares = shares(nodes);
         let overloaded = self.given.iter().filter(|(_, families)| {
@@ -149,7 +152,7 @@ impl Topology {
     }
 }
 
-/// Whether a Service wants its traffic shared out among the zones.
+/// Whether a Service asks for proportional allocation among the zones.
 pub(super) fn asks_for_shares(service: &Service) -> bool {
     let annotations = service.metadata.annotations.as_ref();
     let get = |key: &str| annotations.and_then(|annotations| annotations.get(key));
@@ -179,7 +182,7 @@ fn shares(nodes: &[Arc<Node>]) -> Option<BTreeMap<String, f64>> {
     (zones.len() > 1).then(|| zones.into_iter().map(share).collect())
 }
 
-/// The number of endpoints that a zone needs at least.
+/// The minimum number of endpoints for a zone.
 fn least(share: f64, endpoints: usize) -> usize {
     (share * endpoints as f64 / (1.0 + OVERLOAD)).ceil() as usize
 }
@@ -215,8 +218,8 @@ fn allocate(
     Ok(shares.iter().map(allocation).collect())
 }
 
-/// Gives every zone its share of the endpoints: its own first, then some of zones that have too many. Slices that are
-/// good enough stay as they are.
+/// Allocates each zone its share of the endpoints: its own first, then some from zones with a surplus. Slices
+/// whose hints are acceptable stay unchanged.
 fn share_out(
     slices: &mut Slices,
     shares: Option<&BTreeMap<String, f64>>,
@@ -253,7 +256,7 @@ fn share_out(
     if given.is_empty() { Err("No hints allocated for zones".into()) } else { Ok(given) }
 }
 
-/// The hints of a slice by zone; `None` if they cannot stay.
+/// Counts a slice's hints by zone. `None` if they must be recomputed.
 fn hinted(
     slice: &EndpointSlice,
     given: &BTreeMap<String, usize>,
@@ -274,7 +277,7 @@ fn hinted(
     zones.iter().all(fits).then_some(zones)
 }
 
-/// How many endpoints each zone gives away, and how many others take.
+/// How many endpoints each zone gives away, and how many each receives.
 fn exchange(
     allocations: &BTreeMap<String, Allocation>,
     given: &BTreeMap<String, usize>,

@@ -1,4 +1,5 @@
-//! Keeps each Service's EndpointSlices: at most a hundred endpoints in each, with their conditions and hints.
+//! The EndpointSlice controller. It maintains each Service's slices, with their conditions and hints, and by
+//! default at most a hundred endpoints in each.
 
 mod hints;
 mod plan;
@@ -22,35 +23,36 @@ use hints::Topology;
 use plan::MANAGER;
 
 const BY_SERVICE: &str = "service";
-/// Changes that others make to slices are put right after this time at the earliest.
+/// The minimum delay before reverting another client's change to a slice.
 const OTHERS: Duration = Duration::from_secs(1);
 
-const SYNCS: Metric = Metric::counter("endpoint_slice_controller_syncs", "Looks at Services.");
-const CHANGES: Metric = Metric::counter("endpoint_slice_controller_changes", "Slices that were written.");
+const SYNCS: Metric = Metric::counter("endpoint_slice_controller_syncs", "Number of EndpointSlice syncs.");
+const CHANGES: Metric =
+    Metric::counter("endpoint_slice_controller_changes", "Number of EndpointSlice changes.");
 const ADDED: Metric = Metric::histogram(
     "endpoint_slice_controller_endpoints_added_per_sync",
-    "Endpoints that a look at a Service added.",
+    "Number of endpoints added per Service sync.",
     (2.0, 2.0, 15),
 );
 const REMOVED: Metric = Metric::histogram(
     "endpoint_slice_controller_endpoints_removed_per_sync",
-    "Endpoints that a look at a Service took away.",
+    "Number of endpoints removed per Service sync.",
     (2.0, 2.0, 15),
 );
 const CHANGED: Metric = Metric::bounds(
     "endpoint_slice_controller_endpointslices_changed_per_sync",
-    "Slices that a look at a Service changed.",
+    "Number of EndpointSlices changed per Service sync.",
     &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0],
 );
 const SLICES: Metric = Metric::gauge("endpoint_slice_controller_num_endpoint_slices", "Slices.");
 const ENDPOINTS: Metric = Metric::gauge("endpoint_slice_controller_endpoints_desired", "Endpoints.");
 const WANTED: Metric = Metric::gauge(
     "endpoint_slice_controller_desired_endpoint_slices",
-    "Slices that would do, if all were full.",
+    "Number of EndpointSlices that would exist with perfect packing.",
 );
 const BY_DISTRIBUTION: Metric = Metric::gauge(
     "endpoint_slice_controller_services_count_by_traffic_distribution",
-    "Services that say how their traffic is to be distributed.",
+    "Number of Services that set trafficDistribution.",
 );
 
 pub(crate) fn start(context: &Context) {
@@ -124,12 +126,12 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// Which Services a change of a node concerns.
+/// The Services to sync after a node has changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Concerned {
-    /// A node's zone shows in many slices, and pods may have waited for their node.
+    /// A node's zone appears in many slices, and pods may have been waiting for their node.
     All,
-    /// Those whose hints send too much to some endpoints.
+    /// Services whose hints overload some endpoints.
     Overloaded,
 }
 
@@ -191,7 +193,7 @@ impl Controller {
 
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(service) = self.services.get_key(&key) else {
-            // The slices are the garbage collector's.
+            // The garbage collector deletes the slices.
             self.triggers.forget(&key);
             self.topology().forget(&key, None);
             return Ok(());

@@ -1,4 +1,4 @@
-//! Which slices a Service should have, given its pods and the slices that are there.
+//! Computes the desired EndpointSlices of a Service from its pods and its existing slices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::service_pods::{self, LAST_CHANGE};
 use crate::slices::{Changes, EndpointKey, MANAGED_BY, Ports, SERVICE_NAME, endpoint_key, port_key, same};
 use crate::{owners, pods};
 
-/// This controller, as its slices name it.
+/// The value of the managed-by label on this controller's slices.
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
 
-/// The slices of one family of addresses.
+/// The slices of one address family.
 #[derive(Debug)]
 pub(super) struct Family {
     pub(super) name: &'static str,
@@ -28,17 +28,17 @@ pub(super) struct Family {
     delete: Vec<Arc<EndpointSlice>>,
 }
 
-/// What a Service should have.
+/// The desired slices of a Service.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) families: Vec<Family>,
-    /// Slices of families that the Service has no more.
+    /// Slices of address families that the Service no longer has.
     pub(super) delete: Vec<Arc<EndpointSlice>>,
     /// Pods that were left out because their node is not known (yet), and those nodes.
     pub(super) left_out: Vec<(String, String)>,
 }
 
-/// Endpoints by what makes them the same one.
+/// Endpoints by their identity.
 type Endpoints = BTreeMap<EndpointKey, Endpoint>;
 
 /// `existing` are the slices of this Service that this controller manages; `max` endpoints fit into one.
@@ -51,7 +51,7 @@ pub(super) fn plan(
 ) -> Plan {
     let mut plan = Plan::default();
     let families = families(service);
-    // Those that go already say nothing any more.
+    // Ignore slices that are being deleted.
     let existing: Vec<_> =
         existing.iter().filter(|slice| slice.metadata.deletion_timestamp.is_none()).cloned().collect();
     let gone = existing.iter().filter(|slice| !families.contains(slice.address_type.as_str()));
@@ -74,7 +74,8 @@ pub(super) fn plan(
     plan
 }
 
-/// What to write for a family once its hints are set. `trigger` is when what led to this happened.
+/// The writes for an address family once its hints are set. `trigger` is the time of the change that caused
+/// this sync.
 pub(super) fn changes(service: &Service, family: Family, trigger: Option<Timestamp>) -> Changes {
     let Slices { create, update, .. } = family.slices;
     let mut changes = Changes { create, update, delete: family.delete };
@@ -149,8 +150,9 @@ impl Group<'_> {
         Family { name: self.family, slices, delete }
     }
 
-    /// Changes as few slices as possible: first what is gone goes and what changed changes, then new endpoints
-    /// fill slices that are written anyway, then one that has room for all of them, then new ones.
+    /// Changes as few slices as possible. First, existing endpoints are removed or updated. New endpoints
+    /// then go into slices that are written anyway, then into one slice that fits them all, then into new
+    /// slices.
     fn fill(
         &self,
         there: Vec<Arc<EndpointSlice>>,
@@ -229,7 +231,8 @@ impl Group<'_> {
 
 const RESERVED: [&str; 3] = [SERVICE_NAME, MANAGED_BY, HEADLESS];
 
-/// The labels are the Service's. Those that only slices have do not change by themselves.
+/// Whether the slice has the Service's labels. Reserved labels are ignored, since they do not change by
+/// themselves.
 fn has_labels(slice: &EndpointSlice, labels: &BTreeMap<String, String>) -> bool {
     let free = |labels: &BTreeMap<String, String>| {
         labels
@@ -243,7 +246,7 @@ fn has_labels(slice: &EndpointSlice, labels: &BTreeMap<String, String>) -> bool 
     a == b
 }
 
-/// The Service's labels and those that tell whose and what the slice is.
+/// The Service's labels plus the reserved labels that identify the slice.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);

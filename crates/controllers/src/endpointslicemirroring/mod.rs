@@ -1,5 +1,5 @@
-//! Makes EndpointSlices of the Endpoints that somebody keeps for a Service without a selector, since nobody reads
-//! Endpoints any more.
+//! The EndpointSlice mirroring controller. It mirrors the user-managed Endpoints of a Service without a
+//! selector into EndpointSlices, because consumers no longer read Endpoints.
 
 mod plan;
 
@@ -20,30 +20,30 @@ use plan::MANAGER;
 const BY_SERVICE: &str = "mirrored for";
 
 const CHANGES: Metric =
-    Metric::counter("endpoint_slice_mirroring_controller_changes", "Slices that were written.");
+    Metric::counter("endpoint_slice_mirroring_controller_changes", "Number of EndpointSlice changes.");
 const ADDED: Metric = Metric::histogram(
     "endpoint_slice_mirroring_controller_endpoints_added_per_sync",
-    "Endpoints that a look at Endpoints added.",
+    "Number of endpoints added per Endpoints sync.",
     (2.0, 2.0, 15),
 );
 const UPDATED: Metric = Metric::histogram(
     "endpoint_slice_mirroring_controller_endpoints_updated_per_sync",
-    "Endpoints that a look at Endpoints changed.",
+    "Number of endpoints updated per Endpoints sync.",
     (2.0, 2.0, 15),
 );
 const REMOVED: Metric = Metric::histogram(
     "endpoint_slice_mirroring_controller_endpoints_removed_per_sync",
-    "Endpoints that a look at Endpoints took away.",
+    "Number of endpoints removed per Endpoints sync.",
     (2.0, 2.0, 15),
 );
 const SKIPPED: Metric = Metric::histogram(
     "endpoint_slice_mirroring_controller_addresses_skipped_per_sync",
-    "Addresses that were no addresses, or too many.",
+    "Number of invalid or excess addresses skipped per Endpoints sync.",
     (2.0, 2.0, 15),
 );
 const SYNC_TIME: Metric = Metric::histogram(
     "endpoint_slice_mirroring_controller_endpoints_sync_duration",
-    "How many seconds a look at Endpoints took.",
+    "Duration of an Endpoints sync in seconds.",
     (0.001, 2.0, 15),
 );
 const SLICES: Metric = Metric::gauge("endpoint_slice_mirroring_controller_num_endpoint_slices", "Slices.");
@@ -51,7 +51,7 @@ const ENDPOINTS: Metric =
     Metric::gauge("endpoint_slice_mirroring_controller_endpoints_desired", "Endpoints.");
 const WANTED: Metric = Metric::gauge(
     "endpoint_slice_mirroring_controller_desired_endpoint_slices",
-    "Slices that would do, if all were full.",
+    "Number of EndpointSlices that would exist with perfect packing.",
 );
 
 pub(crate) fn start(context: &Context) {

@@ -1,4 +1,4 @@
-//! The slices that say what an Endpoints object says: one for each family and set of ports.
+//! Computes the slices that mirror an Endpoints object: one per address family and set of ports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,23 +13,23 @@ use crate::service_pods::LAST_CHANGE;
 use crate::slices::{Changes, EndpointKey, MANAGED_BY, Ports, SERVICE_NAME, endpoint_key, port_key, same};
 use crate::subsets::Subsets;
 
-/// This controller, as its slices name it.
+/// The value of the managed-by label on this controller's slices.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Old leader elections keep their state in Endpoints.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Every slice has a copy of the object's labels and annotations: so many bytes at most between them.
+/// The maximum total bytes of labels and annotations, of which every slice has a copy.
 const MOST_COPIED: usize = 16 << 20;
 
 /// What to write, and what could not be mirrored.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) changes: Changes,
-    /// Addresses that are none.
+    /// The number of invalid addresses.
     pub(super) invalid: usize,
-    /// All addresses that were left out.
+    /// The total number of skipped addresses.
     pub(super) skipped: usize,
 }
 
@@ -40,7 +40,7 @@ pub(super) fn is_mirrored(endpoints: &Endpoints) -> bool {
     !skips && !meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEADER))
 }
 
-/// Endpoints by what makes them the same one.
+/// Endpoints by their identity.
 type Wanted = BTreeMap<EndpointKey, Endpoint>;
 
 /// `existing` are this controller's slices of the object; of a subset at most `max` addresses are mirrored.
@@ -116,10 +116,10 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: 
     plan
 }
 
-/// How many slices an object may have; one for each family in any case.
+/// The maximum number of slices for an object. One per address family is always allowed.
 fn most_slices(meta: &ObjectMeta) -> usize {
     let all = meta.labels.iter().chain(&meta.annotations).flatten();
-    // An entry takes some room besides its text.
+    // Each entry has some overhead besides its text.
     let bytes: usize =
         all.filter(|(key, _)| *key != LAST_APPLIED).map(|(key, value)| key.len() + value.len() + 64).sum();
     (MOST_COPIED / bytes.max(1)).max(2)
@@ -271,7 +271,7 @@ mod tests {
         check(&endpoints(json!([])), one, [0, 0, 1]);
         check(&endpoints(json!([[["10.0.0.2"], [], [80]]])), one, [0, 1, 0]);
         check(&endpoints(json!([[[], ["10.0.0.1"], [80]]])), one, [0, 1, 0]);
-        // Other ports or another family make another slice; the old one's name is used again where it can be.
+        // Different ports or a different family need another slice. The old slice is reused where possible.
         let changed = check(&endpoints(json!([[["10.0.0.1"], [], [81]]])), one, [0, 1, 0]);
         assert_eq!(changed.update[0].metadata.name.as_deref(), Some("s-1"));
         check(&endpoints(json!([[["fd00::1"], [], [80]]])), one, [1, 0, 1]);
@@ -290,7 +290,7 @@ mod tests {
         assert!(!is_mirrored(&other));
     }
 
-    /// Each port has an address of its own, and one with a long reference that all have.
+    /// Each port has one address of its own, and all ports share one address with a long target reference.
     #[test]
     fn repetitions_that_are_left_out_count_as_skipped() {
         let subset = |n: i32| json!([[format!("10.0.0.{n}"), "10.0.1.1"], [], [n]]);

@@ -1,4 +1,5 @@
-//! Who owns whom: the synchronous heart of the garbage collector. Events come in, uids to look at come out.
+//! The ownership graph, which is the synchronous core of the garbage collector. It turns events into UIDs to
+//! process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -14,7 +15,7 @@ use crate::observed::Pod;
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) const ORPHAN: &str = "orphan";
 
-/// An object as far as ownership goes. Reads from its metadata.
+/// The ownership data of an object, deserialized from its metadata.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "Read")]
 pub(super) struct Object {
@@ -24,9 +25,9 @@ pub(super) struct Object {
     resource_version: Box<str>,
     owners: Box<[Owner]>,
     pub(super) deleting: bool,
-    /// It is being deleted and waits for what it owns.
+    /// It is being deleted in the foreground, and waits for its dependents.
     pub(super) deleting_dependents: bool,
-    /// It is being deleted and what it owns is to be left alone.
+    /// It is being deleted, and its dependents are to be orphaned.
     pub(super) orphaning: bool,
 }
 
@@ -40,7 +41,7 @@ struct Owner {
     block_owner_deletion: Option<bool>,
 }
 
-/// `PartialObjectMetadata`, but for what nobody here asks for.
+/// `PartialObjectMetadata`, reduced to the fields that the graph needs.
 #[derive(Deserialize)]
 struct Read {
     metadata: Metadata,
@@ -101,7 +102,7 @@ impl From<&ObjectMeta> for Object {
     }
 }
 
-/// What a pod's change is to the graph; `None` if nothing.
+/// Converts a pod event into a graph event. `None` if the change does not affect the graph.
 pub(super) fn of_pod(event: &Event<Pod>) -> Option<Event<Object>> {
     let seen = |pod: &Pod| Arc::new(Object::from(&*pod.metadata));
     Some(match event {
@@ -145,7 +146,8 @@ impl client::Object for Object {
 }
 
 impl Object {
-    /// It is what a reference from a namespace means: one that names it in another place means nothing.
+    /// Whether a reference with this name, from this namespace, can refer to this object. References across
+    /// namespaces are invalid.
     pub(super) fn is_meant(&self, name: &str, namespace: &str) -> bool {
         *self.name == *name && (self.namespace.is_empty() || *self.namespace == *namespace)
     }
@@ -155,7 +157,7 @@ impl Object {
     }
 }
 
-/// An object, which the informer's store has too, and where it is served.
+/// An object, shared with the informer's store, and its resource.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) gvr: Arc<Gvr>,
@@ -170,21 +172,21 @@ impl Deref for Node {
     }
 }
 
-/// Something to look at.
+/// A work queue item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Task {
-    /// Whether this object can or must go.
+    /// Check whether this object can or must be deleted.
     Delete(Arc<str>),
-    /// What this object owns is to be set free.
+    /// Orphan this object's dependents.
     Orphan(Arc<str>),
 }
 
-/// All objects that have a uid, and by owner those that name it, whether the owner is there or not.
+/// All objects by UID, and the dependents of each owner, whether that owner exists or not.
 #[derive(Default)]
 pub(super) struct Graph {
     nodes: BTreeMap<Arc<str>, Node>,
     dependents: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
-    /// Owners that were seen to go, for as long as something names them.
+    /// Owners whose deletion was observed. They are kept while a dependent refers to them.
     gone: BTreeMap<Arc<str>, Node>,
 }
 
@@ -197,7 +199,7 @@ impl Graph {
         self.nodes.len()
     }
 
-    /// An owner that is there, though not in the graph.
+    /// An owner that exists but is not in the graph.
     pub(super) fn unseen<'a>(&self, owners: &'a [(String, Standing)]) -> Option<&'a str> {
         let mut solid = owners.iter().filter(|(_, standing)| *standing == Standing::Solid);
         solid.find(|(uid, _)| !self.nodes.contains_key(&**uid)).map(|(uid, _)| &**uid)
@@ -209,14 +211,14 @@ impl Graph {
         uids.filter_map(|uid| self.nodes.get(uid).cloned()).collect()
     }
 
-    /// Those of them that must go before the owner can.
+    /// The dependents that block the owner's deletion.
     pub(super) fn blocking(&self, uid: &str) -> Vec<Node> {
         let mut dependents = self.dependents(uid);
         dependents.retain(|node| node.blocks(uid));
         dependents
     }
 
-    /// An object was seen.
+    /// Adds or updates an object.
     pub(super) fn put(&mut self, gvr: &Arc<Gvr>, object: &Arc<Object>) -> Vec<Task> {
         let uid = &object.uid;
         if uid.is_empty() {
@@ -226,7 +228,7 @@ impl Graph {
         self.gone.remove(&**uid);
         let before = self.nodes.insert(uid.clone(), Node { gvr: gvr.clone(), object: object.clone() });
         let owners_before = before.as_ref().map(|before| &*before.owners).unwrap_or_default();
-        // An object may name tens of thousands.
+        // An object may have tens of thousands of owner references.
         let had: BTreeSet<&str> = owners_before.iter().map(|o| &*o.uid).collect();
         let has: BTreeSet<&str> = object.owners.iter().map(|o| &*o.uid).collect();
         let blocking = object.owners.iter().filter(|o| o.block_owner_deletion == Some(true));
@@ -245,7 +247,7 @@ impl Graph {
                 continue;
             }
             self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
-            // An owner that is not there, or is on its way out, may mean that this one goes too.
+            // If an owner is missing or being deleted, this object may have to be deleted too.
             let stays = |o: &Node| !o.deleting_dependents && o.is_meant(&owner.name, &object.namespace);
             let leaving = !self.nodes.get(&*owner.uid).is_some_and(stays);
             if leaving && !tasks.contains(&Task::Delete(uid.clone())) {
@@ -259,12 +261,12 @@ impl Graph {
         if object.deleting_dependents && !was(|b| b.deleting_dependents) {
             tasks.extend(self.dependents(uid).into_iter().map(|node| Task::Delete(node.uid.clone())));
             tasks.push(Task::Delete(uid.clone()));
-            // Owners that wait for this one must see that it waits in turn: that may be a circle.
+            // Owners that wait for this object must see that it waits too, because that may form a cycle.
         }
         tasks
     }
 
-    /// An object is gone.
+    /// Records the deletion of an object.
     pub(super) fn deleted(&mut self, uid: &str) -> Vec<Task> {
         if self.dependents.contains_key(uid)
             && let Some(node) = self.nodes.get(uid)
@@ -274,12 +276,12 @@ impl Graph {
         self.remove(uid)
     }
 
-    /// What a reference from a namespace means was seen to go.
+    /// Whether the deletion of the referenced owner was observed.
     pub(super) fn was_deleted(&self, owner: &OwnerReference, namespace: &str) -> bool {
         self.gone.get(owner.uid.as_str()).is_some_and(|node| node.is_meant(&owner.name, namespace))
     }
 
-    /// An object is gone, or is not followed any more.
+    /// Removes an object that was deleted or is no longer watched.
     pub(super) fn remove(&mut self, uid: &str) -> Vec<Task> {
         let mut tasks = Vec::new();
         if let Some(node) = self.nodes.remove(uid) {
@@ -314,30 +316,31 @@ impl Graph {
     }
 }
 
-/// How an owner stands to an object that names it.
+/// The state of an owner, from the point of view of a dependent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// It is there and stays.
+    /// It exists and is not waiting for its dependents.
     Solid,
-    /// It is not there.
+    /// It does not exist.
     Absent,
-    /// It is being deleted and waits for what it owns.
+    /// It is being deleted in the foreground, and waits for its dependents.
     Waiting,
 }
 
-/// What is done about an object, by its owners' standings.
+/// What to do with an object, given the states of its owners.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// Nothing.
+    /// Leave it unchanged.
     Keep,
-    /// It stays, and forgets these owners.
+    /// Keep it, but remove its references to these owners.
     Forget(Vec<String>),
-    /// It goes, with this policy; `unblock` first takes away its hold on its owners, which would make a circle.
+    /// Delete it with this propagation policy. `unblock` first clears `blockOwnerDeletion` on its references,
+    /// to break a cycle.
     Delete { policy: &'static str, unblock: bool },
 }
 
-/// `meta` is the live object's; `owners` are its references with their standings, `dependents` what the graph
-/// says it owns.
+/// Decides what to do with an object. `meta` is the live object's, `owners` are its references with their
+/// states, and `dependents` come from the graph.
 pub(super) fn judge(meta: &ObjectMeta, owners: &[(String, Standing)], dependents: &[Node]) -> Verdict {
     let with =
         |standing: Standing| owners.iter().filter(move |(_, s)| *s == standing).map(|(uid, _)| uid.clone());
@@ -366,7 +369,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// As it comes from the server.
+    /// The object as deserialized from a response.
     fn object(meta: &ObjectMeta) -> Arc<Object> {
         tree::from_value::<Object>(json!({"metadata": meta})).unwrap().into()
     }
@@ -433,7 +436,7 @@ mod tests {
         check(&[("a", Standing::Solid), ("b", Standing::Absent)], None);
     }
 
-    /// The subjects of upstream's `TestConflictingData`.
+    /// Cases from upstream's `TestConflictingData`.
     #[test]
     fn references_into_other_namespaces() {
         let check = |owner: &str, dependent: &str, named: &str, expect: usize| {
@@ -455,7 +458,7 @@ mod tests {
         check("n", "n", "other", 1);
     }
 
-    /// `+uid:owner,owner!:finalizer` sees, `-uid` removes.
+    /// `+uid:owner,owner!:finalizer` adds an object, and `-uid` removes it.
     fn check(events: &[&str], expect: &[&str]) {
         let mut graph = Graph::default();
         let gvr = Arc::new(Gvr::new("", "v1", "things"));
@@ -482,7 +485,7 @@ mod tests {
         assert_eq!(text, expect, "{events:?}");
     }
 
-    /// The subjects of upstream's `TestProcessEvent`.
+    /// Cases from upstream's `TestProcessEvent`.
     #[test]
     fn what_events_lead_to() {
         check(&["+a", "+b:a"], &[]);

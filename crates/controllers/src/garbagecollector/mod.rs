@@ -1,5 +1,5 @@
-//! Deletes what nobody owns any more: watches the metadata of every kind, keeps the graph of owners, and
-//! carries out background, foreground and orphaning deletion.
+//! The garbage collector, which deletes objects whose owners are gone. It watches the metadata of every kind,
+//! maintains the ownership graph, and carries out background, foreground and orphaning deletion.
 
 mod graph;
 mod questions;
@@ -25,19 +25,19 @@ use crate::{Error, Result};
 use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, Standing, Task, Verdict, judge};
 use questions::Questions;
 
-/// New kinds are looked for this often.
+/// How often discovery runs to find new kinds.
 const DISCOVER: Duration = Duration::from_secs(30);
-/// So long the start waits for kinds that do not list.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// What comes without its owner stays so long. A controller that has not heard of the owner's end makes it again at once, and
-/// nothing else would slow the two down.
+/// How long startup waits for informers to sync.
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before deleting a new dependent of a deleted owner. A controller that has not yet seen the
+/// owner's deletion recreates the dependent at once, and nothing else would slow that loop down.
 const REPRIEVE: Duration = Duration::from_millis(500);
-/// So many absent owners are remembered.
+/// The capacity of the cache of absent owners.
 const ABSENT: usize = 500;
 
 const FAILED: Metric = Metric::counter(
     "garbagecollector_controller_resources_sync_error_total",
-    "How often it could not be found out what kinds there are.",
+    "Number of failed resource discoveries.",
 );
 
 pub(crate) fn start(context: &Context) {
@@ -52,7 +52,8 @@ pub(crate) fn start(context: &Context) {
         absent: Mutex::default(),
         questions: Questions::default(),
     });
-    // There are more pods than anything else, and other controllers follow them anyway.
+    // Reuse the shared pod informer: pods are the most numerous kind, and other controllers watch them
+    // anyway.
     let (pods, this) = (Arc::new(Pod::gvr()), controller.clone());
     lock(&controller.followed).insert(Pod::gvr());
     context.informers.get::<Pod>().add_handler(move |event| {
@@ -60,17 +61,17 @@ pub(crate) fn start(context: &Context) {
             this.changed(&pods, &event);
         }
     });
-    // Informers of its own, so that one kind that cannot be listed holds up nobody else; under the identity of
-    // all informers.
+    // Use separate informers, so that a kind that cannot be listed blocks no other controller. They use the
+    // same identity as the shared informers.
     let informers = SharedInformers::new(context.informers.client().clone(), context.entropy.clone());
     let run = context.clone();
     context.spawn(async move {
         controller.follow(&informers, &run).await;
-        let synced = tokio::time::timeout(PATIENCE, informers.wait_for_sync(&run.shutdown)).await;
+        let synced = tokio::time::timeout(INITIAL_SYNC_TIMEOUT, informers.wait_for_sync(&run.shutdown)).await;
         if synced.is_err() {
-            tracing::warn!("some kinds do not list; collecting garbage without them");
+            tracing::warn!("some resources cannot be listed; collecting garbage without them");
         }
-        tracing::debug!(objects = controller.graph().len(), "the graph of owners is built");
+        tracing::debug!(objects = controller.graph().len(), "built the ownership graph");
         let (queue, this) = (controller.queue.clone(), controller.clone());
         let workers = run.config.concurrency.gc;
         run.work("garbage_collector_attempt_to_delete", &queue, workers, move |task| {
@@ -91,34 +92,36 @@ struct Controller {
     queue: WorkQueue<Task>,
     /// Resources by apiVersion and kind.
     kinds: Mutex<BTreeMap<(String, String), ApiResource>>,
-    /// Those of them that have an informer.
+    /// The resources that have an informer.
     followed: Mutex<BTreeSet<Gvr>>,
     absent: Mutex<Absent>,
     questions: Questions,
 }
 
-/// An owner's resource, uid, namespace and name: who names an owner as of another kind says nothing of the real one.
+/// An owner's resource, UID, namespace and name. A reference with the wrong kind must not affect the real
+/// owner's entry.
 type Place = (Gvr, String, String, String);
 
-/// Owners that were not there when asked for: they never come back, uids are used once.
+/// A cache of owners that a lookup did not find. They cannot return, because UIDs are never reused.
 #[derive(Default)]
 struct Absent {
     known: BTreeSet<Place>,
 }
 
-/// Each object once, in the version that the server prefers.
+/// Whether to watch a resource. Each is watched once, in the server's preferred version.
 fn is_followed(resource: &ApiResource) -> bool {
     let can = ["list", "watch", "delete"].iter().all(|verb| resource.can(verb));
     let events = resource.gvr.resource == "events" && matches!(&*resource.gvr.group, "" | "events.k8s.io");
     resource.preferred && can && !events
 }
 
-/// The same objects, in whatever version.
+/// Whether both are the same resource, in any version.
 fn is_same(one: &Gvr, other: &Gvr) -> bool {
     one.group == other.group && one.resource == other.resource
 }
 
-/// The object is not there. A 404 that does not name it is about its version, which may have given way to another.
+/// Whether the error means that the object does not exist. A 404 that does not name the object is about its
+/// API version, which may have been replaced.
 fn is_missing(error: &client::Error, name: &str) -> bool {
     let details = error.status().and_then(|status| status.details.as_ref());
     error.is_not_found() && details.is_some_and(|details| details.name == name)
@@ -137,7 +140,7 @@ impl Controller {
         tasks.into_iter().for_each(|task| self.queue.add(task));
     }
 
-    /// Finds what kinds there are and follows those that can be listed, watched and deleted.
+    /// Runs discovery, and watches the resources that support list, watch and delete.
     async fn follow(self: &Arc<Self>, informers: &SharedInformers, context: &Context) {
         let Discovered { resources, failed } = loop {
             match self.client.discover_all().await {
@@ -157,7 +160,7 @@ impl Controller {
             kinds.retain(|_, resource| unclear(&resource.gvr));
             for resource in resources {
                 let version = resource.gvr.group_version().to_string();
-                // Upstream understands an owner's kind in small letters too.
+                // Upstream also accepts an owner's kind in lower case.
                 kinds
                     .entry((version.clone(), resource.kind.to_lowercase()))
                     .or_insert_with(|| resource.clone());
@@ -167,8 +170,8 @@ impl Controller {
             let gone: Vec<Gvr> =
                 followed.iter().filter(|gvr| !wanted.contains(gvr) && !unclear(gvr)).cloned().collect();
             followed.retain(|gvr| !gone.contains(gvr));
-            // One that is followed in a version of which nothing is known for now gets no second informer: the end of
-            // that would take the objects from the graph.
+            // A resource that is watched in a version whose discovery currently fails gets no second
+            // informer. Stopping that informer would remove the objects from the graph.
             let is_new = |gvr: &&Gvr| !followed.iter().any(|other| is_same(gvr, other));
             let fresh: Vec<Gvr> = wanted.difference(&followed).filter(is_new).cloned().collect();
             followed.extend(fresh.iter().cloned());
@@ -179,7 +182,7 @@ impl Controller {
             informers.forget(&gvr);
             match fresh.iter().find(|other| is_same(other, &gvr)).cloned() {
                 Some(other) => drop(replaced.insert(other, gvr)),
-                // Should the kind come back, what these owned is judged then.
+                // If the kind returns, the dependents of these objects are checked then.
                 None => self.forget(&gvr),
             }
         }
@@ -188,7 +191,8 @@ impl Controller {
             let informer = informers.metadata::<Object>(&gvr);
             let gvr = Arc::new(gvr);
             if let Some(before) = replaced.remove(&*gvr) {
-                // The other version's informer tells of the same objects; what it does not know has gone meanwhile.
+                // The other version's informer reports the same objects. Those that it lacks were deleted
+                // meanwhile.
                 let (this, informer, until) = (self.clone(), informer.clone(), context.shutdown.clone());
                 context.spawn(async move {
                     if informer.wait_for_sync(&until).await {
@@ -201,7 +205,7 @@ impl Controller {
         informers.start(&context.shutdown);
     }
 
-    /// Takes the objects of a resource from the graph.
+    /// Removes the objects of a resource from the graph.
     fn forget(&self, gvr: &Gvr) {
         let mut graph = self.graph();
         let tasks = graph.of(gvr).iter().flat_map(|uid| graph.remove(uid)).collect();
@@ -228,17 +232,21 @@ impl Controller {
             Task::Delete(uid) => self.delete(uid).await,
             Task::Orphan(uid) => self.orphan(uid).await,
         };
-        tracing::debug!(?task, seconds = begun.elapsed().as_secs_f64(), "garbage looked at");
+        tracing::debug!(
+            ?task,
+            seconds = begun.elapsed().as_secs_f64(),
+            "processed a garbage collection item"
+        );
         answer
     }
 
-    /// The object as it is now; `None` if it is gone or another one has its name.
+    /// Reads the live object. `None` if it is gone or was replaced by another with the same name.
     async fn live(&self, uid: &str, node: &Node) -> Result<Option<ObjectMeta>> {
         match self.client.dynamic(&node.gvr).get_metadata(&node.namespace, &node.name).await {
             Ok(object) if object.metadata.uid.as_deref() == Some(uid) => Ok(Some(object.metadata)),
             Ok(_) => Ok(None),
             Err(error) if is_missing(&error, &node.name) => Ok(None),
-            Err(error) => Err(error).doing(|| format!("looking at {} {}", node.gvr.resource, node.name)),
+            Err(error) => Err(error).doing(|| format!("getting {} {}", node.gvr.resource, node.name)),
         }
     }
 
@@ -249,7 +257,7 @@ impl Controller {
         }
         let asked = Instant::now();
         let Some(meta) = self.live(uid, &node).await? else {
-            // The informer will say so as well; what depends on it need not wait for that.
+            // The informer will report this too, but the dependents need not wait for it.
             let tasks = self.graph().deleted(uid);
             self.queue_all(tasks);
             return Ok(());
@@ -260,7 +268,7 @@ impl Controller {
                 return self.remove_finalizer(&node, &meta, FOREGROUND).await;
             }
             let waiting = blocking.into_iter().filter(|dependent| !dependent.deleting_dependents);
-            // Those that were there when the deletion began are queued already.
+            // Dependents that existed when the deletion began are already queued.
             waiting.for_each(|dependent| self.queue.add_after(Task::Delete(dependent.uid.clone()), REPRIEVE));
             return Ok(());
         }
@@ -289,7 +297,8 @@ impl Controller {
                     propagation_policy: Some(policy.into()),
                     preconditions: Some(Preconditions {
                         uid: Some(uid.to_owned()),
-                        // What was judged is this state; unblocking has just changed it.
+                        // The decision applies to this resourceVersion, unless unblocking has just changed
+                        // it.
                         resource_version: meta.resource_version.clone().filter(|_| !unblock),
                     }),
                     ..DeleteOptions::default()
@@ -303,7 +312,8 @@ impl Controller {
         }
     }
 
-    /// Of an owner that no informer has shown, none will say that it is gone: what it holds has to be looked at again.
+    /// Fails if an owner exists that no informer has shown. No event may report its deletion, so its
+    /// dependent must be checked again.
     fn have_been_seen(&self, owners: &[(String, Standing)]) -> Result<()> {
         match self.graph().unseen(owners) {
             Some(owner) => Err(Error::Expected(format!("owner {owner} has not been seen yet"))),
@@ -311,8 +321,8 @@ impl Controller {
         }
     }
 
-    /// How an owner stands; `None` if nothing can be said and the object is best left alone. `usual` is how long the
-    /// answer about the object took.
+    /// The state of an owner. `None` if it cannot be determined and the object should be left alone. `usual`
+    /// is the latency of the request for the object.
     async fn standing(
         &self,
         uid: &str,
@@ -339,7 +349,7 @@ impl Controller {
             && known.gvr.resource == resource.gvr.resource
             && !known.deleting_dependents
         {
-            // When it goes after all, its removal brings this object here again.
+            // If the owner is deleted later, its removal requeues this object.
             return Ok(Some(Standing::Solid));
         }
         let place = (resource.gvr.clone(), owner.uid.clone(), namespace.clone(), owner.name.clone());
@@ -354,7 +364,7 @@ impl Controller {
                 Ok(Some(if waits { Standing::Waiting } else { Standing::Solid }))
             }
             Err(error) if !error.is_not_found() => {
-                Err(error).doing(|| format!("looking for owner {} {}", owner.kind, owner.name))
+                Err(error).doing(|| format!("getting owner {} {}", owner.kind, owner.name))
             }
             Err(error) if !is_missing(&error, &owner.name) => self.unserved(node, owner),
             _ => {
@@ -368,7 +378,8 @@ impl Controller {
         }
     }
 
-    /// An owner that cannot be asked for is gone only if it was seen to go, as the objects of a definition do before it.
+    /// An owner whose kind is not served counts as gone only if its deletion was observed, as happens to
+    /// custom resources before their CRD is removed.
     fn unserved(&self, node: &Node, owner: &OwnerReference) -> Result<Option<Standing>> {
         if self.graph().was_deleted(owner, &node.namespace) {
             return Ok(Some(Standing::Absent));
@@ -376,7 +387,8 @@ impl Controller {
         Err(Error::Expected(format!("kind {} of {} is not known", owner.kind, owner.api_version)))
     }
 
-    /// An owner in another namespace is none, which whoever wrote the reference may not know.
+    /// Records an event about an owner in another namespace. Such a reference is invalid, which its author
+    /// may not know.
     fn tell_of_stray(&self, uid: &str, node: &Node, owner: &OwnerReference) {
         let kinds = lock(&self.kinds);
         let found = kinds.iter().find(|(_, resource)| resource.gvr == *node.gvr);
@@ -412,7 +424,7 @@ impl Controller {
         }
     }
 
-    /// Rewrites an object's owner references; those for which `map` answers nothing go.
+    /// Rewrites an object's owner references, dropping those for which `map` returns `None`.
     async fn set_owners(
         &self,
         node: &Node,
@@ -438,8 +450,8 @@ impl Controller {
         self.patch(node, meta, "finalizers", finalizers).await
     }
 
-    /// Lists in metadata are replaced whole, so the change holds only for the state that was seen. A JSON
-    /// merge patch is what custom resources understand too.
+    /// Patches a list in the metadata. Lists are replaced whole, so the patch is conditional on the observed
+    /// state. It is a JSON merge patch, because custom resources support that too.
     async fn patch(&self, node: &Node, meta: &ObjectMeta, field: &str, value: Value) -> Result<()> {
         let mut change = json!({"metadata": {"resourceVersion": meta.resource_version, "uid": meta.uid}});
         change["metadata"][field] = value;

@@ -1,5 +1,5 @@
-//! Owners that the server is being asked about. One behind a conversion webhook that does not answer is to hold one
-//! worker, not one for each of its dependents.
+//! Tracks in-flight owner lookups. An owner behind an unresponsive conversion webhook should block one
+//! worker, not one per dependent.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,31 +11,31 @@ use tokio_util::sync::CancellationToken;
 use super::{Place, lock};
 use crate::{Error, Result};
 
-/// So long after a question was put, others wait for its end,
+/// The base time for which other workers wait for an in-flight lookup.
 const WAIT: Duration = Duration::from_secs(1);
-/// and for the time of so many usual answers. Else on a slow server every question would be overdue, and the dependents of
-/// an owner that waits for them would go one by one.
+/// They also wait this multiple of the usual request latency. Otherwise every lookup on a slow server would
+/// be overdue, and the dependents of a waiting owner would be deleted one by one.
 const ANSWERS: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct Questions {
-    /// When each was put, and what tells of its end.
+    /// The start time of each lookup, and a token that signals its end.
     open: Mutex<BTreeMap<Place, (Instant, CancellationToken)>>,
 }
 
-/// Open until it is dropped.
+/// A lookup, which is in flight until this is dropped.
 pub(super) struct Question<'a> {
     all: &'a Questions,
     place: &'a Place,
 }
 
 impl Questions {
-    /// Opens a question, or waits for the end of the one that is open; `None` then. Who has waited may ask without
-    /// waiting again: else the dependents of an owner that is there would go one by one. `usual` is how long the server
-    /// has just taken for another answer.
+    /// Starts a lookup, or waits for the one in flight and returns `None`. A caller that has waited may send
+    /// its request without waiting again. Otherwise the dependents of an existing owner would be processed
+    /// one by one. `usual` is the latency of a recent request.
     ///
     /// # Errors
-    /// The one that is open is overdue.
+    /// The lookup in flight is overdue.
     pub(super) async fn open<'a>(
         &'a self,
         place: &'a Place,
@@ -51,7 +51,7 @@ impl Questions {
         };
         match timeout_at(put + WAIT + usual * ANSWERS, ended.cancelled()).await {
             Ok(()) => Ok(None),
-            Err(_) => Err(Error::Expected(format!("there is no answer about owner {} yet", place.3))),
+            Err(_) => Err(Error::Expected(format!("the lookup of owner {} is still in flight", place.3))),
         }
     }
 }

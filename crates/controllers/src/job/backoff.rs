@@ -1,4 +1,4 @@
-//! How long a Job waits before it replaces pods that failed.
+//! The back-off before a Job replaces failed pods.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use super::facts;
 use crate::observed::{Container, Pod};
 use crate::pods;
 
-/// After the first failure, doubled by every further one up to the longest.
+/// The delay after the first failure. Each further failure doubles it, up to the maximum.
 const SHORTEST: Duration = Duration::from_secs(10);
 const LONGEST: Duration = Duration::from_secs(10 * 60);
 
-/// The failures of a Job since a pod last succeeded. They are kept in memory alone: after a restart the delay
-/// begins anew.
+/// The failures of a Job since a pod last succeeded. They are kept only in memory, so a restart resets the
+/// back-off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Failures {
     pub(crate) count: i32,
@@ -21,7 +21,7 @@ pub(crate) struct Failures {
 }
 
 impl Failures {
-    /// With pods that have ended since.
+    /// Adds the pods that have finished since.
     pub(crate) fn and(self, succeeded: &[&Pod], failed: &[&Pod]) -> Failures {
         let success = succeeded.iter().map(|pod| ended_at(pod)).max();
         let before = if success.is_some() { Failures::default() } else { self };
@@ -31,7 +31,7 @@ impl Failures {
         Failures { count, last: since.into_iter().max().or(before.last) }
     }
 
-    /// How long to wait still.
+    /// The remaining back-off.
     pub(crate) fn wait(self, now: Timestamp) -> Duration {
         let (Some(last), 1..) = (self.last, self.count) else { return Duration::ZERO };
         let doubled = 2u32.saturating_pow(u32::try_from(self.count - 1).unwrap_or_default());
@@ -41,15 +41,15 @@ impl Failures {
     }
 }
 
-/// How long an index waits whose last pod failed (KEP-3850).
+/// The remaining back-off of an index whose last pod failed (KEP-3850).
 pub(crate) fn wait_of_index(last_failed: &Pod, now: Timestamp) -> Duration {
     let (counted, ignored) = facts::earlier_failures(last_failed);
     let count = counted.saturating_add(ignored).saturating_add(1);
     Failures { count, last: Some(ended_at(last_failed)) }.wait(now)
 }
 
-/// When a pod ended: its last container, else when it stopped being ready, else when its deletion was asked for,
-/// else when it was made.
+/// When a pod finished: the time its last container terminated, or else when it stopped being ready, when its
+/// deletion was requested, or when it was created.
 pub(crate) fn ended_at(pod: &Pod) -> Timestamp {
     let ready = pods::condition(pod.status.as_ref(), "Ready").filter(|ready| ready.is("False"));
     let unready = || ready?.last_transition_time.as_ref().map(|time| time.0);
@@ -61,7 +61,7 @@ pub(crate) fn ended_at(pod: &Pod) -> Timestamp {
     containers_ended(pod).or_else(unready).or_else(deleted).or_else(created).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// `None` as long as a container has not ended; sidecars end after the others.
+/// `None` while any container has not terminated. Sidecars terminate after the others.
 fn containers_ended(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     let inits = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
@@ -100,7 +100,7 @@ mod tests {
         json!({"name": name, "state": state, "image": "", "imageID": "", "ready": false, "restartCount": 0})
     }
 
-    /// The subjects of upstream's `TestNewBackoffRecord`.
+    /// Cases from upstream's `TestNewBackoffRecord`.
     #[test]
     fn records() {
         let check = |before: (i32, i64), succeeded: &[i64], failed: &[i64], expect: (i32, i64)| {
@@ -121,7 +121,7 @@ mod tests {
         check((2, 50), &[60, 62], &[61, 63, 65], (2, 65));
     }
 
-    /// The subjects of upstream's `TestGetRemainingBackoffTime`.
+    /// Cases from upstream's `TestGetRemainingBackoffTime`.
     #[test]
     fn waits() {
         let check = |count: i32, since: i64, expect: u64| {
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(failed(json!({(facts::FAILURES): "-7", (facts::IGNORED_FAILURES): "x"})), 10);
     }
 
-    /// The subjects of upstream's `TestGetFinishedTime`.
+    /// Cases from upstream's `TestGetFinishedTime`.
     #[test]
     fn ends() {
         let check =

@@ -1,8 +1,8 @@
-//! The status of a Job, and how every pod gets into it exactly once.
+//! Computes a Job's status, counting every pod exactly once.
 //!
-//! A pod that has ended keeps its finalizer until a written status names its uid among the uncounted ones (or its
-//! index among the completed ones); then the finalizer goes; then the uid becomes part of a number. Whatever
-//! happens between two of these steps, the next sync sees which of them are done.
+//! A finished pod keeps its finalizer until a written status lists its UID in `uncountedTerminatedPods` (or
+//! its index as completed). Then the finalizer is removed, and finally the UID is replaced by an increment of
+//! the counter. If a sync is interrupted between these steps, the next one can tell which are done.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::context::{uid, unless_zero, whole_seconds};
 use crate::observed::Pod;
 use crate::pods;
 
-/// So many uids at most stand in a status at a time, which keeps them below 20 KB.
+/// The maximum number of UIDs in a status, which keeps them below 20 KB.
 const MAX_UNCOUNTED: usize = 500;
 
-/// How far a plan's change of pods has come.
+/// The pod creations and deletions that were carried out.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Done {
     pub(crate) created: i32,
     pub(crate) deleted: i32,
-    /// Of those deleted.
+    /// How many of the deleted pods were ready.
     pub(crate) ready: i32,
 }
 
@@ -34,17 +34,17 @@ pub(crate) struct Done {
 #[derive(Clone, Debug)]
 pub(crate) struct Count {
     pub(crate) status: JobStatus,
-    /// Pods whose finalizer goes once the status is written.
+    /// Pods whose finalizer is removed once the status is written.
     pub(crate) release: Vec<Arc<Pod>>,
     /// The Job was suspended or resumed: reason and message of the event.
     pub(crate) event: Option<(&'static str, &'static str)>,
     /// The uids of pods that still have their finalizer.
     tracked: BTreeSet<String>,
-    /// How the Job ends once everything is counted.
+    /// The Job's final condition, to be set once all pods are counted.
     end: Option<JobCondition>,
 }
 
-/// The status after the pods were changed, with what has ended since the last one.
+/// Computes the status after the pod creations and deletions, including newly finished pods.
 pub(crate) fn count(seen: &Seen<'_>, plan: &Plan, done: Done, now: Timestamp) -> Count {
     let spec = seen.spec;
     let mut status = seen.status.clone();
@@ -56,7 +56,7 @@ pub(crate) fn count(seen: &Seen<'_>, plan: &Plan, done: Done, now: Timestamp) ->
     status.terminating = Some(plan.terminating + done.deleted);
     let (mut end, mut event) = (plan.end.clone(), None);
     if let Change::Stop(_) = plan.change {
-        // Pods that are not deleted yet, or not even seen, would be left behind.
+        // Pods that are not yet deleted, or not yet observed, would be left behind.
         if active > 0 || !seen.settled {
             end = None;
         }
@@ -84,7 +84,7 @@ pub(crate) fn count(seen: &Seen<'_>, plan: &Plan, done: Done, now: Timestamp) ->
     count
 }
 
-/// Says whether the Job is suspended; a Job that is resumed starts anew.
+/// Sets the Suspended condition. Resuming a Job resets its start time.
 fn rest(status: &mut JobStatus, suspended: bool, now: Timestamp) -> Option<(&'static str, &'static str)> {
     let (value, reason, event, message) = match suspended {
         true => ("True", "JobSuspended", "Suspended", "Job suspended"),
@@ -98,7 +98,7 @@ fn rest(status: &mut JobStatus, suspended: bool, now: Timestamp) -> Option<(&'st
     Some((event, message))
 }
 
-/// Adds or changes a condition; one that never held is not added to say so.
+/// Adds or updates a condition. A false condition is not added if there was none.
 fn set(conditions: &mut Option<Vec<JobCondition>>, wanted: JobCondition) -> bool {
     let list = conditions.get_or_insert_default();
     let changed = match list.iter_mut().find(|condition| condition.type_ == wanted.type_) {
@@ -123,7 +123,8 @@ fn set(conditions: &mut Option<Vec<JobCondition>>, wanted: JobCondition) -> bool
 }
 
 impl Count {
-    /// Makes numbers of the uids whose pods have no finalizer any more: these, and others before.
+    /// Moves UIDs into the counters for pods that no longer have the finalizer, including the `released`
+    /// ones.
     pub(crate) fn settle(&mut self, released: &BTreeSet<String>) {
         self.tracked.retain(|uid| !released.contains(uid));
         let status = &mut self.status;
@@ -140,7 +141,8 @@ impl Count {
         }
     }
 
-    /// Takes in pods that have ended, or that the end of the Job ends. False if some are left for the next sync.
+    /// Records pods that have finished, or that the Job's end terminates. Returns false if some are left for
+    /// the next sync.
     fn take_in(&mut self, seen: &Seen<'_>, plan: &Plan) -> bool {
         let spec = seen.spec;
         let mut pods: Vec<&Arc<Pod>> =
@@ -149,7 +151,7 @@ impl Count {
             pods.sort_by_key(|pod| index(&pod.metadata));
         }
         let deleted = seen.job.metadata.deletion_timestamp.is_some();
-        // Pods that are stopped because the Job has failed have failed too.
+        // Pods that are stopped because the Job has failed count as failed too.
         let fails = self.end.as_ref().is_some_and(|end| end.type_ != "SuccessCriteriaMet");
         let uncounted = self.status.uncounted_terminated_pods.get_or_insert_default();
         let mut succeeded = uncounted.succeeded.take().unwrap_or_default();
@@ -162,7 +164,7 @@ impl Count {
             let (has_succeeded, has_failed) = (pods::phase(pod) == "Succeeded", has_failed(spec, pod));
             let by_index = plan.indexes.as_ref();
             let index = by_index.and_then(|by_index| index_below(pod, by_index.completions));
-            // Its successor takes the number of failures from it.
+            // Its replacement inherits the failure count from it.
             let awaited = by_index.zip(index).and_then(|(by_index, index)| by_index.last_failed.get(&index));
             let awaited = awaited.is_some_and(|last| last.metadata.uid == pod.metadata.uid);
             if !(deleted || self.end.is_some() || has_succeeded || has_failed && !awaited) {
@@ -194,7 +196,8 @@ impl Count {
         all
     }
 
-    /// Writes down how the Job will end, before anything that shows it is let go.
+    /// Records the interim condition (FailureTarget or SuccessCriteriaMet) before the pods that caused it
+    /// lose their finalizers.
     fn announce(&mut self, now: Timestamp) {
         let Some(end) = &mut self.end else { return };
         let last = match end.type_.as_str() {
@@ -209,7 +212,7 @@ impl Count {
         *end = condition(last, &text(&end.reason), &text(&end.message), now);
     }
 
-    /// Ends the Job if nothing of it is left to be counted. Answers the condition that it has ended with.
+    /// Finishes the Job if no pod is left to count. Returns its final condition.
     pub(crate) fn finish(&mut self, now: Timestamp) -> Option<JobCondition> {
         let uncounted = self.status.uncounted_terminated_pods.as_ref();
         let left = uncounted.is_some_and(|pods| pods.succeeded.is_some() || pods.failed.is_some());

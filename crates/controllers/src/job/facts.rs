@@ -1,4 +1,4 @@
-//! What a Job's spec says and what its pods carry, with what holds where nothing is said.
+//! Accessors for a Job's spec and for its pods' labels and annotations, with their defaults.
 
 use api::batch::v1::{JobCondition, JobStatus};
 use api::meta::v1::ObjectMeta;
@@ -7,23 +7,23 @@ use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::{Job, JobSpec};
 
-/// Keeps a pod until its end has been counted.
+/// The finalizer that keeps a pod until it has been counted.
 pub(crate) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 /// The completion index, as annotation and as label.
 pub(crate) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// How often pods of this index have failed before, where an index has a limit.
+/// The number of earlier failures of this index, with `backoffLimitPerIndex`.
 pub(crate) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-/// The same for failures that the pod failure policy ignores: they count for the delay alone.
+/// The number of earlier failures that the pod failure policy ignores. They count only for the back-off.
 pub(crate) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 /// The value of `spec.managedBy` that means this controller.
 const THIS_CONTROLLER: &str = "kubernetes.io/job-controller";
 
-/// A condition of a Job that holds.
+/// The condition of this type, if it is true.
 pub(crate) fn true_condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|condition| condition.type_ == kind && condition.status == "True")
 }
 
-/// The condition that says how a Job has ended, if it has.
+/// The Job's terminal condition, if it has finished.
 pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     let ends = |condition: &&JobCondition| {
         matches!(condition.type_.as_str(), "Complete" | "Failed") && condition.status == "True"
@@ -31,7 +31,7 @@ pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     job.status.as_ref()?.conditions.iter().flatten().find(ends)
 }
 
-/// The external controller that looks after a Job instead of this one (KEP-4368).
+/// The external controller that manages the Job instead of this one (KEP-4368).
 pub(crate) fn managed_elsewhere(job: &Job) -> Option<&str> {
     job.spec.as_ref()?.managed_by.as_deref().filter(|manager| *manager != THIS_CONTROLLER)
 }
@@ -46,12 +46,12 @@ pub(crate) fn suspended(spec: &JobSpec) -> bool {
     spec.suspend == Some(true)
 }
 
-/// A pod is replaced once it has ended, not as soon as it is being deleted (KEP-3939).
+/// Whether a pod is replaced only once it has terminated, not as soon as it is being deleted (KEP-3939).
 pub(crate) fn replaces_only_failed(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// A pod that counts as a failure: it has failed, or is being deleted and is to be replaced at once.
+/// Whether a pod counts as failed: it has failed, or is being deleted and is replaced at once.
 pub(crate) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     match pods::phase(pod) {
         "Failed" => true,
@@ -60,7 +60,7 @@ pub(crate) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     }
 }
 
-/// Its end has not been counted yet, or it has not ended.
+/// Whether the pod still has the tracking finalizer, and so has not been counted.
 pub(crate) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
@@ -70,12 +70,12 @@ pub(crate) fn index(pod: &ObjectMeta) -> Option<i32> {
     annotation(pod, INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
-/// The completion index, if the Job has that one (still).
+/// The completion index, if it is (still) in the Job's range.
 pub(crate) fn index_below(pod: &Pod, completions: i32) -> Option<i32> {
     index(&pod.metadata).filter(|index| *index < completions)
 }
 
-/// How often pods of the same index have failed before this one: counted, and ignored.
+/// The counted and the ignored failures of earlier pods with the same index.
 pub(crate) fn earlier_failures(pod: &Pod) -> (i32, i32) {
     let number = |key| annotation(&pod.metadata, key).and_then(|text| text.parse().ok()).unwrap_or(0).max(0);
     (number(FAILURES), number(IGNORED_FAILURES))

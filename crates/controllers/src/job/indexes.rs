@@ -7,8 +7,8 @@ use std::fmt;
 pub(crate) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Reads `1,3-5`. What cannot be read is passed over, and so is what is not below `completions`: a Job may
-    /// have been scaled down.
+    /// Parses `1,3-5`. It skips invalid parts, and indexes not below `completions`, because the Job may have
+    /// been scaled down.
     pub(crate) fn parse(text: &str, completions: i32) -> Indexes {
         let mut found = Indexes::default();
         for part in text.split(',') {
@@ -30,7 +30,6 @@ impl Indexes {
         found
     }
 
-    /// All that are in either.
     pub(crate) fn union(&self, other: &Indexes) -> Indexes {
         let mut all: Vec<(i32, i32)> = self.0.iter().chain(&other.0).copied().collect();
         all.sort_unstable();
@@ -44,23 +43,21 @@ impl Indexes {
         Indexes(merged)
     }
 
-    /// How many there are.
+    /// The number of indexes.
     pub(crate) fn total(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// Whether there are none.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether one is among them.
     pub(crate) fn contains(&self, index: i32) -> bool {
         let place = self.0.partition_point(|(_, last)| *last < index);
         self.0.get(place).is_some_and(|(first, _)| *first <= index)
     }
 
-    /// How many are in both.
+    /// The size of the intersection.
     pub(crate) fn common(&self, other: &Indexes) -> i32 {
         let (mut a, mut b) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut common = 0;
@@ -75,7 +72,7 @@ impl Indexes {
         common
     }
 
-    /// The first `count` below `completions` that are not among them.
+    /// The first `count` indexes below `completions` that are not in the set.
     pub(crate) fn missing(&self, count: usize, completions: i32) -> Vec<i32> {
         // A pod's annotation may name any index.
         let ends = self.0.iter().map(|(_, last)| last.saturating_add(1));
@@ -146,7 +143,7 @@ mod tests {
         assert_eq!([4, 2, 3, 2, 9].into_iter().collect::<Indexes>().to_string(), "2-4,9");
     }
 
-    /// The subjects of upstream's `TestIntervalsHaveIndex`.
+    /// Cases from upstream's `TestIntervalsHaveIndex`.
     #[test]
     fn membership() {
         let check = |text: &str, within: &[i32]| {
@@ -170,7 +167,7 @@ mod tests {
         check("0-2,5-9", "2-6", 3);
     }
 
-    /// The subjects of upstream's `TestFirstPendingIndexes`.
+    /// Cases from upstream's `TestFirstPendingIndexes`.
     #[test]
     fn gaps() {
         let check = |text: &str, count: usize, completions: i32, expect: &[i32]| {

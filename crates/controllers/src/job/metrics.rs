@@ -1,4 +1,4 @@
-//! What is counted of Jobs, under upstream's names.
+//! The Job controller's metrics, under upstream's names.
 
 use api::batch::v1::{JobCondition, JobStatus};
 
@@ -13,33 +13,39 @@ use crate::observed::Pod;
 use crate::workloads::{Job, JobSpec};
 use crate::{Error, Result, pods};
 
-const SYNCS: Metric = Metric::counter("job_controller_job_syncs_total", "Looks at Jobs.");
+const SYNCS: Metric = Metric::counter("job_controller_job_syncs_total", "Number of Job syncs.");
 const SYNC_TIME: Metric = Metric::histogram(
     "job_controller_job_sync_duration_seconds",
-    "How long a look at a Job took.",
+    "Duration of a Job sync.",
     (0.004, 2.0, 15),
 );
-const FINISHED: Metric = Metric::counter("job_controller_jobs_finished_total", "Jobs that have ended.");
-const PODS_FINISHED: Metric =
-    Metric::counter("job_controller_job_pods_finished_total", "Pods that have ended and are counted.");
+const FINISHED: Metric = Metric::counter("job_controller_jobs_finished_total", "Number of finished Jobs.");
+const PODS_FINISHED: Metric = Metric::counter(
+    "job_controller_job_pods_finished_total",
+    "Number of finished pods that have been counted.",
+);
 const INDEXES_FINISHED: Metric =
-    Metric::counter("job_controller_job_finished_indexes_total", "Indexes of Jobs that have ended.");
+    Metric::counter("job_controller_job_finished_indexes_total", "Number of finished indexes.");
 const PODS_CREATED: Metric =
-    Metric::counter("job_controller_job_pods_creation_total", "Pods that were to be made for Jobs.");
+    Metric::counter("job_controller_job_pods_creation_total", "Number of pod creation requests for Jobs.");
 const BY_POLICY: Metric = Metric::counter(
     "job_controller_pod_failures_handled_by_failure_policy_total",
-    "Failed pods that a rule of their Job's pod failure policy was about, by its action.",
+    "Number of failed pods that matched a pod failure policy rule, by action.",
 );
 const TRACKED: Metric = Metric::counter(
     "job_controller_terminated_pods_tracking_finalizer_total",
-    "Pods that have ended and got, or lost, the finalizer by which they are counted.",
+    "Number of terminated pods that gained or lost the job tracking finalizer.",
 );
-const EXTERNAL: Metric =
-    Metric::counter("job_controller_jobs_by_external_controller_total", "Jobs that others look after.");
-const STALE: Metric =
-    Metric::counter("job_controller_stale_sync_skips_total", "Looks at Jobs that the store was behind for.");
+const EXTERNAL: Metric = Metric::counter(
+    "job_controller_jobs_by_external_controller_total",
+    "Number of Jobs managed by an external controller.",
+);
+const STALE: Metric = Metric::counter(
+    "job_controller_stale_sync_skips_total",
+    "Number of Job syncs skipped because the informer cache was stale.",
+);
 
-/// What a sync did, once it was clear that there is something to look after.
+/// The metric labels of a sync that found a Job to reconcile.
 pub(super) struct Looked {
     indexed: bool,
     action: &'static str,
@@ -103,7 +109,7 @@ impl Controller {
         }
     }
 
-    /// After the pods of a sync were asked for.
+    /// Counts the pod creation requests of a sync.
     pub(super) fn count_created(&self, job: &Job, succeeded: usize, failed: usize) {
         let (spec, status) = (job.spec.as_ref(), job.status.as_ref());
         let has_failed = status.and_then(|status| status.failed).unwrap_or_default() > 0;
@@ -122,7 +128,7 @@ impl Controller {
         }
     }
 
-    /// After a status was written.
+    /// Counts the finished pods and indexes after a status write.
     pub(super) fn count_ended(&self, spec: &JobSpec, before: Option<&JobStatus>, now: &JobStatus) {
         let metrics = &self.context.metrics;
         let none = JobStatus::default();
@@ -150,7 +156,7 @@ impl Controller {
         }
     }
 
-    /// After a pod that has failed was counted.
+    /// Counts a failed pod after it was added to the status.
     pub(super) fn count_failure(&self, spec: &JobSpec, pod: &Pod) {
         let action = pod_failure_policy::action(spec.pod_failure_policy.as_ref(), pod);
         if let Some(action) = action.filter(|_| facts::has_failed(spec, pod)) {

@@ -1,7 +1,7 @@
-//! Runs the pods of Jobs until as many have succeeded as each Job asks for, or too many have failed.
+//! The Job controller. It runs a Job's pods until enough have succeeded or too many have failed.
 //!
-//! [`plan`] says what to do about the pods, [`count`] how every pod gets into the status exactly once, [`sync`] does
-//! both. Pods that outlive their Job are let go in [`orphans`].
+//! [`plan`] decides which pods to create and delete, [`count`] counts every pod in the status exactly once,
+//! and [`sync`] carries out both. [`orphans`] removes the finalizer from pods that outlive their Job.
 
 mod backoff;
 mod count;
@@ -32,9 +32,9 @@ use crate::written::Written;
 
 pub(crate) use facts::finished;
 
-/// Events of pods, and of written statuses, wait so long for others of the same Job.
+/// Pod events and status updates of a Job are batched for this long.
 const BATCH: Duration = Duration::from_secs(1);
-/// A failed sync is tried again after the first, later after up to the second.
+/// The initial and the maximum retry delay after a failed sync.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 pub(crate) fn start(context: &Context) {
@@ -83,7 +83,7 @@ struct Controller {
     jobs: Store<Job>,
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
-    /// Pods that may have nobody left to take their finalizer away.
+    /// Pods that may have no Job left to remove their finalizer.
     orphans: WorkQueue<Key>,
     expectations: Expectations,
     written: Written,
@@ -91,7 +91,7 @@ struct Controller {
 }
 
 impl Controller {
-    /// The Job that a pod's controller reference names, if it is still that one.
+    /// The Job that a pod's controller reference names, if the UID still matches.
     fn owner(&self, pod: &Pod) -> Option<Arc<Job>> {
         let owner = owners::controller_of(&pod.metadata).filter(|owner| owner.kind == "Job")?;
         self.jobs.get(namespace(pod), &owner.name).filter(|job| uid(&**job) == owner.uid)
@@ -109,7 +109,7 @@ impl Controller {
         let key = key_of(&**job);
         match event {
             Event::Added(_) => self.queue.add(key),
-            // What is left of its pods should have no finalizer any more; to be sure.
+            // Its remaining pods should have no finalizer by now, but make sure.
             Event::Updated { new, .. } if finished(new).is_some() => {
                 self.forget(&key);
                 self.release_all(new);
@@ -162,7 +162,7 @@ impl Controller {
         }
     }
 
-    /// A pod is being deleted, or is gone for good.
+    /// Handles a pod that is being deleted or is `gone`.
     fn pod_deleted(&self, pod: &Pod, gone: bool) {
         let tracked = facts::is_tracked(pod);
         match self.owner(pod).filter(|job| finished(job).is_none()) {
@@ -185,7 +185,7 @@ impl Controller {
         }
     }
 
-    /// A pod without a controller may be adopted by a Job that matches it; until then nobody counts it.
+    /// Handles a pod without a controller. A matching Job may adopt it, and until then it is not counted.
     fn orphan(&self, pod: &Pod, adoptable: bool) {
         if facts::is_tracked(pod) {
             self.orphans.add(key_of(pod));

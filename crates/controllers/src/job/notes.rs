@@ -1,4 +1,4 @@
-//! What is remembered of a Job between two syncs. All of it may be lost: a restart costs a delay at most.
+//! In-memory state of each Job between syncs. Losing it in a restart costs at most a delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -9,12 +9,12 @@ use super::backoff::Failures;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Note {
-    /// The uids of pods whose finalizer was taken away and whose change has not been seen: they are counted.
+    /// The UIDs of counted pods whose finalizer removal has not been observed yet.
     pub(crate) released: BTreeSet<String>,
     pub(crate) failures: Failures,
 }
 
-/// The notes of all Jobs.
+/// The state of all Jobs.
 #[derive(Default)]
 pub(crate) struct Notes(Mutex<BTreeMap<Key, Note>>);
 
@@ -23,12 +23,12 @@ impl Notes {
         self.lock().get(key).cloned().unwrap_or_default()
     }
 
-    /// Finalizers are about to be taken away.
+    /// Records finalizer removals that are about to be requested.
     pub(crate) fn releasing(&self, key: &Key, uids: impl IntoIterator<Item = String>) {
         self.lock().entry(key.clone()).or_default().released.extend(uids);
     }
 
-    /// A pod was seen without its finalizer, or it could not be taken away.
+    /// Records that a finalizer removal was observed, or failed.
     pub(crate) fn release_seen(&self, key: &Key, uid: &str) {
         if let Some(note) = self.lock().get_mut(key) {
             note.released.remove(uid);

@@ -1,4 +1,4 @@
-//! Pods with the Job controller's finalizer that no Job will count.
+//! Removes the Job controller's finalizer from pods that no Job will count.
 
 use client::{Key, Patch, key_of};
 use tree::{Value, json};
@@ -10,14 +10,14 @@ use crate::observed::Pod;
 use crate::owners;
 use crate::workloads::Job;
 
-/// Takes the finalizer away and nothing else.
+/// A patch that removes only the finalizer.
 pub(super) fn without_finalizer() -> Patch {
     let change: Value = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [facts::FINALIZER]}});
     Patch::Strategic(change)
 }
 
 impl Controller {
-    /// Looks at all pods of a Job that is over.
+    /// Queues all pods of a finished or deleted Job for finalizer removal.
     pub(super) fn release_all(&self, job: &Job) {
         for pod in owners::owned(job, &self.pods) {
             if facts::is_tracked(&pod) {
@@ -26,7 +26,7 @@ impl Controller {
         }
     }
 
-    /// Takes the finalizer from a pod, unless there is a Job that will.
+    /// Removes the finalizer from a pod, unless a Job will.
     pub(super) async fn release_orphan(&self, key: Key) -> Result<()> {
         let Some(pod) = self.pods.get_key(&key).filter(|pod| facts::is_tracked(pod)) else { return Ok(()) };
         if let Some(owner) = owners::controller_of(&pod.metadata) {
@@ -40,7 +40,7 @@ impl Controller {
         }
         match self.client.patch::<Pod>(&key.namespace, &key.name, &without_finalizer()).await {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.map(drop).doing(|| format!("taking the finalizer from the orphan {key}")),
+            answer => answer.map(drop).doing(|| format!("removing the finalizer from orphaned pod {key}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a Job needs: pods made or deleted, and whether it has come to its end.
+//! Pure planning for a Job: the pods to create or delete, and whether it has finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::{Job, JobSpec};
 
-/// So many pods at most are made or deleted in one sync.
+/// The maximum number of pods created or deleted in one sync.
 pub(crate) const BURST: usize = 500;
 
-/// What a sync sees.
+/// The observed state that a plan is computed from.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen<'a> {
     pub(crate) job: &'a Job,
@@ -33,11 +33,11 @@ pub(crate) struct Seen<'a> {
     pub(crate) spec: &'a JobSpec,
     /// The Job's, or an empty one.
     pub(crate) status: &'a JobStatus,
-    /// Its pods, those that have ended among them.
+    /// The Job's pods, including finished ones.
     pub(crate) pods: &'a [Arc<Pod>],
     /// The uids of pods that are counted and without finalizer, though the store may not show it yet.
     pub(crate) released: &'a BTreeSet<String>,
-    /// The store shows every pod that was made and every deletion that was asked for.
+    /// Whether the store shows every requested creation and deletion.
     pub(crate) settled: bool,
     /// From earlier syncs.
     pub(crate) failures: Failures,
@@ -46,36 +46,37 @@ pub(crate) struct Seen<'a> {
 /// What to do about the pods.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// It is not the time to judge: the store is behind, or the Job is being deleted.
+    /// No decision is made, because the store lags or the Job is being deleted.
     Unjudged,
-    /// There are as many as there should be, for now.
+    /// The number of pods is right for now.
     Right,
-    /// The Job has come to its end: these go, and are counted.
+    /// The Job has finished: delete these pods, and count them.
     Stop(Vec<Arc<Pod>>),
-    /// These are too many; they go uncounted.
+    /// Delete these surplus pods without counting them.
     Delete(Vec<Arc<Pod>>),
-    /// These are missing.
+    /// Create these pods.
     Create(Vec<Missing>),
 }
 
-/// What a new pod is made from, besides the Job; not before it is its turn, since a template may be megabytes.
+/// The parameters of a pod to create. The pod is built only when it is needed, because a template may be
+/// megabytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Missing {
     pub(crate) index: Option<i32>,
-    /// The last one of its index, which has failed.
+    /// The last failed pod of the same index.
     pub(crate) replaced: Option<Arc<Pod>>,
 }
 
-/// What there is, what to do, and what is needed to count afterwards.
+/// The actions of one sync, and the data needed to compute the status afterwards.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) change: Change,
-    /// When the Job must be looked at again, whatever happens.
+    /// When the Job must be synced again, even without an event.
     pub(crate) again: Option<Duration>,
     /// To be kept once the status is written.
     pub(crate) failures: Failures,
     pub(super) start_time: Option<Timestamp>,
-    /// Active pods, ready ones among them, and those that are on their way out.
+    /// The numbers of active, ready and terminating pods.
     pub(super) active: i32,
     pub(super) ready: i32,
     pub(super) terminating: i32,
@@ -86,17 +87,17 @@ pub(crate) struct Plan {
     pub(super) end: Option<JobCondition>,
 }
 
-/// What an Indexed Job knows besides.
+/// The additional state of an Indexed Job.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ByIndex {
     pub(super) completions: i32,
-    /// What the status says.
+    /// The completed indexes according to the status.
     pub(super) counted: Indexes,
     pub(super) succeeded: Indexes,
-    /// Where indexes have a limit of their own.
+    /// Set only with `backoffLimitPerIndex`.
     pub(super) failed: Option<Indexes>,
-    /// By index, the last pod that failed and has no successor yet: it must stay until there is one, which takes
-    /// the number of failures from it.
+    /// By index, the last failed pod that has no replacement yet. It must stay until the replacement has
+    /// inherited its failure count.
     pub(super) last_failed: BTreeMap<i32, Arc<Pod>>,
 }
 
@@ -115,8 +116,8 @@ fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-/// The order of the questions is upstream's: what was decided before holds; then failure is looked at, then
-/// success.
+/// Plans one sync. The checks are in upstream's order: an earlier decision holds, then failure is checked,
+/// then success.
 pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
     let Seen { spec, status, .. } = *seen;
     let active: Vec<Arc<Pod>> = seen.pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
@@ -164,11 +165,11 @@ pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
     plan
 }
 
-/// Pods whose end no status has taken in yet.
+/// Finished pods that no status has recorded yet.
 struct Ended<'a> {
     succeeded: Vec<&'a Pod>,
     failed: Vec<&'a Pod>,
-    /// How many succeeded and failed that the status names but has not counted.
+    /// The numbers of succeeded and failed pods in `uncountedTerminatedPods`.
     uncounted: (i32, i32),
 }
 
@@ -200,7 +201,7 @@ impl Ended<'_> {
     }
 }
 
-/// What an earlier sync has decided, or the pod failure policy says.
+/// The outcome that an earlier sync decided, or that the pod failure policy dictates.
 fn decided(pods: &[Arc<Pod>], spec: &JobSpec, status: &JobStatus, now: Timestamp) -> Option<JobCondition> {
     if let Some(met) = true_condition(status, "SuccessCriteriaMet") {
         return Some(met.clone());
@@ -243,7 +244,7 @@ fn limits(
     None
 }
 
-/// Where containers restart within their pods, the restarts are what the limit is about.
+/// With `restartPolicy: OnFailure`, container restarts count towards the back-off limit.
 fn restarts_exceed(pods: &[Arc<Pod>], spec: &JobSpec, limit: i32) -> bool {
     if !spec.template.restarts_on_failure() {
         return false;
@@ -315,7 +316,7 @@ fn ended_indexes(spec: &JobSpec, indexes: &ByIndex, now: Timestamp) -> Option<Jo
     Some(condition("SuccessCriteriaMet", "SuccessPolicy", &met, now))
 }
 
-/// The pods of a Job that goes on.
+/// Plans the pods of a Job that has not finished.
 fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp) -> Change {
     let spec = seen.spec;
     if suspended(spec) {
@@ -326,7 +327,7 @@ fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp)
     }
     let parallelism = spec.parallelism.unwrap_or(1);
     let wanted = match spec.completions {
-        // Once one has succeeded, those that run are let run, and no more are made.
+        // Once a pod has succeeded, the running ones continue and no more are created.
         None if plan.succeeded > 0 => plan.active,
         None => parallelism,
         Some(completions) => (completions - plan.succeeded).min(parallelism).max(0),

@@ -1,4 +1,4 @@
-//! The pods that a Job makes.
+//! Builds the pods of a Job.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::observed::Pod;
 use crate::owners;
 use crate::workloads::Job;
 
-/// Where a container finds its completion index.
+/// The environment variable that holds the completion index.
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// A pod from the template. `index` is the completion index that it is for; `replaced` the pod of that index
@@ -74,14 +74,14 @@ fn containers(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
     spec.init_containers.iter_mut().flatten().chain(&mut spec.containers)
 }
 
-/// `job-3-`, of a long name as much as leaves room for the index.
+/// `job-3-`. A long name is truncated so that the index fits.
 fn generate_name(job: &str, index: i32) -> String {
     let suffix = format!("-{index}-");
     let room = BASE_MAX.saturating_sub(suffix.len());
     format!("{}{suffix}", job.get(..room).unwrap_or(job))
 }
 
-/// A pod carries how often its index has failed, so that nobody else has to remember it.
+/// Annotates a pod with the failure count of its index, so that the controller need not store it.
 fn count_failures(annotations: &mut BTreeMap<String, String>, job: &Job, replaced: Option<&Pod>) {
     let policy = job.spec.as_ref().and_then(|spec| spec.pod_failure_policy.as_ref());
     let (mut counted, mut ignored) = (0i32, 0i32);
@@ -139,7 +139,7 @@ mod tests {
         );
     }
 
-    /// The subjects of upstream's `TestPodGenerateNameWithIndex`.
+    /// Cases from upstream's `TestPodGenerateNameWithIndex`.
     #[test]
     fn names() {
         let check = |job: &str, index: i32, expect: &str| assert_eq!(generate_name(job, index), expect);

@@ -1,4 +1,4 @@
-//! What a Job's pod failure policy says about a failed pod (KEP-3329).
+//! Evaluates a Job's pod failure policy for a failed pod (KEP-3329).
 
 use api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule};
 
@@ -8,17 +8,17 @@ use crate::observed::{Container, Pod};
 /// The action of the first rule that matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It counts towards the limits; also where no rule matches.
+    /// The failure counts towards the limits. This is the default if no rule matches.
     Count,
     /// It does not count.
     Ignore,
-    /// Its index has failed for good.
+    /// The pod's index has failed permanently.
     FailIndex,
     /// The whole Job has failed, with this message.
     FailJob(String),
 }
 
-/// Goes through the rules in their order.
+/// Evaluates the rules in order.
 pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     let rules = policy.iter().flat_map(|policy| policy.rules.iter().enumerate());
     for (place, rule) in rules {
@@ -36,12 +36,12 @@ pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     Verdict::Count
 }
 
-/// The action of the rule that is about a pod.
+/// The action of the rule that matches a pod.
 pub(super) fn action<'a>(policy: Option<&'a PodFailurePolicy>, pod: &Pod) -> Option<&'a str> {
     policy?.rules.iter().find(|rule| matches(rule, pod).is_some()).map(|rule| rule.action.as_str())
 }
 
-/// What it is about the pod that the rule matches, in the words of the message.
+/// If the rule matches the pod, a description of the match for the message.
 fn matches(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let (namespace, name, status) = (namespace(pod), name(pod), pod.status.as_ref()?);
     if let Some(wanted) = &rule.on_exit_codes {
@@ -108,7 +108,7 @@ mod tests {
             "onExitCodes": {"containerName": container, "operator": operator, "values": values}})
     }
 
-    /// The subjects of upstream's `TestMatchPodFailurePolicy`.
+    /// Cases from upstream's `TestMatchPodFailurePolicy`.
     #[test]
     fn exit_codes() {
         let failed = |text: &str| Verdict::FailJob(text.into());

@@ -1,4 +1,4 @@
-//! When an Indexed Job counts as succeeded before all of its indexes have (KEP-3998).
+//! Evaluates the success policy, by which an Indexed Job succeeds before all its indexes have (KEP-3998).
 
 use api::batch::v1::SuccessPolicy;
 
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
-    /// The subjects of upstream's `TestMatchSuccessPolicy`.
+    /// Cases from upstream's `TestMatchSuccessPolicy`.
     #[test]
     fn rules() {
         let check = |rules: Value, succeeded: &str, expect: Option<usize>| {

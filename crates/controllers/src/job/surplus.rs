@@ -1,4 +1,4 @@
-//! Which of a Job's active pods go when there are too many.
+//! Chooses which active pods of a Job to delete when there are too many.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::JobSpec;
 
-/// At least `number` of the pods, those first that have got least far. Of an Indexed Job also every pod whose
-/// index another one has, or the Job has not.
+/// At least `number` pods, least advanced first. For an Indexed Job, also every pod with a duplicate or
+/// out-of-range index.
 pub(crate) fn surplus(spec: &JobSpec, active: &[Arc<Pod>], number: usize) -> Vec<Arc<Pod>> {
     let mut left = active.to_vec();
     left.sort_by(|a, b| by_progress(a, b));
     let mut chosen = Vec::new();
     if let Some(completions) = facts::indexed(spec) {
         let mut kept = std::collections::BTreeSet::new();
-        // From the one that has got farthest, so that it keeps its index.
+        // Start with the most advanced pod, so that it keeps its index.
         let (keep, extra): (Vec<_>, Vec<_>) = left
             .into_iter()
             .rev()
@@ -33,7 +33,7 @@ pub(crate) fn surplus(spec: &JobSpec, active: &[Arc<Pod>], number: usize) -> Vec
 fn by_progress(a: &Pod, b: &Pod) -> Ordering {
     let bound = |pod| !pods::node_name(pod).is_empty();
     let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    // The later first; one without a time is taken for the latest.
+    // Later times first. A missing time counts as the latest.
     let by_time = |a: Option<_>, b: Option<_>| match (a, b) {
         (Some(a), Some(b)) => Ord::cmp(&b, &a),
         (a, b) => a.is_some().cmp(&b.is_some()),
@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(names, expect, "{indexed:?} {number} {pods:?}");
     }
 
-    /// The subjects of upstream's `TestSortingActivePods`.
+    /// Cases from upstream's `TestSortingActivePods`.
     #[test]
     fn order() {
         let pods =
@@ -89,7 +89,7 @@ mod tests {
         check(None, 9, &pods, &["a", "b", "c", "d", "e"]);
     }
 
-    /// The subjects of upstream's `TestAppendDuplicatedIndexPodsForRemoval`.
+    /// Cases from upstream's `TestAppendDuplicatedIndexPodsForRemoval`.
     #[test]
     fn indexes() {
         let twice = ["a 0 n Running 50", "b 0 n Pending 0", "c 1 n Running 50", "d 1 n Running 40"];

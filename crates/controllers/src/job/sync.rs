@@ -1,4 +1,4 @@
-//! One look at one Job: changes its pods, then writes down what has become of them.
+//! One sync of a Job: creates and deletes pods, then writes the status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::workloads::Job;
 use crate::{Error, Result, owners, pods};
 
 impl Controller {
-    /// `looked` says afterwards what was done, if there was something to look after.
+    /// Sets `looked` to the sync's metric labels if there was a Job to reconcile.
     pub(super) async fn sync(&self, key: Key, looked: &mut Option<Looked>) -> Result<()> {
         let Some(job) = self.written.current(&self.jobs, &key)? else {
             self.forget(&key);
@@ -43,7 +43,8 @@ impl Controller {
             return Ok(());
         }
         let looked = looked.insert(Looked::at(spec));
-        // Both before the pods are looked up: what is seen in between must not be made or counted again.
+        // Read both before listing the pods, so that a pod observed in between is not created or counted
+        // twice.
         let settled = self.expectations.satisfied(&key);
         let note = self.notes.of(&key);
         let selector = job.selector();
@@ -91,7 +92,7 @@ impl Controller {
         unreleased.or(failure).map_or(Ok(()), Err)
     }
 
-    /// Writes the status if it is another one; `job` is afterwards what is stored.
+    /// Writes the status if it has changed, and updates `job` to the stored object.
     async fn write(&self, job: &mut Job, status: &JobStatus) -> Result<bool> {
         if job.status.as_ref() == Some(status) {
             return Ok(false);
@@ -142,7 +143,7 @@ impl Controller {
                     let message = format!("Created pod: {}", made.metadata.name.unwrap_or_default());
                     self.recorder.event(job, EventType::Normal, "SuccessfulCreate", message);
                 }
-                // Every creation will fail until the namespace is gone: nothing to do, nothing to expect.
+                // Every creation fails until the namespace is gone, so drop the expectation.
                 Err(error) if error.is_namespace_terminating() => self.expectations.creation_seen(key),
                 Err(source) => {
                     self.expectations.creation_seen(key);
@@ -157,7 +158,7 @@ impl Controller {
         (done, failure)
     }
 
-    /// `uncounted` pods lose their finalizer first, so that they never become part of a number.
+    /// Deletes pods. `uncounted` pods lose their finalizer first, so that they are never counted.
     async fn delete(
         &self,
         key: &Key,
@@ -197,7 +198,7 @@ impl Controller {
         self.client.delete::<Pod>(namespace(pod), name(pod), &DeleteOptions::default()).await
     }
 
-    /// Takes the finalizer from pods that are counted. Answers the uids of those that have none any more.
+    /// Removes the finalizer from counted pods. Returns the UIDs of those that no longer have it.
     async fn release(&self, key: &Key, pods: &[Arc<Pod>]) -> (BTreeSet<String>, Option<Error>) {
         self.notes.releasing(key, pods.iter().map(|pod| uid(&**pod).to_owned()));
         let patch = without_finalizer();
@@ -208,10 +209,11 @@ impl Controller {
         for (pod, answer) in pods.iter().zip(answers) {
             let gone = answer.as_ref().is_err_and(|error| error.is_not_found());
             match answer {
-                // One that is gone stays noted: the store may still show it with its finalizer, to be counted again.
+                // Keep the record of a deleted pod. The store may still show it with its finalizer, and it
+                // would be counted again.
                 Err(source) if !gone => {
                     self.notes.release_seen(key, uid(&**pod));
-                    let doing = format!("taking the finalizer from a pod of Job {key}");
+                    let doing = format!("removing the finalizer from a pod of Job {key}");
                     failure = failure.or(Some(Error::Client { doing, source }));
                 }
                 _ => {

@@ -1,4 +1,4 @@
-//! The conditions that say how far the deletion of a namespace has come; `kubectl describe` shows them.
+//! The conditions that report the progress of a namespace's deletion. `kubectl describe` shows them.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Findings {
     pub(super) finalizers: BTreeMap<String, usize>,
 }
 
-/// Type, and reason and message while all is well.
+/// Each condition's type, with its reason and message when there is no problem.
 const TYPES: [(&str, &str, &str); 5] = [
     ("NamespaceDeletionDiscoveryFailure", "ResourcesDiscovered", "All resources successfully discovered"),
     (
@@ -32,7 +32,7 @@ const TYPES: [(&str, &str, &str); 5] = [
     ("NamespaceFinalizersRemaining", "ContentHasNoFinalizers", "All content-preserving finalizers finished"),
 ];
 
-/// Brings the conditions up to date. Answers whether anything changed.
+/// Updates the conditions. Returns whether anything changed.
 pub(super) fn update(status: &mut NamespaceStatus, findings: &Findings, now: &Time) -> bool {
     let mut changed = false;
     let conditions = status.conditions.get_or_insert_default();
@@ -111,7 +111,7 @@ fn problem(kind: &str, findings: &Findings) -> Option<(&'static str, String)> {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestUpdateConditions` and `TestProcessContentTotals`.
+    /// Cases from upstream's `TestUpdateConditions` and `TestProcessContentTotals`.
     #[test]
     fn conditions_follow_findings() {
         let time = |second| Time(jiff::Timestamp::from_second(second).unwrap());

@@ -1,5 +1,6 @@
-//! Empties a namespace that is being deleted, then lets go of it: pods first, so that nothing that they need
-//! goes before them (KEP-5080), then everything that discovery names.
+//! The namespace controller. It deletes the content of a terminating namespace and then removes its
+//! finalizer. Pods are deleted first, so that the objects that they depend on outlive them (KEP-5080). All
+//! other resources from discovery follow.
 
 mod conditions;
 
@@ -15,11 +16,11 @@ use crate::observed::Pod;
 use crate::{Error, Result, pods};
 use conditions::Findings;
 
-/// The finalizer in `spec.finalizers` that is this controller's.
+/// This controller's finalizer in `spec.finalizers`.
 const OURS: &str = "kubernetes";
-/// However often it has failed, a namespace is looked at again after this long.
+/// The maximum retry delay for a namespace.
 const LATEST: Duration = Duration::from_secs(60);
-/// What waits for a finalizer is looked at again after about this many seconds.
+/// The estimated seconds until content that waits for a finalizer is gone.
 const FINALIZERS: u64 = 15;
 
 pub(crate) fn start(context: &Context) {
@@ -41,7 +42,7 @@ pub(crate) fn start(context: &Context) {
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| {
-        // The last pod is what most deletions wait for.
+        // Most namespace deletions wait for the last pod.
         if let Event::Deleted(pod) = event
             && let Some(found) = this.namespaces.get("", namespace(&**pod))
             && this.is_due(&found)
@@ -66,7 +67,7 @@ struct Controller {
     queue: WorkQueue<Key>,
 }
 
-/// What is left of one resource.
+/// The remaining objects of one resource.
 #[derive(Default)]
 struct Left {
     number: usize,
@@ -75,7 +76,7 @@ struct Left {
 }
 
 impl Controller {
-    /// It is being deleted, and what was on its way into it has had its time to arrive.
+    /// Whether the namespace is terminating and the delay for in-flight creations has passed.
     fn is_due(&self, found: &Namespace) -> bool {
         found.metadata.deletion_timestamp.as_ref().is_some_and(|at| {
             let passed =
@@ -87,7 +88,7 @@ impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
         let found = match self.client.get::<Namespace>("", &key.name).await {
             Err(error) if error.is_not_found() => return Ok(()),
-            found => found.doing(|| format!("looking at namespace {key}"))?,
+            found => found.doing(|| format!("getting namespace {key}"))?,
         };
         let finalizers = found.spec.as_ref().and_then(|spec| spec.finalizers.clone()).unwrap_or_default();
         if found.metadata.deletion_timestamp.is_none() || finalizers.is_empty() {
@@ -110,7 +111,7 @@ impl Controller {
                 Ok(written) => found = written,
                 Err(error) if error.is_not_found() => return Ok(()),
                 Err(error) => {
-                    tracing::debug!(namespace = %key, error = %error.chain(), "conditions not written")
+                    tracing::debug!(namespace = %key, error = %error.chain(), "failed to write the namespace's conditions")
                 }
             }
         }
@@ -124,9 +125,9 @@ impl Controller {
         self.finalize(&key, found).await
     }
 
-    /// Deletes everything; answers after how many seconds what is left may be gone, 0 if nothing is left.
+    /// Deletes all content. Returns the estimated seconds until the rest is gone, or 0 if nothing is left.
     async fn empty(&self, found: &Namespace, findings: &mut Findings) -> u64 {
-        // What is served by somebody who does not answer may be left: the rest goes, the namespace stays.
+        // An unavailable aggregated API may still hold content. Delete the rest, but keep the namespace.
         let resources = match self.client.discover_all().await {
             Ok(found) => {
                 findings.discovery_error = found.failure().map(|error| {
@@ -226,14 +227,14 @@ impl Controller {
         let seconds = match items.len() {
             0 => 0,
             _ if grace > 0 => grace,
-            // Nothing holds it: it should be gone.
+            // No finalizer holds it, so it should be gone.
             _ if finalizers.is_empty() => 0,
             _ => FINALIZERS,
         };
         Ok(Left { number: items.len(), seconds, finalizers })
     }
 
-    /// The longest grace period of the pods, unless it is over.
+    /// The longest grace period of the pods, unless it has passed.
     fn grace(&self, found: &Namespace) -> u64 {
         let pods = self.pods.list_namespace(name(found));
         let graces = pods.iter().filter(|pod| !pods::is_terminal(pod));
@@ -257,7 +258,7 @@ impl Controller {
     }
 }
 
-/// Until a namespace that is being deleted is looked at again. A period of zero is none.
+/// The delay until a terminating namespace is synced again. A period of zero means no period.
 fn pause(period: Duration) -> Duration {
     if period.is_zero() { LATEST } else { period.min(LATEST) }
 }

@@ -1,4 +1,5 @@
-//! Gives each node its part of the cluster's address range, and takes it back when the node goes.
+//! The node IPAM controller. It allocates each node a pod CIDR from the cluster CIDR, and releases it when
+//! the node is deleted.
 
 mod pool;
 
@@ -16,37 +17,39 @@ use crate::{Error, Metrics, Result};
 use pool::Figures;
 pub(crate) use pool::Pools;
 
-/// One at a time: an allocation must be known before the next is made.
+/// One worker, because each allocation must be recorded before the next.
 const WORKERS: usize = 1;
 
 const ALLOCATIONS: Metric =
-    Metric::counter("node_ipam_controller_cidrset_cidrs_allocations_total", "Ranges given to nodes.");
+    Metric::counter("node_ipam_controller_cidrset_cidrs_allocations_total", "Number of CIDR allocations.");
 const RELEASES: Metric =
-    Metric::counter("node_ipam_controller_cidrset_cidrs_releases_total", "Ranges taken back.");
-const MOST: Metric = Metric::gauge("node_ipam_controller_cirdset_max_cidrs", "Ranges that there are.");
+    Metric::counter("node_ipam_controller_cidrset_cidrs_releases_total", "Number of CIDR releases.");
+const MOST: Metric =
+    Metric::gauge("node_ipam_controller_cirdset_max_cidrs", "Maximum number of CIDRs that can be allocated.");
 const USAGE: Metric =
-    Metric::gauge("node_ipam_controller_cidrset_usage_cidrs", "The share of them that nodes have.");
+    Metric::gauge("node_ipam_controller_cidrset_usage_cidrs", "Fraction of CIDRs that are allocated.");
 const TRIES: Metric = Metric::histogram(
     "node_ipam_controller_cidrset_allocation_tries_per_request",
-    "Ranges that were taken already when one was looked for.",
+    "Number of allocated CIDRs skipped per allocation request.",
     (1.0, 5.0, 5),
 );
-const RUNNING: Metric = Metric::gauge("running_managed_controllers", "Controllers that run here.");
+const RUNNING: Metric =
+    Metric::gauge("running_managed_controllers", "Controllers that are running in this process.");
 
 pub(crate) fn start(context: &Context) {
     let config = &context.config;
     if config.cluster_cidr.is_empty() {
-        tracing::info!("no cluster address range is given; nodes get no pod ranges");
+        tracing::info!("no cluster CIDR is configured; nodes get no pod CIDRs");
         return;
     }
     let mut pools = match Pools::parse(&config.cluster_cidr, config.node_cidr_mask_sizes) {
         Ok(pools) => pools,
         Err(error) => {
-            tracing::error!(%error, "nodes get no pod ranges");
+            tracing::error!(%error, "cannot allocate pod CIDRs to nodes");
             return;
         }
     };
-    // Where it overlaps, no node gets what Services may get.
+    // Exclude any overlap with the Service CIDRs from allocation.
     for range in config.service_cluster_ip_range.split(',').map(str::trim) {
         pools.occupy(range);
     }
@@ -77,7 +80,7 @@ pub(crate) fn start(context: &Context) {
     let queue = WorkQueue::new();
     let (this, handler_queue) = (controller.clone(), queue.clone());
     nodes.add_handler(move |event| {
-        // What nodes have is noted before any worker begins, so that nothing is given twice.
+        // Existing pod CIDRs are recorded before any worker starts, so that none is allocated twice.
         let node = event.object();
         let ranges = ranges(node);
         match event {
@@ -112,14 +115,14 @@ struct Controller {
 
 struct State {
     pools: Pools,
-    /// Ranges chosen for nodes whose store entry may not show them yet.
+    /// CIDRs allocated to nodes whose cached object may not show them yet.
     given: BTreeMap<String, Vec<String>>,
 }
 
 impl State {
     fn occupy(&mut self, node: &str, ranges: &[String]) {
         ranges.iter().for_each(|range| self.pools.occupy(range));
-        // The node shows what it was given; from now on its own word counts.
+        // The node now has CIDRs, and its spec is authoritative from here on.
         if let Some(given) = self.given.remove(node) {
             given.iter().filter(|range| !ranges.contains(range)).for_each(|range| self.pools.release(range));
         }
@@ -138,7 +141,8 @@ impl Controller {
 
     async fn sync(&self, key: Key) -> Result<()> {
         let (node, chosen) = {
-            // Before the node is read, or its range could show in between and leave `given`.
+            // Lock before reading the node. Otherwise its CIDR could be observed in between and be removed
+            // from `given`.
             let mut state = self.state();
             let Some(node) = self.nodes.get_key(&key).filter(|node| ranges(node).is_empty()) else {
                 return Ok(());
@@ -168,13 +172,13 @@ impl Controller {
             };
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.record(about, EventType::Normal, "CIDRNotAvailable", message);
-            return Err(Error::NotYet(format!("no pod range is left for node {key}")));
+            return Err(Error::NotYet(format!("no pod CIDR is left for node {key}")));
         };
         let change =
             json!({"metadata": {"uid": uid(&*node)}, "spec": {"podCIDR": chosen[0], "podCIDRs": chosen}});
         match self.client.patch::<Node>("", &key.name, &Patch::Strategic(change)).await {
             Ok(_) => Ok(()),
-            // Whether it was written is not known without an answer, so the choice stands for the next try.
+            // Without a response the write may have succeeded, so keep the allocation for the retry.
             Err(error) => {
                 if error.is_not_found() || error.is_invalid() || error.is_conflict() {
                     self.state().release(&key.name, &[]);
@@ -182,7 +186,7 @@ impl Controller {
                 if error.is_not_found() {
                     Ok(())
                 } else {
-                    Err(error).doing(|| format!("giving node {key} its pod range"))
+                    Err(error).doing(|| format!("assigning a pod CIDR to node {key}"))
                 }
             }
         }

@@ -1,15 +1,15 @@
-//! Address ranges cut into equal parts.
+//! Allocates equally sized subnets from the cluster CIDRs (upstream's `CidrSet`).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// One range for each address family.
+/// One pool per address family.
 #[derive(Debug)]
 pub(crate) struct Pools {
     pools: Vec<Pool>,
 }
 
-/// A range, the size of its parts, and which parts are taken.
+/// A CIDR, the size of its subnets, and which of them are allocated.
 #[derive(Debug)]
 struct Pool {
     /// First address, as a number of `width` bits.
@@ -19,49 +19,50 @@ struct Pool {
     prefix: u32,
     part: u32,
     taken: BTreeSet<u64>,
-    /// Where the search goes on, so that what was released is not given out again at once.
+    /// Where the next search starts, so that a released subnet is not reused at once.
     next: u64,
     figures: Figures,
 }
 
-/// What is counted of a range.
+/// The metrics of one pool.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Figures {
     pub(super) range: String,
-    /// How many parts there are, and how many are taken.
+    /// The total and the allocated number of subnets.
     pub(super) parts: u64,
     pub(super) taken: usize,
     pub(super) allocations: u64,
     pub(super) releases: u64,
-    /// Parts that were found taken when one was last looked for.
+    /// How many allocated subnets the last search skipped.
     pub(super) tries: u64,
 }
 
 impl Pools {
-    /// Reads ranges separated by a comma. `masks` are the prefix lengths of a node's part, for IPv4 and for IPv6.
+    /// Parses comma-separated CIDRs. `masks` are the prefix lengths of a node's subnet, for IPv4 and for
+    /// IPv6.
     pub(crate) fn parse(ranges: &str, masks: [u8; 2]) -> Result<Pools, String> {
         let pools =
             ranges.split(',').map(|range| Pool::parse(range.trim(), masks)).collect::<Result<Vec<_>, _>>()?;
         if pools.len() > 2 || (pools.len() == 2 && pools[0].width == pools[1].width) {
-            return Err(format!("cluster range {ranges:?} has more than one range of a family"));
+            return Err(format!("cluster CIDR {ranges:?} has more than one CIDR of the same IP family"));
         }
         Ok(Pools { pools })
     }
 
-    /// Takes a free part of each range; `None` if one has none left.
+    /// Allocates one subnet from each pool. `None` if a pool is exhausted.
     pub(crate) fn take(&mut self) -> Option<Vec<String>> {
         let free: Vec<u64> = self.pools.iter().map(Pool::free).collect::<Option<_>>()?;
         Some(self.pools.iter_mut().zip(free).map(|(pool, index)| pool.take(index)).collect())
     }
 
-    /// Of each range.
+    /// The metrics of each pool.
     pub(super) fn figures(&self) -> Vec<Figures> {
         let of =
             |pool: &Pool| Figures { parts: pool.parts(), taken: pool.taken.len(), ..pool.figures.clone() };
         self.pools.iter().map(of).collect()
     }
 
-    /// Notes that a part is taken. What lies outside is ignored.
+    /// Marks a subnet as allocated. A subnet outside the pools is ignored.
     pub(crate) fn occupy(&mut self, part: &str) {
         for pool in &mut self.pools {
             for index in pool.indexes(part) {
@@ -70,7 +71,7 @@ impl Pools {
         }
     }
 
-    /// Notes that a part is free.
+    /// Marks a subnet as free.
     pub(crate) fn release(&mut self, part: &str) {
         for pool in &mut self.pools {
             for index in pool.indexes(part) {
@@ -93,10 +94,10 @@ fn parse(range: &str) -> Option<(u128, u32, u32)> {
 impl Pool {
     fn parse(range: &str, [v4, v6]: [u8; 2]) -> Result<Pool, String> {
         let (number, width, prefix) =
-            parse(range).ok_or_else(|| format!("cluster range {range:?} is not an address range"))?;
+            parse(range).ok_or_else(|| format!("cluster CIDR {range:?} is not a valid CIDR"))?;
         let part = u32::from(if width == 32 { v4 } else { v6 });
         if part < prefix || part > width || part - prefix > 16 {
-            return Err(format!("parts of /{part} do not fit cluster range {range:?}"));
+            return Err(format!("node CIDR mask size /{part} does not fit cluster CIDR {range:?}"));
         }
         let host = width - prefix;
         let base = if host == 128 { 0 } else { number >> host << host };
@@ -126,9 +127,9 @@ impl Pool {
         format!("{address}/{}", self.part)
     }
 
-    /// The parts that a range touches.
+    /// The indexes of the subnets that overlap a CIDR.
     fn indexes(&self, range: &str) -> std::ops::RangeInclusive<u64> {
-        #[expect(clippy::reversed_empty_ranges, reason = "no part at all")]
+        #[expect(clippy::reversed_empty_ranges, reason = "the range is empty on purpose")]
         let none = 1..=0;
         let Some((first, width, prefix)) = parse(range) else { return none };
         if width != self.width {
@@ -150,7 +151,7 @@ impl Pool {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestAllocateOrOccupyCIDRSuccess` and `TestReleaseCIDRSuccess`.
+    /// Cases from upstream's `TestAllocateOrOccupyCIDRSuccess` and `TestReleaseCIDRSuccess`.
     #[test]
     fn taking_and_releasing() {
         let mut pools = Pools::parse("10.244.0.0/22", [24, 64]).unwrap();

@@ -1,5 +1,5 @@
-//! Watches over the nodes: one that has been silent too long is said to be unknown, and taints keep pods away
-//! from nodes that are not well or send them off (`tainteviction` does the sending).
+//! The node lifecycle controller. It marks a node's conditions as Unknown when its heartbeats stop, and
+//! taints unhealthy nodes to keep pods away or evict them. `tainteviction` does the evicting.
 
 mod plan;
 mod rate;
@@ -26,24 +26,24 @@ use rate::ZoneState;
 
 const WORKERS: usize = 8;
 const LEASES: &str = "kube-node-lease";
-/// How often a node's taints are written when others write the node too.
+/// The number of attempts to write a node's taints on conflicts.
 const TRIES: u32 = 5;
 
 const ZONE_HEALTH: Metric =
-    Metric::gauge("node_collector_zone_health", "Of a hundred nodes of a zone, so many are ready.");
-const ZONE_SIZE: Metric = Metric::gauge("node_collector_zone_size", "Nodes of a zone.");
+    Metric::gauge("node_collector_zone_health", "Percentage of ready nodes per zone.");
+const ZONE_SIZE: Metric = Metric::gauge("node_collector_zone_size", "Number of nodes per zone.");
 const UNHEALTHY: Metric =
-    Metric::gauge("node_collector_unhealthy_nodes_in_zone", "Nodes of a zone that are not ready.");
+    Metric::gauge("node_collector_unhealthy_nodes_in_zone", "Number of not-ready nodes per zone.");
 const EVICTIONS: Metric =
-    Metric::counter("node_collector_evictions_total", "Nodes of a zone whose pods were sent off.");
+    Metric::counter("node_collector_evictions_total", "Number of nodes tainted for eviction, per zone.");
 const CHECK_TIME: Metric = Metric::histogram(
     "node_collector_update_node_health_duration_seconds",
-    "How long a look at a node took.",
+    "Duration of the health check of one node.",
     (0.001, 4.0, 8),
 );
 const PASS_TIME: Metric = Metric::histogram(
     "node_collector_update_all_nodes_health_duration_seconds",
-    "How long a look at all nodes took.",
+    "Duration of the health check of all nodes.",
     (0.01, 4.0, 8),
 );
 
@@ -67,7 +67,7 @@ pub(crate) fn start(context: &Context) {
     let (into, of) = (queue.clone(), context.clone());
     nodes.add_handler(move |event| {
         let node = &**event.object();
-        // Heartbeats come every few seconds and mostly ask for nothing.
+        // Heartbeats arrive every few seconds, and most need no sync.
         if plan::taints(node, true, Execute::Leave, &of.now()).is_some() || !plan::labels(node).is_empty() {
             into.add(key_of(node));
         }
@@ -77,7 +77,7 @@ pub(crate) fn start(context: &Context) {
         let this = this.clone();
         async move { this.sync(key).await }
     });
-    // A pod that comes to a node which is not ready has missed its marking.
+    // A pod that is bound to an already not-ready node was not marked with the others.
     let bound = WorkQueue::new();
     let into = bound.clone();
     all_pods.add_handler(move |event| {
@@ -119,7 +119,7 @@ struct Controller {
     leases: Store<Lease>,
     pods: Store<Pod>,
     state: Mutex<State>,
-    /// The same moment by both clocks.
+    /// The start time on the wall clock and on the monotonic clock.
     started: (Timestamp, Instant),
 }
 
@@ -128,10 +128,10 @@ struct State {
     health: BTreeMap<String, Health>,
     /// Uids of the nodes known so far.
     known: BTreeMap<String, String>,
-    /// Nodes whose pods may not all have been marked.
+    /// Nodes whose pods may not all have been marked as not ready.
     unmarked: BTreeSet<String>,
     zones: BTreeMap<String, ZoneState>,
-    /// No node of any zone is ready: more likely it is this process that hears nothing.
+    /// No node in any zone is ready. It is more likely that this process is cut off.
     all_lost: bool,
 }
 
@@ -140,13 +140,14 @@ impl Controller {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The time for measuring silence. When the wall clock is set, nobody has been silent for that long.
+    /// The monotonic time for measuring heartbeat age. Setting the wall clock must not make nodes appear
+    /// unresponsive.
     fn steady_now(&self) -> Timestamp {
         let (began, since) = self.started;
         began.saturating_add(since.elapsed()).unwrap_or(began)
     }
 
-    /// What follows from conditions at once, taints of effect NoSchedule; and the old names of labels.
+    /// Syncs the NoSchedule taints, which follow conditions at once, and the deprecated labels.
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(node) = self.nodes.get_key(&key) else { return Ok(()) };
         let now = self.context.now();
@@ -175,7 +176,7 @@ impl Controller {
         }
     }
 
-    /// One look at all nodes; answers those that are lost and do not have the taint for it.
+    /// Checks all nodes. Returns those that need a NoExecute taint and do not have it yet.
     async fn monitor(&self) -> Vec<Node> {
         let begun = Instant::now();
         let nodes = self.nodes.list();
@@ -185,14 +186,14 @@ impl Controller {
             let checked = self.check(&node).await;
             self.context.metrics.took(&CHECK_TIME, &[], begun);
             if let Err(error) = &checked {
-                tracing::warn!(node = name(&*node), error = %error.chain(), "node's health not updated");
+                tracing::warn!(node = name(&*node), error = %error.chain(), "failed to update the node's health");
             }
             checked.ok()
         });
         let seen: Vec<Node> = checks.buffered(WORKERS).filter_map(std::future::ready).collect().await;
         let (entered, left) = self.judge_zones(&seen);
         if entered {
-            tracing::info!("no node is ready: nothing is evicted until one is");
+            tracing::info!("no node is ready; pausing evictions until one is");
         }
         if left {
             let now = self.steady_now();
@@ -207,7 +208,7 @@ impl Controller {
         seen.into_iter().filter(plan::wants_new_taint).collect()
     }
 
-    /// Taints nodes that are lost, as fast as their zones allow; answers when one more may be.
+    /// Taints unhealthy nodes at the rate that their zones allow. Returns when the next one may be tainted.
     async fn taint_lost(&self, lost: &mut Vec<Node>) -> Option<Instant> {
         let mut next: BTreeMap<String, Option<Instant>> = BTreeMap::new();
         let mut left = Vec::new();
@@ -236,7 +237,7 @@ impl Controller {
         next.into_values().flatten().min()
     }
 
-    /// Changes the taints of effect NoExecute, on the newest state if the node has changed since it was seen.
+    /// Updates the NoExecute taints, retrying on the latest state if the node has changed.
     async fn taint(&self, node: &Node, execute: Execute) {
         let mut node = node.clone();
         for _ in 0..TRIES {
@@ -249,7 +250,7 @@ impl Controller {
                 Ok(newest) if error.is_conflict() => node = newest,
                 _ => {
                     let node = name(&node);
-                    tracing::debug!(node, error = %error.chain(), "taints not written; next pass again");
+                    tracing::debug!(node, error = %error.chain(), "failed to write the node's taints; retrying in the next pass");
                     return;
                 }
             }
@@ -282,13 +283,13 @@ impl Controller {
         }
     }
 
-    /// Updates what is known of one node, and what it is said to be.
+    /// Updates one node's health record and its conditions.
     async fn check(&self, node: &Node) -> Result<Node> {
         let now = self.steady_now();
         let renewed = self.leases.get(LEASES, name(node)).and_then(|lease| plan::renewed(&lease));
         let health = {
             let mut state = self.state();
-            // The leader before may have ended between the node and its pods.
+            // The previous leader may have stopped after marking the node but before marking its pods.
             if !state.health.contains_key(name(node)) && plan::ready(node) == Some("Unknown") {
                 state.unmarked.insert(name(node).to_owned());
             }
@@ -309,7 +310,8 @@ impl Controller {
             && !self.has_renewed_unseen(name(&node)).await?
         {
             node.status = Some(status);
-            // A write that fails may have been done: then no later pass sees the node ready.
+            // A failed write may still have been applied, and then no later pass sees the transition from
+            // ready.
             if was_ready {
                 self.state().unmarked.insert(name(&node).to_owned());
             }
@@ -320,7 +322,7 @@ impl Controller {
             let message = format!("Node {} status is now: NodeNotReady", name(&node));
             self.event(name(&node), uid(&node), "NodeNotReady", message);
         }
-        // A kubelet that says itself that its node is not ready looks after its pods.
+        // A kubelet that itself reports its node as not ready still updates its own pods.
         let again = self.state().unmarked.remove(name(&node)) && plan::ready(&node) != Some("True");
         if (lost || again) && !self.mark_pods(&node).await {
             self.state().unmarked.insert(name(&node).to_owned());
@@ -328,12 +330,13 @@ impl Controller {
         Ok(node)
     }
 
-    /// Asks the server, for it may be we who have heard nothing. By the informers' list: upstream's roles allow no other way.
+    /// Reads the node's Lease from the API server, in case this process missed the renewals. It uses the
+    /// informers' client and a list, because upstream's RBAC roles allow nothing else.
     async fn has_renewed_unseen(&self, node: &str) -> Result<bool> {
         let named = ListParams::fields(format!("metadata.name={node}"));
         let found = self.context.informers.client().list::<Lease>(LEASES, &named).await;
         let renewed =
-            found.doing(|| "looking at the node's lease".into())?.items.first().and_then(plan::renewed);
+            found.doing(|| "getting the node's lease".into())?.items.first().and_then(plan::renewed);
         Ok(self
             .state()
             .health
@@ -341,12 +344,12 @@ impl Controller {
             .is_some_and(|health| health.is_revived_by(renewed, self.steady_now())))
     }
 
-    /// Pods of a lost node are not ready. False if some could not be marked.
+    /// Marks the pods of an unreachable node as not ready. Returns false if some could not be marked.
     async fn mark_pods(&self, node: &Node) -> bool {
         let mut all = true;
         for pod in self.pods.by_index(BY_NODE, name(node)) {
             if let Err(error) = self.mark_pod(&pod).await {
-                tracing::warn!(pod = name(&*pod), error = %error.chain(), "pod not marked; next pass again");
+                tracing::warn!(pod = name(&*pod), error = %error.chain(), "failed to mark the pod as not ready; retrying in the next pass");
                 all = false;
             }
         }
@@ -365,15 +368,16 @@ impl Controller {
                 Ok(())
             }
             Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error).doing(|| format!("marking pod {}", name(pod))),
+            Err(error) => Err(error).doing(|| format!("marking pod {} as not ready", name(pod))),
         }
     }
 
-    /// Works out the zones' states; answers whether all nodes are lost now and were not, and the reverse.
+    /// Computes the zones' states. Returns whether the cluster has just entered full disruption, and whether
+    /// it has just left it.
     fn judge_zones(&self, nodes: &[Node]) -> (bool, bool) {
         let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
         for node in nodes {
-            // A zone has its rate even if none of its nodes counts.
+            // A zone gets a rate limiter even if all its nodes are excluded.
             let count = counts.entry(plan::zone_of(node)).or_default();
             let labels = node.metadata.labels.as_ref();
             if labels.is_some_and(|l| l.contains_key("node.kubernetes.io/exclude-disruption")) {
@@ -418,7 +422,7 @@ impl Controller {
 
     async fn write_taints(&self, node: &Node, taints: Vec<Taint>) -> Result<()> {
         let taints = if taints.is_empty() { json!(null) } else { json!(taints) };
-        // Taints are one list: the change holds only for the node as it was seen.
+        // Taints are an atomic list, so the patch is conditional on the observed resourceVersion.
         let change = json!({"metadata": {"resourceVersion": node.metadata.resource_version, "uid": uid(node)},
             "spec": {"taints": taints}});
         match self.client.patch::<Node>("", name(node), &Patch::Merge(change)).await {

@@ -1,4 +1,4 @@
-//! What a node's state should be said to be, and which taints follow from it.
+//! Pure planning for node lifecycle: a node's health, its conditions, and the taints that follow from them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
-/// Condition, the status that is bad, and the taint that says so.
+/// A condition type, its unhealthy status, and the corresponding taint.
 const CONDITION_TAINTS: [(&str, &str, &str); 6] = [
     ("Ready", "False", NOT_READY),
     ("Ready", "Unknown", UNREACHABLE),
@@ -21,22 +21,22 @@ const CONDITION_TAINTS: [(&str, &str, &str); 6] = [
     ("PIDPressure", "True", "node.kubernetes.io/pid-pressure"),
 ];
 
-/// The conditions that only the kubelet can speak about.
+/// The conditions that only the kubelet reports.
 const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// When a node was last heard from, by this process's clock: those of nodes are not trusted.
+/// A node's last heartbeat, timed by this process's clock. The nodes' clocks are not trusted.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Health {
     heartbeat: Option<Time>,
     renewed: Option<Timestamp>,
-    /// A renewal that only the server has told of.
+    /// A renewal that was read from the API server but not yet observed by the informer.
     unseen: Option<Timestamp>,
     /// When any of them changed.
     pub(super) at: Timestamp,
 }
 
 impl Health {
-    /// Takes in the lease's time as the server has it. Answers whether that is a sign of life.
+    /// Records the Lease's renew time as read from the API server. Returns whether it is a new heartbeat.
     pub(super) fn is_revived_by(&mut self, renewed: Option<Timestamp>, now: Timestamp) -> bool {
         let is_news = ![None, self.renewed, self.unseen].contains(&renewed);
         if is_news {
@@ -56,7 +56,7 @@ pub(super) fn ready(node: &Node) -> Option<&str> {
     condition(node.status.as_ref(), "Ready").map(|condition| condition.status.as_str())
 }
 
-/// Takes in what a node and its lease say now.
+/// Updates the health record from the node and its Lease.
 pub(super) fn observe(
     before: Option<&Health>,
     node: &Node,
@@ -69,7 +69,7 @@ pub(super) fn observe(
     let same_lease = |before: &Health| renewed.is_none() || before.renewed == renewed;
     match before {
         Some(before) if before.heartbeat == heartbeat && same_lease(before) => before.clone(),
-        // One that has never reported is given its startup time from its creation on.
+        // For a node that has never reported, the startup grace period counts from its creation.
         None if heartbeat.is_none() && renewed.is_none() => {
             let created = node.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
             Health { heartbeat, renewed, unseen: None, at: created }
@@ -82,12 +82,13 @@ pub(super) fn renewed(lease: &Lease) -> Option<Timestamp> {
     Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 
-/// Whether it has been silent for too long.
+/// Whether the last heartbeat is older than the grace period.
 pub(super) fn is_silent(health: &Health, grace: SignedDuration, now: Timestamp) -> bool {
     now.duration_since(health.at) > grace
 }
 
-/// The status of a silent node: what only the kubelet knows is unknown. `None` if it says so already.
+/// The status of an unresponsive node, with the kubelet's conditions set to Unknown. `None` if they already
+/// are.
 pub(super) fn unknown(node: &Node, now: &Time) -> Option<NodeStatus> {
     let mut status = node.status.clone().unwrap_or_default();
     let conditions = status.conditions.get_or_insert_default();
@@ -123,16 +124,16 @@ pub(super) fn unknown(node: &Node, now: &Time) -> Option<NodeStatus> {
 pub(super) enum Execute {
     /// Leave them as they are.
     Leave,
-    /// Take them away: the node is well, or so many are ill that it is more likely the network.
+    /// Remove them. The node is healthy, or so many are unhealthy that a network problem is more likely.
     Remove,
-    /// Make them say what Ready says; a taint that is new costs a token of the zone's rate.
+    /// Make them match the Ready condition. A new taint costs a token of the zone's rate limiter.
     Follow {
-        /// A new one may be added.
+        /// Whether a new taint may be added.
         may_add: bool,
     },
 }
 
-/// The taints as they should be, those of others untouched; `None` if they are so.
+/// The desired taints, leaving unrelated ones untouched. `None` if they are up to date.
 pub(super) fn taints(node: &Node, schedule: bool, execute: Execute, now: &Time) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut wanted = current.clone();
@@ -182,7 +183,7 @@ fn add(taints: &mut Vec<Taint>, key: &str, effect: &str, now: &Time) {
     }
 }
 
-/// Whether a node waits for a NoExecute taint that it does not have in either form.
+/// Whether a node needs a NoExecute taint and has neither the not-ready nor the unreachable one.
 pub(super) fn wants_new_taint(node: &Node) -> bool {
     let lost = matches!(ready(node), Some("False" | "Unknown"));
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
@@ -191,18 +192,18 @@ pub(super) fn wants_new_taint(node: &Node) -> bool {
         .any(|taint| taint.effect == "NoExecute" && matches!(taint.key.as_str(), NOT_READY | UNREACHABLE))
 }
 
-/// How a zone fares.
+/// The disruption state of a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Zone {
-    /// Most nodes are well.
+    /// Most nodes are ready.
     Normal,
-    /// More than two nodes are not, and too large a share of all.
+    /// More than two nodes are not ready, and their share reaches the threshold.
     Partial,
-    /// None is well.
+    /// No node is ready.
     Full,
 }
 
-/// From the numbers of nodes that are ready and not, and from which share of the latter a zone is disrupted.
+/// Computes a zone's state. `threshold` is the share of not-ready nodes at which it is partially disrupted.
 pub(super) fn zone(ready: usize, not_ready: usize, threshold: f64) -> Zone {
     if ready == 0 && not_ready > 0 {
         return Zone::Full;
@@ -211,7 +212,7 @@ pub(super) fn zone(ready: usize, not_ready: usize, threshold: f64) -> Zone {
     if not_ready > 2 && share >= threshold { Zone::Partial } else { Zone::Normal }
 }
 
-/// Region and zone of a node, as one word. The labels' old names come first, as everywhere upstream.
+/// A node's region and zone as one key. The deprecated labels take precedence, as everywhere upstream.
 pub(super) fn zone_of(node: &Node) -> String {
     let label = |keys: [&str; 2]| {
         let labels = node.metadata.labels.as_ref()?;
@@ -223,7 +224,7 @@ pub(super) fn zone_of(node: &Node) -> String {
     if region.is_empty() && zone.is_empty() { String::new() } else { format!("{region}:\0:{zone}") }
 }
 
-/// Labels that old clients look for, where they do not say what the present ones do.
+/// The deprecated labels for old clients, where they differ from the current ones.
 pub(super) fn labels(node: &Node) -> BTreeMap<&'static str, String> {
     const NAMES: [(&str, &str); 2] =
         [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
@@ -275,7 +276,7 @@ mod tests {
         assert_eq!(observe(None, &bare, None, at(100)).at, at(10));
     }
 
-    /// The subjects of upstream's `TestMonitorNodeHealthUpdateStatus`.
+    /// Cases from upstream's `TestMonitorNodeHealthUpdateStatus`.
     #[test]
     fn silent_nodes_are_unknown() {
         let status = unknown(&node("True", 5, json!({})), &time(99)).unwrap();
@@ -298,7 +299,7 @@ mod tests {
         assert!(unknown(&again, &time(100)).is_none());
     }
 
-    /// The subjects of upstream's `TestTaintsNodeByCondition`.
+    /// Cases from upstream's `TestTaintsNodeByCondition`.
     #[test]
     fn taints_follow_conditions() {
         let check = |node: &Node, execute: Execute, expect: Option<&[&str]>| {
@@ -324,7 +325,7 @@ mod tests {
             Execute::Follow { may_add: false },
             Some(&["not-ready:NoSchedule"]),
         );
-        // From one form to the other at once, whatever the rate.
+        // One NoExecute taint is swapped for the other at once, without rate limiting.
         check(
             &node("Unknown", 1, tainted(NOT_READY, "NoExecute")),
             Execute::Follow { may_add: false },
@@ -354,7 +355,7 @@ mod tests {
         assert_eq!(zone(3, 3, 0.5), Zone::Partial);
     }
 
-    /// The subjects of upstream's `TestReconcileNodeLabels`.
+    /// Cases from upstream's `TestReconcileNodeLabels`.
     #[test]
     fn labels_of_nodes() {
         let node =

@@ -1,29 +1,30 @@
-//! How fast nodes of a zone may lose their pods.
+//! The per-zone rate limiter for node evictions.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A bucket that holds one token at most. Each lets one node be tainted.
+/// A token bucket with a capacity of one. Each token allows one node to be tainted.
 #[derive(Debug)]
 pub(super) struct ZoneState {
-    /// Tokens a second.
+    /// Tokens per second.
     rate: f64,
     tokens: f64,
     at: Instant,
 }
 
 impl ZoneState {
-    /// With a token, and no rate yet.
+    /// Starts with one token and a rate of zero.
     pub(super) fn new(now: Instant) -> ZoneState {
         ZoneState { rate: 0.0, tokens: 1.0, at: now }
     }
 
-    /// What has come in until now came at the rate before.
+    /// Changes the rate. Tokens up to `now` accrue at the previous rate.
     pub(super) fn set_rate(&mut self, rate: f64, now: Instant) {
         self.fill(now);
         self.rate = rate;
-        // When a disruption ends, nodes come back one by one: the others have a token's time to follow the first.
+        // After a disruption, nodes return one by one. An empty bucket gives the others time to follow the
+        // first.
         if rate <= 0.0 {
             self.tokens = 0.0;
         }
@@ -35,13 +36,13 @@ impl ZoneState {
         self.at = now;
     }
 
-    /// Takes the right to taint one node, or says when there will be one; never at rate 0.
+    /// Takes a token, or returns when the next is available (`None` at rate 0).
     pub(super) fn take(&mut self, now: Instant) -> Result<(), Option<Instant>> {
         self.fill(now);
         if self.rate <= 0.0 {
             return Err(None);
         }
-        // What is missing of a whole token may be a matter of rounding.
+        // Allow for rounding errors.
         if self.tokens > 0.999_999 {
             self.tokens = 0.0;
             return Ok(());
@@ -65,7 +66,7 @@ mod tests {
         assert_eq!(zone.take(start), Ok(()));
         assert_eq!(zone.take(start), Err(Some(at(10))));
         assert_eq!(zone.take(at(10)), Ok(()));
-        // However long nothing happened, there is one.
+        // The bucket holds only one token, however long it was idle.
         assert_eq!(zone.take(at(100)), Ok(()));
         assert!(zone.take(at(100)).is_err());
         zone.set_rate(0.0, at(105));

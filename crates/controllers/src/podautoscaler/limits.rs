@@ -1,5 +1,5 @@
-//! How far a recommendation is followed: what was recommended before, how fast the target may change, and between
-//! which numbers.
+//! Limits an autoscaler's recommendation by the stabilization windows, the scaling policies, and the minimum
+//! and maximum replicas.
 
 use api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 use jiff::{SignedDuration, Timestamp};
@@ -27,7 +27,7 @@ const DOWN_STABILIZED: Reason = (
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
 
-/// What was recommended and done for one autoscaler.
+/// The past recommendations and scale events of one autoscaler.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     recommended: Vec<(i32, Timestamp)>,
@@ -39,28 +39,28 @@ pub(super) struct History {
 #[derive(Debug, PartialEq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
-    /// Of condition AbleToScale, which is true.
+    /// The reason and message of the AbleToScale condition, which is true.
     pub(super) able: Reason,
     /// Whether a limit cut the recommendation.
     pub(super) cut: bool,
-    /// Of condition ScalingLimited.
+    /// The reason and message of the ScalingLimited condition.
     pub(super) limit: Reason,
 }
 
-/// What limits go by.
+/// The inputs for limiting a recommendation.
 pub(super) struct Limits<'a> {
     pub(super) spec: &'a HorizontalPodAutoscalerSpec,
-    /// The least that the autoscaler allows.
+    /// The autoscaler's minimum replicas.
     pub(super) min: i32,
-    /// Without rules of its own for this, an autoscaler takes the highest recommendation of so long.
+    /// The default stabilization window for scaling down.
     pub(super) down_window: SignedDuration,
     pub(super) now: Timestamp,
 }
 
 impl History {
-    /// Begins a look. The size that an autoscaler finds at its first counts as recommended.
+    /// Begins a sync. On the first sync, the current size counts as a recommendation.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
-        // After the clock was set back these would count as recent until it has caught up.
+        // If the clock was set back, these would otherwise count as recent until it catches up.
         for (_, at) in self.recommended.iter_mut().chain(&mut self.added).chain(&mut self.removed) {
             *at = now.min(*at);
         }
@@ -69,7 +69,7 @@ impl History {
         }
     }
 
-    /// Notes what was done; only rules need to know.
+    /// Records a scale event. Only scaling policies need this.
     pub(super) fn scaled(&mut self, spec: &HorizontalPodAutoscalerSpec, from: i32, to: i32, now: Timestamp) {
         let Some(behavior) = &spec.behavior else { return };
         let (list, rules) = match to > from {
@@ -83,7 +83,7 @@ impl History {
         list.push(((to - from).abs(), now));
     }
 
-    /// Takes in a recommendation and says how far it goes.
+    /// Records a recommendation and applies the limits to it.
     pub(super) fn limit(&mut self, limits: &Limits<'_>, current: i32, wanted: i32) -> Limited {
         let (stable, why) = self.stabilize(limits, current, wanted);
         let (replicas, limit) = match &limits.spec.behavior {
@@ -142,7 +142,7 @@ impl History {
         (wanted, WITHIN)
     }
 
-    /// How far the policies let the target go from where it was when their periods began.
+    /// The furthest size that the policies allow, measured from the size at the start of their periods.
     fn reach(&self, rules: Option<&HPAScalingRules>, up: bool, current: i32, now: Timestamp) -> i32 {
         let select = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
         if select == "Disabled" {
@@ -168,7 +168,8 @@ impl History {
     }
 }
 
-/// Those of one direction, else the API's defaults: upstream stores none for who writes in `v1`, and adds them when it reads.
+/// The policies for one direction, or else the API's defaults. Upstream stores none for an object written as
+/// `v1`, and adds them on read.
 fn policies(rules: Option<&HPAScalingRules>, up: bool) -> Vec<HPAScalingPolicy> {
     let policy = |&(kind, value, period_seconds): &(&str, i32, i32)| HPAScalingPolicy {
         type_: kind.to_owned(),
@@ -179,7 +180,7 @@ fn policies(rules: Option<&HPAScalingRules>, up: bool) -> Vec<HPAScalingPolicy> 
     own.unwrap_or_else(|| default_policies(up).iter().map(policy).collect())
 }
 
-/// Without rules: at most twice as many at once, but four are always allowed.
+/// Without `behavior`, one step scales up to at most twice the replicas, or to four.
 fn plain(limits: &Limits<'_>, current: i32, wanted: i32) -> (i32, Reason) {
     let limit = current.saturating_mul(2).max(4);
     let (most, why) = match limits.spec.max_replicas > limit {

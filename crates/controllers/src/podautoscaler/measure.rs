@@ -1,5 +1,5 @@
-//! Reads metrics: what pods use from `metrics.k8s.io`, the rest from whoever serves `custom.metrics.k8s.io` and
-//! `external.metrics.k8s.io`.
+//! The autoscaler's metrics client. It reads resource usage from `metrics.k8s.io`, and other metrics from
+//! `custom.metrics.k8s.io` and `external.metrics.k8s.io`.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +17,12 @@ use crate::context::selector_text;
 use crate::scales::Scales;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
-/// Versions of the custom metrics that are understood.
+/// The supported versions of the custom metrics API.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// Over which time a custom metric is taken to be the average if it does not say so.
+/// The averaging window of a custom metric that specifies none.
 const WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
-/// What a metric said.
+/// The value of a metric.
 #[derive(Debug)]
 pub(super) enum Measured {
     /// For each pod.
@@ -86,7 +86,7 @@ struct ExternalValue {
     value: Quantity,
 }
 
-/// Reads the metric of a spec for the pods of a selector. The texts of errors reach users.
+/// Reads the metric of a spec for the pods of a selector. The error messages are shown to users.
 pub(super) async fn measure(
     client: &Client,
     scales: &Scales,
@@ -121,7 +121,7 @@ pub(super) async fn measure(
             format!("unable to get metric {metric}: {error} on {} {namespace}/{}", about.kind, about.name)
         });
     }
-    let Some(external) = &spec.external else { return Err("no metric source is given".into()) };
+    let Some(external) = &spec.external else { return Err("no metric source is specified".into()) };
     let metric = &external.metric;
     let of_metric = parse(metric.selector.as_ref())?;
     let path = ["apis", "external.metrics.k8s.io", "v1beta1", "namespaces", namespace, &metric.name];
@@ -138,7 +138,7 @@ pub(super) async fn measure(
     Err(format!("unable to get external metric {namespace}/{}/{selector}: {why}", metric.name))
 }
 
-/// A metric's own selector, as a query has it.
+/// Formats a metric's own selector as a query parameter.
 fn parse(selector: Option<&LabelSelector>) -> Result<String, String> {
     let Some(selector) = selector else { return Ok(String::new()) };
     let value = tree::to_value(selector).map_err(|error| error.to_string())?;
@@ -167,7 +167,7 @@ async fn of_resource(
 }
 
 impl PodMetrics {
-    /// Of one container or of all; none if a container's use is not known.
+    /// The usage of one container or of all. `None` if a container's usage is unknown.
     fn sample(self, resource: &str, container: &str) -> Option<(String, Sample)> {
         let mut chosen = self.containers.iter().filter(|c| container.is_empty() || c.name == container);
         let used = |c: &ContainerMetrics| c.usage.get(resource).map(Quantity::milli_value);
@@ -198,7 +198,7 @@ async fn of_object(
     let group = group.map_or("", |(group, _)| group);
     let parameters = [("metricLabelSelector", of_metric)];
     let values = if (group, about.kind.as_str()) == ("", "Namespace") {
-        // Only the autoscaler's own, whatever the reference says.
+        // Always use the autoscaler's own namespace, whatever the reference names.
         custom(client, &["namespaces", namespace, "metrics", metric], &parameters).await?
     } else {
         let resource = scales.resource(group, "", &about.kind).await.map_err(|error| {

@@ -1,4 +1,4 @@
-//! What is counted of autoscalers, under upstream's names.
+//! The autoscaler's metrics, under upstream's names.
 
 use api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
 use client::{Key, Store};
@@ -9,29 +9,31 @@ use super::proposal::{Failure, Proposal};
 use crate::context::{Context, name, namespace};
 use crate::metrics::Metric;
 
-const LOOKS: Metric =
-    Metric::counter("horizontal_pod_autoscaler_controller_reconciliations_total", "Looks at autoscalers.");
+const LOOKS: Metric = Metric::counter(
+    "horizontal_pod_autoscaler_controller_reconciliations_total",
+    "Number of autoscaler reconciliations.",
+);
 const LOOK_TIME: Metric = Metric::histogram(
     "horizontal_pod_autoscaler_controller_reconciliation_duration_seconds",
-    "How long a look at an autoscaler took.",
+    "Duration of an autoscaler reconciliation.",
     (0.001, 2.0, 15),
 );
 const METRICS: Metric = Metric::counter(
     "horizontal_pod_autoscaler_controller_metric_computation_total",
-    "Metrics that were read for autoscalers.",
+    "Number of metric computations.",
 );
 const METRIC_TIME: Metric = Metric::histogram(
     "horizontal_pod_autoscaler_controller_metric_computation_duration_seconds",
-    "How long it took to read a metric.",
+    "Duration of a metric computation.",
     (0.001, 2.0, 15),
 );
 const AUTOSCALERS: Metric = Metric::gauge(
     "horizontal_pod_autoscaler_controller_num_horizontal_pod_autoscalers",
-    "Autoscalers that are looked after.",
+    "Number of HorizontalPodAutoscalers.",
 );
 const WANTED: Metric = Metric::gauge(
     "horizontal_pod_autoscaler_controller_desired_replicas",
-    "The size that an autoscaler wants.",
+    "Desired replica count of an autoscaler.",
 );
 
 pub(super) fn show(context: &Context, autoscalers: &Store<HorizontalPodAutoscaler>) {
@@ -39,7 +41,7 @@ pub(super) fn show(context: &Context, autoscalers: &Store<HorizontalPodAutoscale
     context.metrics.read(&AUTOSCALERS, move || vec![(String::new(), all.keys().len() as f64)]);
 }
 
-/// Upstream's word for a change of size.
+/// Upstream's label value for a change of size.
 pub(super) fn action(from: i32, to: i32) -> &'static str {
     match to.cmp(&from) {
         std::cmp::Ordering::Greater => "scale_up",
@@ -48,13 +50,13 @@ pub(super) fn action(from: i32, to: i32) -> &'static str {
     }
 }
 
-/// No other look will help.
+/// Whether the metric's type is unknown, which a retry cannot fix.
 fn is_unknown(spec: &MetricSpec) -> bool {
     !matches!(&*spec.type_, "Object" | "Pods" | "Resource" | "ContainerResource" | "External")
 }
 
 impl Controller {
-    /// After a look at an autoscaler: the size that it wants, unless something failed.
+    /// Records the metrics of a sync, including the desired replicas unless the sync failed.
     pub(super) fn count(
         &self,
         hpa: &HorizontalPodAutoscaler,
@@ -94,7 +96,7 @@ impl Controller {
         self.context.metrics.took(&METRIC_TIME, &labels, begun);
     }
 
-    /// An autoscaler is gone.
+    /// Removes the series of a deleted autoscaler.
     pub(super) fn forget(&self, key: &Key) {
         self.context.metrics.forget(&WANTED, &[("hpa_name", &key.name), ("namespace", &key.namespace)]);
     }

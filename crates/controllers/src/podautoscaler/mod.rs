@@ -1,7 +1,8 @@
-//! Sets the size of what HorizontalPodAutoscalers point at, by what its pods use or by other metrics.
+//! The horizontal pod autoscaler. It scales the target of each HorizontalPodAutoscaler by its pods' resource
+//! usage or by other metrics.
 //!
-//! Every autoscaler is looked at once in a sync period, changed or not. `measure` reads metrics, `replicas` makes
-//! numbers of pods of them, `proposal` takes the highest, `limits` says how far it is followed.
+//! Every autoscaler is synced once per sync period, whether it changed or not. `measure` reads the metrics,
+//! `replicas` converts them into replica counts, `proposal` picks the highest, and `limits` bounds it.
 
 mod limits;
 mod measure;
@@ -30,28 +31,29 @@ use limits::{History, Limits};
 use plan::{ABLE, ACTIVE, Goal, Status, Way};
 use replicas::{Target, Tolerances};
 
-/// How often a scale is written when others write it too, and how long between.
+/// The number of attempts to write a scale on conflicts, and the delay between them.
 const TRIES: u32 = 5;
 const BETWEEN: Duration = Duration::from_millis(10);
 
-/// `--horizontal-pod-autoscaler-*`. The values of `default` are upstream's.
+/// The `--horizontal-pod-autoscaler-*` flags. `default` has upstream's values.
 #[derive(Clone, Debug)]
 pub struct AutoscalerConfig {
-    /// Every autoscaler is looked at once in this time.
+    /// The interval between syncs of each autoscaler.
     pub sync_period: Duration,
-    /// Without rules of its own, an autoscaler goes down to the highest recommendation of this time.
+    /// The default stabilization window: an autoscaler scales down only to the highest recommendation within
+    /// this time.
     pub downscale_stabilization: Duration,
-    /// Metrics this close to their target (as a share) change nothing.
+    /// Metrics within this fraction of their target cause no scaling.
     pub tolerance: f64,
-    /// After its start a pod's use of the processor may not count for this long.
+    /// How long after its start a pod's CPU samples may be skipped.
     pub cpu_initialization_period: Duration,
-    /// A change of readiness this soon after a pod's start is taken for its first.
+    /// A readiness change this soon after a pod's start counts as its initial readiness.
     pub initial_readiness_delay: Duration,
-    /// Autoscalers looked at at the same time.
+    /// The number of autoscalers that are synced concurrently.
     pub concurrent_syncs: usize,
-    /// The feature HPAScaleToZero.
+    /// The feature gate HPAScaleToZero.
     pub scale_to_zero: bool,
-    /// The feature HPAConfigurableTolerance.
+    /// The feature gate HPAConfigurableTolerance.
     pub configurable_tolerance: bool,
 }
 
@@ -94,7 +96,7 @@ pub(crate) fn start(context: &Context) {
         async move {
             if let Some(autoscaler) = this.autoscalers.get_key(&key) {
                 if let Err(error) = this.reconcile(&key, &autoscaler).await {
-                    tracing::warn!(autoscaler = %key, %error, "not scaled; next period again");
+                    tracing::warn!(autoscaler = %key, %error, "failed to sync the autoscaler; retrying in the next period");
                 }
                 again.add_after(key, period);
             } else {
@@ -116,19 +118,19 @@ struct Controller {
     known: Mutex<BTreeMap<Key, Known>>,
 }
 
-/// What is remembered of an autoscaler.
+/// The in-memory state of an autoscaler.
 #[derive(Default)]
 struct Known {
     uid: String,
     history: History,
-    /// Of its target's pods.
+    /// The selector of its target's pods.
     selector: Option<Selector>,
 }
 
-/// Why nothing was scaled: the autoscaler's condition and an event say the same.
+/// Why nothing was scaled. The text appears in both the condition and an event.
 type Failed = String;
 
-/// Why there are no pods to measure: a condition's reason, an event's, and a text.
+/// Why there are no pods to measure: a condition's reason, an event's reason, and a message.
 type Refusal = (&'static str, &'static str, String);
 
 impl Controller {
@@ -140,7 +142,7 @@ impl Controller {
         self.recorder.event(hpa, EventType::Warning, reason, message);
     }
 
-    /// What is remembered of another autoscaler of this name does not count.
+    /// Discards the state of an earlier autoscaler with the same name.
     fn recognize(&self, key: &Key, hpa: &HorizontalPodAutoscaler) {
         let mut all = self.known();
         let known = all.entry(key.clone()).or_default();
@@ -188,7 +190,7 @@ impl Controller {
         Ok((resource, scale))
     }
 
-    /// Finds the right size and sets it.
+    /// Computes the desired replicas and scales the target.
     async fn follow(
         &self,
         key: &Key,
@@ -258,7 +260,7 @@ impl Controller {
         warning
     }
 
-    /// What the metrics want, by which of them, and what is wrong with others; and what to show of each.
+    /// Returns the proposed replicas with the deciding metric and any errors, and the status of each metric.
     async fn measure(
         &self,
         key: &Key,
@@ -293,7 +295,7 @@ impl Controller {
         };
         let specs = hpa.spec.metrics.as_deref().unwrap_or_default();
         let mut outcomes = Vec::new();
-        // One after the other: there may be thousands, each with a sample of every pod.
+        // Read them sequentially, because there may be thousands, each with a sample per pod.
         for spec in specs {
             let begun = Instant::now();
             let measured =
@@ -316,14 +318,14 @@ impl Controller {
                 let message = format!("the HPA was unable to compute the replica count: {}", failure.why);
                 status.set(ACTIVE, false, failure.reason, message);
             }
-            return (Err(combined.error.unwrap_or_else(|| "no metrics are given".into())), metrics);
+            return (Err(combined.error.unwrap_or_else(|| "no metrics are specified".into())), metrics);
         };
         let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
         status.set(ACTIVE, true, "ValidMetricFound", message);
         (Ok((replicas, metric, combined.error)), metrics)
     }
 
-    /// The target's pods, if they are this autoscaler's alone; else a condition's reason, an event's, and a text.
+    /// The target's pods, provided that no other autoscaler selects them.
     fn select(&self, key: &Key, text: &str) -> Result<(Selector, Vec<Arc<Pod>>), Refusal> {
         if text.is_empty() {
             return Err(("InvalidSelector", "SelectorRequired", "selector is required".into()));

@@ -1,4 +1,4 @@
-//! What one look at an autoscaler leads to: a size for its target, and conditions that say why.
+//! Pure planning for an autoscaler: the target's size, and the conditions that explain it.
 
 use api::autoscaling::v2::{
     HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec, HorizontalPodAutoscalerStatus,
@@ -12,13 +12,13 @@ use crate::context::unless_zero;
 pub(super) const ABLE: &str = "AbleToScale";
 pub(super) const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
-/// The autoscaler itself took the target down to nothing, so it may bring it back (KEP-2021).
+/// The autoscaler itself scaled the target to zero, so it may scale it up again (KEP-2021).
 const TO_ZERO: &str = "ScaledToZero";
 
 /// A status under construction.
 pub(super) struct Status {
     pub(super) status: HorizontalPodAutoscalerStatus,
-    /// What was done about the size, for counting.
+    /// The scaling action, for metrics.
     pub(super) action: &'static str,
     now: Time,
 }
@@ -28,7 +28,7 @@ impl Status {
         Status { status: before.cloned().unwrap_or_default(), action: "none", now }
     }
 
-    /// Sets a condition; the time of its transition changes with its status only.
+    /// Sets a condition. Its transition time changes only with its status.
     pub(super) fn set(&mut self, kind: &str, holds: bool, reason: &str, message: impl Into<String>) {
         let status = if holds { "True" } else { "False" };
         let all = self.status.conditions.get_or_insert_default();
@@ -47,14 +47,14 @@ impl Status {
         }
     }
 
-    /// Without the feature nobody keeps this condition true.
+    /// Removes the ScaledToZero condition if the feature gate is off, because it is not maintained then.
     pub(super) fn forget_zero(&mut self, goal: &Goal) {
         if let Some(all) = self.status.conditions.as_mut().filter(|_| !goal.zero_allowed) {
             all.retain(|condition| condition.type_ != TO_ZERO);
         }
     }
 
-    /// Sets the numbers; without a `desired` one the last stays.
+    /// Sets the replica counts. Without `desired`, the previous value is kept.
     pub(super) fn sizes(
         &mut self,
         current: i32,
@@ -71,7 +71,7 @@ impl Status {
         }
     }
 
-    /// After a change of the target's size: whether the autoscaler has taken it to zero.
+    /// After scaling, records whether the autoscaler scaled the target to zero.
     pub(super) fn note_zero(&mut self, goal: &Goal, from: i32, to: i32) {
         if !goal.zero_allowed {
             self.forget_zero(goal);
@@ -84,27 +84,27 @@ impl Status {
     }
 }
 
-/// What an autoscaler wants in general.
+/// An autoscaler's replica bounds, and whether it may scale to zero.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Goal {
     pub(super) min: i32,
     max: i32,
-    /// The feature HPAScaleToZero is on.
+    /// The feature gate HPAScaleToZero is on.
     zero_allowed: bool,
-    /// Some metric is not of the pods, so it is there without them.
+    /// At least one metric is not a pod metric, so it is available without pods.
     has_outside: bool,
-    /// The autoscaler has taken the target to zero before.
+    /// The autoscaler has previously scaled the target to zero.
     was_to_zero: bool,
 }
 
-/// How the size is found.
+/// How the desired size is determined.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Way {
     /// By the metrics.
     Measure,
-    /// It is out of bounds.
+    /// The current size is out of bounds, and is set to this one.
     Set(i32, &'static str),
-    /// Somebody has set the target to zero: it is left alone.
+    /// The user has scaled the target to zero, which disables autoscaling.
     Off,
 }
 
@@ -146,7 +146,7 @@ impl Goal {
         }
     }
 
-    /// Follows the metrics as far as the limits let it.
+    /// Applies the limits to the size that the metrics propose.
     pub(super) fn decide(
         &self,
         limits: &Limits<'_>,

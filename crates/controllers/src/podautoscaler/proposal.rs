@@ -1,4 +1,5 @@
-//! What each metric of an autoscaler proposes, and what follows from all of them. Amounts are in thousandths.
+//! The replica count that each metric of an autoscaler proposes, and their combination. Amounts are in
+//! thousandths.
 
 use api::autoscaling::v2::{
     ContainerResourceMetricStatus, ExternalMetricStatus, MetricIdentifier, MetricSpec, MetricStatus,
@@ -11,11 +12,11 @@ use super::measure::Measured;
 use super::replicas::Target;
 use crate::context::selector_text;
 
-/// What one metric wants.
+/// The replica count that one metric proposes.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// How events call the metric.
+    /// The metric's name in events.
     pub(super) metric: String,
     pub(super) status: MetricStatus,
 }
@@ -23,23 +24,23 @@ pub(super) struct Proposal {
 /// Why a metric proposes nothing.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
-    /// Of the event and of condition ScalingActive.
+    /// The reason of the event and of the ScalingActive condition.
     pub(super) reason: &'static str,
     pub(super) why: String,
-    /// The same with what was being done.
+    /// The message with its context.
     error: String,
 }
 
-/// What all metrics together want.
+/// The combined proposal of all metrics.
 #[derive(Debug, PartialEq)]
 pub(super) struct Combined {
-    /// The most that any wants, and which; `None` if too many failed to go by the rest.
+    /// The highest proposal and its metric. `None` if too many metrics failed to rely on the rest.
     pub(super) wanted: Option<(i32, String)>,
-    /// The first failure, counted.
+    /// The first failure, with the number of failed metrics.
     pub(super) error: Option<String>,
 }
 
-/// Evaluates a metric that was read, or fails as its reading did.
+/// Evaluates a metric, or passes on the error from reading it.
 pub(super) fn propose(
     spec: &MetricSpec,
     measured: Result<Measured, String>,
@@ -118,7 +119,7 @@ fn external_name(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, selector_text(metric.selector.as_ref()))
 }
 
-/// Of the pods, or with `container` of one container in each.
+/// Evaluates a resource metric of the pods or, with `container`, of one container in each.
 fn resource(
     name: &str,
     container: &str,
@@ -140,7 +141,7 @@ fn resource(
     };
     let found = measured.and_then(|measured| match measured {
         Measured::Pods(samples) => target.for_utilization(&samples, name, container, share),
-        Measured::Value(_) => Err("the metric is not one of pods".into()),
+        Measured::Value(_) => Err("expected a per-pod metric, got a single value".into()),
     });
     let (replicas, (share, average)) =
         found.map_err(|why| format!("failed to get {name} utilization: {why}"))?;
@@ -161,17 +162,19 @@ fn average(
 ) -> Result<(i32, i64), String> {
     match measured? {
         Measured::Pods(samples) => target.for_average(&samples, resource, aim),
-        Measured::Value(_) => Err("the metric is not one of pods".into()),
+        Measured::Value(_) => Err("expected a per-pod metric, got a single value".into()),
     }
 }
 
-/// Of one value for the target as a whole, or for each pod's part of it.
+/// Evaluates a single value, either for the whole target or averaged per pod.
 fn single(
     aim: &MetricTarget,
     measured: Result<Measured, String>,
     target: &Target<'_>,
 ) -> Result<(i32, MetricValueStatus), String> {
-    let Measured::Value(value) = measured? else { return Err("the metric is one of pods".into()) };
+    let Measured::Value(value) = measured? else {
+        return Err("expected a single value, got a per-pod metric".into());
+    };
     if let Some(part) = &aim.average_value {
         let (replicas, part) = target.for_part(value, amount(Some(part)));
         return Ok((replicas, averaging(part)));
@@ -190,7 +193,7 @@ fn amount(text: Option<&Text>) -> i64 {
     text.and_then(|text| Quantity::parse(&text.0).ok()).map_or(0, |amount| amount.milli_value())
 }
 
-/// The highest proposal wins. As long as one metric is not known, the others may only add pods to the `current`.
+/// The highest proposal wins. While any metric is unknown, the others may only scale up from `current`.
 pub(super) fn combine(outcomes: &[Result<Proposal, Failure>], current: i32) -> Combined {
     let mut best: Option<&Proposal> = None;
     for proposal in outcomes.iter().flatten() {
@@ -220,7 +223,7 @@ mod tests {
         Err(Failure { reason: "R", why: why.into(), error: format!("getting it: {why}") })
     }
 
-    /// The subjects of upstream's `TestScaleUpOneMetricInvalid` and `TestNoScaleDownOneMetricInvalid`.
+    /// Cases from upstream's `TestScaleUpOneMetricInvalid` and `TestNoScaleDownOneMetricInvalid`.
     #[test]
     fn the_highest_wins() {
         let check = |outcomes: &[Result<Proposal, Failure>],
@@ -240,7 +243,7 @@ mod tests {
         check(&[failure("x"), failure("y")], None, all);
     }
 
-    /// The subjects of upstream's `TestConditionFailedGetMetrics`.
+    /// Cases from upstream's `TestConditionFailedGetMetrics`.
     #[test]
     fn words_for_failures() {
         let target = Target {

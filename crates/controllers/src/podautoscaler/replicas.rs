@@ -1,4 +1,4 @@
-//! From what pods use to how many of them there should be (upstream's `replica_calculator`). Amounts are in
+//! Computes replica counts from the pods' usage (upstream's `replica_calculator`). Amounts are in
 //! thousandths.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +11,11 @@ use crate::context::name;
 use crate::observed::Pod;
 use crate::pods;
 
-/// What one pod used.
+/// The usage of one pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Sample {
     pub(super) at: Timestamp,
-    /// The time over which it is the average.
+    /// The averaging window.
     pub(super) window: SignedDuration,
     pub(super) value: i64,
 }
@@ -23,7 +23,7 @@ pub(super) struct Sample {
 /// By the pod's name.
 pub(super) type Samples = BTreeMap<String, Sample>;
 
-/// Changes of less than these shares are not worth scaling.
+/// Relative changes below these tolerances cause no scaling.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -36,16 +36,16 @@ impl Tolerances {
     }
 }
 
-/// What is known about the target besides its metrics.
+/// The state of the scale target, apart from its metrics.
 pub(super) struct Target<'a> {
-    /// Those that its selector finds.
+    /// The pods that its selector matches.
     pub(super) pods: &'a [Arc<Pod>],
     /// `spec.replicas` of its scale.
     pub(super) wanted: i32,
     /// `status.replicas` of its scale.
     pub(super) there: i32,
     pub(super) tolerances: Tolerances,
-    /// So long after a pod's start its use of the processor counts only while it is ready.
+    /// For this long after a pod's start, its CPU usage counts only while it is ready.
     pub(super) cpu_initialization: SignedDuration,
     /// A pod that became unready within this time of its start has never been ready.
     pub(super) initial_readiness: SignedDuration,
@@ -54,7 +54,7 @@ pub(super) struct Target<'a> {
 
 const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
-/// Pods by what their samples are worth.
+/// Pods grouped by whether their samples can be used.
 #[derive(Debug, Default, PartialEq)]
 struct Groups<'a> {
     ready: usize,
@@ -85,7 +85,7 @@ impl Target<'_> {
         groups
     }
 
-    /// Whether what a pod used of the processor says nothing about its load.
+    /// Whether a pod's CPU sample is unrepresentative of its load.
     fn is_unready(&self, pod: &Pod, sample: &Sample) -> bool {
         let ready = pods::condition(pod.status.as_ref(), "Ready");
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
@@ -100,8 +100,8 @@ impl Target<'_> {
         }
     }
 
-    /// The number of pods for what they use. `usage` makes of the pods' values how much of the target that is, and
-    /// what to show of it; `assumed` is what a pod without a sample is taken to use when there are too many pods.
+    /// The replica count for the pods' usage. `usage` turns the pods' values into the ratio to the target and
+    /// the value for the status. `assumed` is the usage assumed for a pod without a sample when scaling down.
     fn replicas<T>(
         &self,
         groups: &Groups<'_>,
@@ -118,8 +118,8 @@ impl Target<'_> {
             };
             return Ok((replicas, shown));
         }
-        // In doubt less is changed: the unknown pods are taken for busy when that keeps pods, for idle when that
-        // avoids new ones.
+        // Be conservative: assume that pods without a usable sample are busy when scaling down, and idle when
+        // scaling up.
         if ratio != 1.0 {
             let value = |pod: &str| if ratio < 1.0 { assumed(pod) } else { 0 };
             values.extend(groups.missing.iter().map(|pod| ((*pod).to_owned(), value(pod))));
@@ -135,7 +135,7 @@ impl Target<'_> {
         Ok((if stays { self.wanted } else { replicas }, shown))
     }
 
-    /// The samples that count, and the pods that they lack.
+    /// The usable samples, and the pods that have none.
     fn usable(
         &self,
         samples: &Samples,
@@ -154,8 +154,8 @@ impl Target<'_> {
         }
     }
 
-    /// For a target in percent of what the pods ask for. With the replicas the share used now, and the average.
-    /// An empty `container` means the pods as a whole.
+    /// For a target in percent of the pods' requests. Returns the replicas, the current utilization and the
+    /// average. An empty `container` means the whole pod.
     pub(super) fn for_utilization(
         &self,
         samples: &Samples,
@@ -181,7 +181,7 @@ impl Target<'_> {
         self.replicas(&groups, values, usage, assumed)
     }
 
-    /// For a target that each pod should use on average. With the replicas the average now.
+    /// For a target average per pod. Returns the replicas and the current average.
     pub(super) fn for_average(
         &self,
         samples: &Samples,
@@ -197,7 +197,7 @@ impl Target<'_> {
         self.replicas(&groups, values, usage, |_| target)
     }
 
-    /// For one value that should be the target's, whatever the number of pods.
+    /// For a single value with a target that does not depend on the number of pods.
     pub(super) fn for_value(&self, value: i64, target: i64) -> Result<i32, String> {
         let ratio = value as f64 / target as f64;
         if self.wanted == 0 {
@@ -213,7 +213,7 @@ impl Target<'_> {
         Ok((ratio * ready.count() as f64).ceil() as i32)
     }
 
-    /// For one value of which each pod should have its part. With the replicas the part now.
+    /// For a single value with a target per pod. Returns the replicas and the current value per pod.
     pub(super) fn for_part(&self, value: i64, target: i64) -> (i32, i64) {
         let ratio = value as f64 / (target as f64 * f64::from(self.there));
         let replicas = match self.tolerances.cover(ratio) {
@@ -223,7 +223,7 @@ impl Target<'_> {
         (replicas, (value as f64 / f64::from(self.there.max(1))).ceil() as i64)
     }
 
-    /// What each pod asks for.
+    /// Each pod's request for the resource.
     fn requests(&self, resource: &str, container: &str) -> Result<BTreeMap<String, i64>, String> {
         self.pods
             .iter()
@@ -232,7 +232,8 @@ impl Target<'_> {
     }
 }
 
-/// What a pod asks for as a whole where it says so, or the sum of its containers; or what one container asks for.
+/// The request of one container, or of the pod: its pod-level request if it has one, or else the sum over its
+/// containers.
 fn request(pod: &Pod, resource: &str, container: &str) -> Result<i64, String> {
     let pod_name = name(pod);
     let missing = format!("container {container} not found in Pod {pod_name}");

@@ -1,5 +1,5 @@
-//! Removes pods that nobody else removes: of nodes that are gone, never bound but deleted, and ended ones
-//! beyond a limit.
+//! The pod garbage collector. It deletes pods on nodes that no longer exist, terminating pods that were never
+//! scheduled, and terminated pods above a threshold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +18,15 @@ use crate::observed::Pod;
 use crate::{Result, pods};
 
 const PERIOD: Duration = Duration::from_secs(20);
-/// A pod's node must have been missing for so long.
+/// How long a node must be missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
 
 const DELETED: Metric =
-    Metric::counter("pod_gc_collector_force_delete_pods_total", "Pods that were to be removed by force.");
-const FAILED: Metric =
-    Metric::counter("pod_gc_collector_force_delete_pod_errors_total", "Pods whose removal failed.");
+    Metric::counter("pod_gc_collector_force_delete_pods_total", "Number of attempts to force-delete a pod.");
+const FAILED: Metric = Metric::counter(
+    "pod_gc_collector_force_delete_pod_errors_total",
+    "Number of errors when force-deleting pods.",
+);
 
 pub(crate) fn start(context: &Context) {
     let controller = Controller {
@@ -47,11 +49,11 @@ struct Controller {
     context: Context,
     pods: Store<Pod>,
     nodes: Store<Node>,
-    /// Since when pods have been seen that are bound to a node which is not there.
+    /// When each missing node was first found to have pods bound to it.
     missing: BTreeMap<String, Instant>,
 }
 
-/// What is to be removed, and why.
+/// Why a pod is deleted.
 #[derive(Debug, PartialEq)]
 enum Reason {
     Orphaned,
@@ -61,7 +63,7 @@ enum Reason {
 }
 
 impl Reason {
-    /// Upstream's word for it.
+    /// Upstream's metric label for this reason.
     fn word(&self) -> &'static str {
         match self {
             Reason::Orphaned => "orphaned",
@@ -83,14 +85,14 @@ impl Controller {
                 self.context.metrics.add(&DELETED, &labels, 1);
                 if let Err(error) = self.remove(&pod, &reason).await {
                     self.context.metrics.add(&FAILED, &labels, 1);
-                    tracing::warn!(pod = name(&*pod), error = %error.chain(), "pod not collected");
+                    tracing::warn!(pod = name(&*pod), error = %error.chain(), "failed to garbage-collect the pod");
                 }
             }
             tokio::time::sleep(PERIOD).await;
         }
     }
 
-    /// Nodes that have been missing for long enough, and that the API server does not know either.
+    /// Nodes that have been missing for long enough, confirmed with the API server.
     async fn gone_nodes(&mut self, all: &[Arc<Pod>]) -> BTreeSet<String> {
         let names: BTreeSet<&str> = all.iter().map(|pod| pods::node_name(pod)).collect();
         let missing: BTreeSet<&str> =
@@ -114,7 +116,7 @@ impl Controller {
                 .then_some(Disruption { reason: "DeletionByPodGC", message: "PodGC: node no longer exists" });
             disruption::mark(&self.client, pod, why, true, self.context.now()).await?;
         }
-        // A StatefulSet replaces a failed pod at once, under the same name.
+        // Delete by UID, because a StatefulSet replaces a failed pod at once under the same name.
         let options = with_uid(with_grace(DeleteOptions::default(), 0), uid(pod));
         match self.client.delete::<Pod>(namespace(pod), name(pod), &options).await {
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// The subjects of upstream's `TestGCTerminated`, `TestGCUnscheduledTerminating` and `TestGCOrphaned`.
+    /// Cases from upstream's `TestGCTerminated`, `TestGCUnscheduledTerminating` and `TestGCOrphaned`.
     #[test]
     fn what_is_collected() {
         let pod = |name: &str, node: &str, phase: &str, age: i64, deleted: bool| -> Arc<Pod> {

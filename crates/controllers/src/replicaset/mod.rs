@@ -1,4 +1,5 @@
-//! Keeps as many pods as each ReplicaSet asks for, and each ReplicationController, its older form.
+//! The ReplicaSet controller, which maintains the desired number of pods. It also serves
+//! ReplicationControllers.
 
 mod plan;
 mod replicated;
@@ -22,18 +23,18 @@ pub(crate) fn start(context: &Context) {
     start_for::<ReplicaSet>(context, "replicaset", context.config.concurrency.replicaset);
 }
 
-/// The same for ReplicationControllers.
+/// Starts the controller for ReplicationControllers.
 pub(crate) fn start_old(context: &Context) {
     start_for::<ReplicationController>(context, "replicationmanager", context.config.concurrency.rc);
 }
 
 const AGES: Metric = Metric::histogram(
     "replicaset_controller_sorting_deletion_age_ratio",
-    "How much older than the youngest pod those were that were chosen to go.",
+    "Age of each pod chosen for deletion, relative to the youngest pod.",
     (0.25, 2.0, 6),
 );
 
-/// `queue_name` is what its queue is counted under.
+/// `queue_name` is the queue's name in metrics.
 fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers: usize) {
     context.metrics.show(&AGES);
     let sets = context.informers.get::<K>();
@@ -78,7 +79,7 @@ struct Controller<K> {
 impl<K: Replicated> Controller<K> {
     fn pod_changed(&self, event: &Event<Pod>) {
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
-        // A set of thousands would else be gone through for each of them that is bound.
+        // Otherwise a set of thousands of pods would be synced again for every binding.
         if pods::counts_as_before(event) {
             return;
         }
@@ -146,7 +147,7 @@ impl<K: Replicated> Controller<K> {
         Ok(())
     }
 
-    /// All pods of all sets of the same owner: companions when pods to delete are chosen.
+    /// The pods of all sets with the same owner, used to rank pods for deletion.
     fn related(&self, set: &K) -> Vec<Arc<Pod>> {
         let Some(siblings) = owners::siblings(set, &self.sets) else { return owners::owned(set, &self.pods) };
         siblings.iter().flat_map(|other| owners::owned(&**other, &self.pods)).collect()

@@ -1,4 +1,4 @@
-//! Which pods a ReplicaSet wants made or deleted, and what its status is.
+//! Pure planning for a ReplicaSet: the pods to create or delete, and the status.
 
 use api::core::v1;
 use std::collections::BTreeMap;
@@ -14,17 +14,17 @@ use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::ReplicaSet;
 
-/// So many pods at most are made or deleted in one sync.
+/// The maximum number of pods created or deleted in one sync.
 const BURST: usize = 500;
 
-/// What to do about the number of pods.
+/// The change to the number of pods.
 #[derive(Debug)]
 pub(crate) enum Scale {
-    /// There are as many as there should be.
+    /// The number is right.
     Right,
-    /// So many are missing.
+    /// Create this many pods.
     Create(usize),
-    /// These are too many.
+    /// Delete these pods.
     Delete(Vec<Arc<Pod>>),
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn scale(rs: &ReplicaSet, active: &[Arc<Pod>], related: &[Arc<Pod>], 
     Scale::Delete(chosen)
 }
 
-/// How many times as old as the youngest ready pod each ready one is that was chosen to go.
+/// The age of each ready pod chosen for deletion, relative to the youngest ready pod.
 pub(crate) fn age_ratios(active: &[Arc<Pod>], chosen: &[Arc<Pod>], now: Timestamp) -> Vec<f64> {
     let age = |pod: &Arc<Pod>| {
         let made = pod.metadata.creation_timestamp.as_ref().filter(|_| pods::is_ready(pod))?;
@@ -69,7 +69,7 @@ pub(crate) fn min_ready(rs: &ReplicaSet) -> i32 {
     rs.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
 }
 
-/// The status as it should be; `failure` is why pods could not be made or deleted.
+/// The desired status. `failure` is why pods could not be created or deleted.
 pub(crate) fn status(
     rs: &ReplicaSet,
     active: &[Arc<Pod>],
@@ -165,7 +165,7 @@ mod tests {
         )
     }
 
-    /// The subjects of upstream's `TestSortingActivePodsWithRanks`.
+    /// Cases from upstream's `TestSortingActivePodsWithRanks`.
     #[test]
     fn deletion_order() {
         let check = |pods: &[&str], expect: &[&str]| {
@@ -179,7 +179,8 @@ mod tests {
         check(&["a n1 Running 5 0", "b n1 Running 0 0"], &["b", "a"]);
         check(&["a n1 Running 5 0", "b n2 Running 5 0", "c n2 Running 5 0"], &["b", "c", "a"]);
         check(&["a n1 Running 5 0", "b n1 Running 5 3"], &["b", "a"]);
-        // Ready for a shorter time by an order of magnitude goes first; within one the uid decides.
+        // A pod that became ready more recently by an order of magnitude is deleted first. Within one
+        // magnitude, the UID decides.
         check(&["a n1 Running 10 0", "b n1 Running 999990 0"], &["b", "a"]);
         check(&["b n1 Running 100000 0", "a n1 Running 10 0"], &["a", "b"]);
     }
@@ -193,7 +194,7 @@ mod tests {
         assert!(matches!(scale(&rs(1, 0), &two, &two, at(9)), Scale::Delete(pods) if pods.len() == 1));
     }
 
-    /// The subjects of upstream's `TestCalculateStatus`.
+    /// Cases from upstream's `TestCalculateStatus`.
     #[test]
     fn statuses() {
         let pods = [pod("a n Running 5 0"), pod("b n Running 95 0"), pod("c n Pending 0 0")];

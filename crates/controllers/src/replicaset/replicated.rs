@@ -1,5 +1,5 @@
-//! What a ReplicaSet and a ReplicationController have in common: nearly all (upstream's controller wraps the older
-//! kind likewise).
+//! An adapter that lets one controller serve both ReplicaSets and ReplicationControllers. Upstream wraps the
+//! older kind in the same way.
 
 use std::borrow::Cow;
 
@@ -21,10 +21,10 @@ pub(crate) trait Replicated: Owner + Labelled + Serialize {
     type Spec: Serialize + Sync;
     type Status: Serialize + Send + Sync;
 
-    /// Who its events are from.
+    /// The source component of its events.
     const CONTROLLER: &'static str;
 
-    /// May copy the template: for a sync, not for each event of a pod.
+    /// This may copy the template, so call it once per sync, not for each pod event.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
     /// `spec.minReadySeconds`.
@@ -32,10 +32,10 @@ pub(crate) trait Replicated: Owner + Labelled + Serialize {
 
     fn spec(&self) -> Option<&Self::Spec>;
 
-    /// A status as this kind writes it.
+    /// Converts a status to this kind's type.
     fn own_status(status: ReplicaSetStatus) -> Self::Status;
 
-    /// What of a status this kind has.
+    /// Reduces a status to the fields that this kind has.
     fn of_its(status: ReplicaSetStatus) -> ReplicaSetStatus;
 }
 

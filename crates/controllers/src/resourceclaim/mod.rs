@@ -1,5 +1,5 @@
-//! Looks after ResourceClaims: makes those that pods want from templates, reserves claims for pods that did not come
-//! through the scheduler, and lets go of claims that no pod uses any more.
+//! The ResourceClaim controller. It creates claims from the templates that pods refer to, reserves claims for
+//! pods that bypassed the scheduler, and releases claims that no pod uses.
 
 mod plan;
 
@@ -26,7 +26,7 @@ const BY_CLAIM: &str = "resourceClaims";
 const BY_TEMPLATE: &str = "resourceClaimTemplates";
 
 const CREATED: Metric =
-    Metric::counter("resourceclaim_controller_creates_total", "Claims that were to be made.");
+    Metric::counter("resourceclaim_controller_creates_total", "Number of ResourceClaim creation requests.");
 const CLAIMS: Metric = Metric::gauge("resourceclaim_controller_resource_claims", "Claims.");
 
 pub(crate) fn start(context: &Context) {
@@ -123,7 +123,7 @@ impl Controller {
     }
 
     async fn pod(&self, key: &Key) -> Result<()> {
-        // One that has ended needs no claim: those that it had are being deleted.
+        // A finished pod needs no claims. Those that it had are being deleted.
         let wants = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_none() && !is_done(pod);
         let Some(pod) = self.pods.get_key(key).filter(wants) else { return Ok(()) };
         let mut made = Vec::new();
@@ -140,7 +140,7 @@ impl Controller {
             self.note(&pod, made).await?;
         }
         if crate::pods::node_name(&pod).is_empty() {
-            // The scheduler reserves.
+            // The scheduler will reserve the claims.
             return Ok(());
         }
         for entry in claims::entries(&*pod) {
@@ -158,8 +158,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Makes the claim that a pod has to itself, unless it is there; answers its name if the pod does not have it in
-    /// its status yet.
+    /// Creates the pod's claim from its template, unless it exists. Returns its name if the pod's status does
+    /// not have it yet.
     async fn own(&self, pod: &Pod, entry: &PodResourceClaim) -> Result<Option<String>> {
         match claims::name(pod, entry) {
             Name::Shared(_) | Name::Unneeded => return Ok(None),
@@ -180,7 +180,7 @@ impl Controller {
         {
             return Err(Error::Behind(format!("the claim {} of pod {}", entry.name, name(pod))));
         }
-        // One that was made before the status could be written.
+        // An earlier sync may have created it and failed to write the status.
         let made = owners::owned(pod, &self.claims);
         if let Some(claim) = made.iter().find(|claim| plan::is_for_entry(claim, &entry.name)) {
             return Ok(Some(name(&**claim).to_owned()));
@@ -200,7 +200,7 @@ impl Controller {
         Ok(Some(name(&claim).to_owned()))
     }
 
-    /// Writes the names of claims into the pod's status, next to those that are there.
+    /// Adds the names of claims to the pod's status.
     async fn note(&self, pod: &Pod, made: Vec<(String, String)>) -> Result<()> {
         let before = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
         let mut statuses: Vec<_> = before
@@ -216,7 +216,9 @@ impl Controller {
         let patch = Patch::Apply { object, field_manager: MANAGER.into(), force: true };
         match self.client.patch_status::<Pod>(namespace(pod), name(pod), &patch).await {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("telling pod {} of its claims", name(pod))),
+            answer => answer
+                .map(|_| ())
+                .doing(|| format!("writing the claim names to the status of pod {}", name(pod))),
         }
     }
 
@@ -258,7 +260,7 @@ impl Controller {
                 finalizers.retain(|finalizer| finalizer != FINALIZER);
                 match self.client.update(&current).await {
                     Err(error) if error.is_not_found() => return Ok(()),
-                    answer => drop(answer.doing(|| format!("letting go of claim {key}"))?),
+                    answer => drop(answer.doing(|| format!("removing the finalizer from claim {key}"))?),
                 }
             }
         }
@@ -276,7 +278,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Whether a consumer may still use a claim. What is no pod is not judged.
+    /// Whether a consumer may still use a claim. Consumers other than pods are not checked.
     async fn still_uses(&self, consumer: &ResourceClaimConsumerReference, space: &str) -> Result<bool> {
         if consumer.api_group.as_deref().is_some_and(|group| !group.is_empty()) || consumer.resource != "pods"
         {
@@ -285,11 +287,12 @@ impl Controller {
         if let Some(pod) = self.pods.get(space, &consumer.name).filter(|pod| uid(&**pod) == consumer.uid) {
             return Ok(!is_done(&pod));
         }
-        // The informer may not know it yet, or still the last of its name, and the scheduler may be about to bind it.
+        // The informer may lack the pod or still have its predecessor, and the scheduler may be about to bind
+        // it.
         match self.client.get::<Pod>(space, &consumer.name).await {
             Ok(pod) => Ok(uid(&pod) == consumer.uid),
             Err(error) if error.is_not_found() => Ok(false),
-            Err(error) => Err(error).doing(|| format!("looking for pod {}", consumer.name)),
+            Err(error) => Err(error).doing(|| format!("getting pod {}", consumer.name)),
         }
     }
 }

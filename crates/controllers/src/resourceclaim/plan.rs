@@ -1,4 +1,4 @@
-//! What becomes of claims, worked out from the objects alone.
+//! Pure planning for ResourceClaims.
 
 use api::dynamic_resources::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use api::meta::v1::{ObjectMeta, OwnerReference};
@@ -7,19 +7,19 @@ use crate::context::{name, namespace, uid};
 use crate::observed::Pod;
 use crate::{owners, pods};
 
-/// Holds an allocated claim until its devices are free again.
+/// The finalizer that keeps an allocated claim until its devices are deallocated.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Says which entry of a pod's `spec.resourceClaims` a claim was made for.
+/// The annotation that names the entry of the pod's `spec.resourceClaims` that a claim was created for.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
-/// What a generated name has room for, next to a hyphen and five characters.
+/// The maximum length of a generated name's prefix, excluding the hyphen and the five random characters.
 const LONGEST: usize = apimachinery::names::BASE_MAX - 1;
 
-/// None of the pod's containers runs or ever will.
+/// Whether none of the pod's containers runs or ever will.
 pub(super) fn is_done(pod: &Pod) -> bool {
     pods::is_terminal(pod) || (pod.metadata.deletion_timestamp.is_some() && pods::node_name(pod).is_empty())
 }
 
-/// What the names of a pod's claims start with: both of its parts are recognizable, however long they are.
+/// The name prefix for a pod's claim. Both parts are truncated so that each stays recognizable.
 pub(super) fn prefix(pod: &str, entry: &str) -> String {
     let whole = format!("{pod}-{entry}-");
     if whole.len() <= LONGEST {
@@ -29,7 +29,7 @@ pub(super) fn prefix(pod: &str, entry: &str) -> String {
     format!("{}-{}", part(pod), part(entry))
 }
 
-/// A pod's own claim.
+/// Builds a pod's claim from a template.
 pub(super) fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
     let meta = template.spec.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
@@ -55,19 +55,20 @@ pub(super) fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str
     }
 }
 
-/// The claim was made for this entry of its pod.
+/// Whether the claim was created for this entry of its pod.
 pub(super) fn is_for_entry(claim: &ResourceClaim, entry: &str) -> bool {
     claim.metadata.annotations.as_ref().and_then(|all| all.get(ENTRY)).is_some_and(|made| made == entry)
 }
 
-/// Name and uid of the pod that a claim was made for.
+/// The name and UID of the pod that a claim was created for.
 pub(super) fn owning_pod(claim: &ResourceClaim) -> Option<(&str, &str)> {
     let owner = owners::controller_of(&claim.metadata)?;
     (owner.api_version == "v1" && owner.kind == "Pod").then_some((&*owner.name, &*owner.uid))
 }
 
-/// The claim as it is to be, when only `remaining` still use it; nothing if there is nothing to let go. The last to go
-/// gives the devices back. A claim that was never used keeps its allocation until it is deleted.
+/// The updated claim when only the `remaining` consumers still use it, or `None` if there is nothing to
+/// release. Releasing the last consumer deallocates the devices. A claim that was never used keeps its
+/// allocation until it is deleted.
 pub(super) fn release(
     claim: &ResourceClaim,
     remaining: Vec<ResourceClaimConsumerReference>,
@@ -91,14 +92,14 @@ pub(super) fn release(
     Some(released)
 }
 
-/// Whether a claim asks for access as an administrator, as metrics have it.
+/// The metric label for whether a claim requests admin access.
 pub(super) fn admin_access(claim: &ResourceClaim) -> &'static str {
     let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
     let mut exact = requests.filter_map(|request| request.exactly.as_ref());
     if exact.any(|request| request.admin_access == Some(true)) { "true" } else { "false" }
 }
 
-/// By which claims are counted.
+/// The metric labels of a claim.
 pub(super) fn labels(claim: &ResourceClaim) -> [(&'static str, &'static str); 3] {
     let allocated = claim.status.as_ref().is_some_and(|status| status.allocation.is_some());
     let says = |key: &str| claim.metadata.annotations.as_ref().and_then(|all| all.get(key));
@@ -128,10 +129,11 @@ mod tests {
         check(&"p".repeat(52), "gpu", &format!("{}-gpu-", "p".repeat(52)));
     }
 
-    /// The subjects of upstream's `TestSyncHandler`.
+    /// Cases from upstream's `TestSyncHandler`.
     #[test]
     fn releases() {
-        // What is held, deleted, allocated, by how many reserved; how many remain; then allocated, reserved.
+        // Input: finalizer, deleted, allocated, reservations, remaining consumers. Expected: allocated,
+        // reservations.
         let check = |held: bool,
                      deleted: bool,
                      allocated: bool,

@@ -1,8 +1,8 @@
-//! Counts what each ResourceQuota limits. Admission charges a quota as objects are made; this controller takes note
-//! of new limits and gives back what is deleted.
+//! The ResourceQuota controller, which recalculates the usage of each quota. Admission charges a quota when
+//! objects are created. This controller applies new limits and frees the usage of deleted objects.
 //!
-//! The kinds that some quota limits are followed, no others, and by their metadata alone; what there is of them is
-//! asked for when a quota is counted anew.
+//! It watches only the kinds that some quota limits, and only their metadata. The objects are listed when a
+//! quota is recalculated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +21,7 @@ use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Result, pods};
 
-/// Kinds of which more than the metadata counts.
+/// Resources whose usage depends on more than their metadata.
 const READ: [(&str, &str); 4] =
     [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")];
 
@@ -32,18 +32,18 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         quotas: quotas.store().clone(),
         queue: WorkQueue::new(),
-        // Their own, since more of them come later.
+        // Separate informers, because more are started later.
         informers: SharedInformers::new(context.informers.client().clone(), context.entropy.clone()),
         followed: Mutex::default(),
         served: Mutex::default(),
     });
     let this = controller.clone();
     quotas.add_handler(move |event| match event {
-        // The status is this controller's and admission's to write.
+        // Ignore status updates, which come from this controller and from admission.
         Event::Updated { old, new } if old.spec == new.spec => {}
         event => this.queue.add(key_of(&**event.object())),
     });
-    // That a pod has ended, or that a Service is of another type, does not show in the metadata.
+    // The metadata does not show that a pod has finished or that a Service has changed its type.
     let this = controller.clone();
     context.informers.get::<Pod>().add_handler(move |event| {
         if let Event::Updated { old, new } = event
@@ -76,7 +76,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// What of a pod decides about how much it is charged for, once it is there.
+/// The mutable parts of a pod that affect its quota usage.
 fn charged(pod: &Pod) -> impl PartialEq + '_ {
     let status = pod.status.as_ref();
     let containers = status.iter().flat_map(|status| status.container_statuses.iter().flatten());
@@ -86,7 +86,7 @@ fn charged(pod: &Pod) -> impl PartialEq + '_ {
     (pods::is_terminal(pod), spec.is_some_and(|spec| spec.active_deadline_seconds.is_some()), resources)
 }
 
-/// The same of a claim: its size and its classes can change.
+/// The mutable parts of a claim that affect its quota usage: its size and its classes.
 fn provided(claim: &PersistentVolumeClaim) -> impl PartialEq + '_ {
     let (spec, status) = (claim.spec.as_ref(), claim.status.as_ref());
     (
@@ -102,14 +102,15 @@ struct Controller {
     quotas: Store<ResourceQuota>,
     queue: WorkQueue<Key>,
     informers: SharedInformers,
-    /// Each with the quotas that limit it.
+    /// The watched resources, each with the quotas that limit it.
     followed: Mutex<BTreeMap<Gvr, BTreeSet<Key>>>,
     /// By group and resource.
     served: Mutex<BTreeMap<(String, String), ApiResource>>,
 }
 
 impl Controller {
-    /// Something of a resource has gone or changed in a namespace: its quotas that limit this are counted anew.
+    /// Queues the quotas of a namespace that limit a resource, after one of its objects was deleted or
+    /// changed.
     fn changed(&self, group: &str, resource: &str, namespace: &str) {
         for quota in self.quotas.list_namespace(namespace) {
             let value = tree::to_value(&*quota).unwrap_or_default();
@@ -137,7 +138,7 @@ impl Controller {
                 let items =
                     self.listed(resource, all.list(&key.namespace, &params).await).doing(doing)?.items;
                 for item in &items {
-                    // No count is better than one that gives back what is still used.
+                    // It is better to fail than to report less usage than there is.
                     let object = Object::read(group, name, item)
                         .map_err(|error| Error::NotYet(format!("{}: {error}", doing())))?;
                     objects.push(object.into_owned());
@@ -146,7 +147,8 @@ impl Controller {
                 let found = self.listed(resource, all.list_metadata(&key.namespace, &params).await);
                 let count = match found.doing(doing) {
                     Ok(found) => found.items.len(),
-                    // A kind whose conversion webhook or server is down keeps its count, and holds up no other.
+                    // A kind whose conversion webhook or server is down keeps its previous usage, and blocks
+                    // no other.
                     Err(error) => {
                         done = Err(error);
                         continue;
@@ -159,7 +161,7 @@ impl Controller {
         }
         if objects.iter().any(|object| matches!(object, Object::ResourceClaim(..))) {
             let classes = self.client.list::<DeviceClass>("", &ListParams::default()).await;
-            let classes = classes.doing(|| format!("reading the classes of devices for quota {key}"))?.items;
+            let classes = classes.doing(|| format!("listing DeviceClasses for quota {key}"))?.items;
             let classes: Vec<Value> = classes.iter().filter_map(|class| tree::to_value(class).ok()).collect();
             charge_extended(&mut objects, classes.iter(), self.context.clock.now());
         }
@@ -171,7 +173,7 @@ impl Controller {
                 answer => drop(answer.doing(|| format!("writing the status of quota {key}"))?),
             }
         }
-        // Whatever has been heard.
+        // Resync periodically, regardless of events.
         let period = self.context.config.resource_quota_sync_period;
         if !period.is_zero() {
             self.queue.add_after(key, period);
@@ -179,7 +181,7 @@ impl Controller {
         done
     }
 
-    /// A kind that is no longer served is forgotten; the next try finds out what there is.
+    /// Forgets a resource that is no longer served, so that the retry runs discovery again.
     fn listed<T>(&self, resource: &ApiResource, answer: client::Result<T>) -> client::Result<T> {
         if answer.as_ref().is_err_and(|error| error.is_not_found()) {
             let key = (resource.gvr.group.to_string(), resource.gvr.resource.to_string());
@@ -202,8 +204,8 @@ impl Controller {
         if known == named {
             return Ok(found);
         }
-        // Perhaps a kind that is new.
-        let resources = self.client.discover().await.doing(|| "asking what there is to count".into())?;
+        // The kind may be new.
+        let resources = self.client.discover().await.doing(|| "discovering resources for quota".into())?;
         let mut served = self.served();
         *served = resources
             .into_iter()
@@ -222,7 +224,8 @@ impl Controller {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hears of deletions of what a quota limits from now on, and no longer of what none does.
+    /// Watches the resources that a quota limits for deletions, and stops watching those that no quota
+    /// limits.
     fn follow(self: &Arc<Self>, quota: &Key, limited: &[ApiResource]) {
         let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         for quotas in followed.values_mut() {

@@ -1,4 +1,5 @@
-//! Puts the certificates by which pods know the API server into every namespace, as `kube-root-ca.crt`.
+//! The root CA publisher. It writes the CA bundle for the API server into every namespace, as the ConfigMap
+//! `kube-root-ca.crt`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use crate::error::Doing;
 use crate::metrics::Metric;
 use crate::{Result, RootCa};
 
-const SYNCS: Metric = Metric::counter("root_ca_cert_publisher_sync_total", "Looks at namespaces.");
+const SYNCS: Metric = Metric::counter("root_ca_cert_publisher_sync_total", "Number of namespace syncs.");
 const SYNC_TIME: Metric = Metric::histogram(
     "root_ca_cert_publisher_sync_duration_seconds",
-    "How long a look at a namespace took.",
+    "Duration of a namespace sync.",
     (0.001, 2.0, 15),
 );
 
@@ -29,11 +30,11 @@ const ABOUT: &str = "Contains a CA bundle that can be used to verify the kube-ap
 
 pub(crate) fn start(context: &Context) {
     if context.config.root_ca.get().is_empty() {
-        tracing::info!("no root certificates are given; kube-root-ca.crt is not published");
+        tracing::info!("no root CA is configured; kube-root-ca.crt is not published");
         return;
     }
     let namespaces = context.informers.get::<Namespace>();
-    // There may be thousands of others.
+    // Select by name, because there may be thousands of other ConfigMaps.
     let maps = context.informers.select::<ConfigMap>(ListParams::fields(format!("metadata.name={NAME}")));
     let controller = Arc::new(Controller {
         client: context.client.clone(),
@@ -46,7 +47,7 @@ pub(crate) fn start(context: &Context) {
     let handler_queue = queue.clone();
     maps.add_handler(move |event| {
         let map = event.object();
-        // A new one too: who restores a namespace from another cluster may have been faster.
+        // Check new ones too: a restore from another cluster may have created it first.
         if name(&**map) == NAME {
             handler_queue.add(Key::new("", namespace(&**map)));
         }
@@ -80,7 +81,7 @@ struct Controller {
     root_ca: RootCa,
 }
 
-/// The map to write; `None` if `current` is right.
+/// The ConfigMap to write, or `None` if `current` is up to date.
 fn plan(space: &str, root_ca: &str, current: Option<&ConfigMap>) -> Option<ConfigMap> {
     let data = BTreeMap::from([("ca.crt".to_owned(), root_ca.to_owned())]);
     let mut wanted = current.cloned().unwrap_or_else(|| ConfigMap {
@@ -120,7 +121,7 @@ impl Controller {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestConfigMapCreation`.
+    /// Cases from upstream's `TestConfigMapCreation`.
     #[test]
     fn the_map() {
         let made = plan("n", "PEM", None).unwrap();

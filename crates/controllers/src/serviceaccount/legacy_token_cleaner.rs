@@ -1,5 +1,6 @@
-//! Deletes the tokens that old clusters made for every service account, once nobody has used them for a year: first
-//! they are marked as no longer valid, after as long again they go.
+//! The legacy service account token cleaner. It handles the tokens that old clusters generated for every
+//! service account. A token that is unused for the clean-up period (a year by default) is marked as invalid,
+//! and deleted after another period.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::{Error, Result};
 
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-/// Where the API server notes since when it notes the use of tokens.
+/// The ConfigMap in which the API server records when it began to track token use.
 const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 const EVERY: Duration = Duration::from_secs(86_400);
 
@@ -45,7 +46,7 @@ pub(crate) fn start(context: &Context) {
 #[derive(Debug, PartialEq)]
 enum Plan {
     Leave,
-    /// From today it is no longer valid.
+    /// Mark the token as invalid from today.
     Mark,
     Delete,
 }
@@ -63,10 +64,11 @@ fn plan(
     let created = secret.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let day = since.strftime("%Y-%m-%d").to_string();
     let label = |key: &str| secret.metadata.labels.as_ref().and_then(|labels| labels.get(key));
-    // One without a date has not been used since uses are noted; what is no date says nothing.
+    // A token without a date has not been used since tracking began. One with an unparsable date counts as
+    // used.
     let used = label(LAST_USED).is_some_and(|last| last.parse::<Date>().is_err() || *last >= day);
     let young = created.is_some_and(|created| created >= since);
-    // Those that users have made are not in the account's list.
+    // Tokens that users created are not in the account's list.
     let automatic = account.is_some_and(|account| {
         account.secrets.iter().flatten().any(|reference| reference.name.as_deref() == Some(name(secret)))
     });
@@ -114,22 +116,22 @@ impl Controller {
             let mounted = mounted.get_or_insert_with(|| self.mounted());
             let place = (namespace(&*secret).to_owned(), name(&*secret).to_owned());
             let plan = plan(&secret, account.as_deref(), mounted.contains(&place), now, unused);
-            // One that cannot be written is not to keep the others valid.
+            // A failed write must not stop the other tokens from being invalidated.
             let acted = self.act(&secret, plan, now).await;
             done = done.and(acted);
         }
         done
     }
 
-    /// The first whole day on which uses were noted.
+    /// The first full day on which token use was tracked.
     async fn tracked(&self) -> Result<Timestamp> {
         let map = self.client.get::<ConfigMap>("kube-system", TRACKING).await;
-        let map = map.doing(|| "looking since when the use of tokens is noted".into())?;
+        let map = map.doing(|| "getting the start date of legacy token tracking".into())?;
         let since =
             map.data.as_ref().and_then(|data| data.get("since")).and_then(|day| day.parse::<Date>().ok());
         let next = since.and_then(|day| day.tomorrow().ok()).map(|day| format!("{day}T00:00:00Z"));
         let next = next.and_then(|next| next.parse().ok());
-        next.ok_or_else(|| Error::NotYet(format!("config map {TRACKING} does not say since when it tracks")))
+        next.ok_or_else(|| Error::NotYet(format!("config map {TRACKING} has no valid tracking start date")))
     }
 
     fn mounted(&self) -> BTreeSet<(String, String)> {
@@ -178,7 +180,7 @@ mod tests {
     use super::*;
     use tree::Value;
 
-    /// The subjects of upstream's `TestLegacyServiceAccountTokenCleanUp`.
+    /// Cases from upstream's `TestLegacyServiceAccountTokenCleanUp`.
     #[test]
     fn plans() {
         let account = |secret: &str| -> ServiceAccount {

@@ -1,5 +1,5 @@
-//! Gives every namespace its `default` service account. [`tokens`] and [`legacy_token_cleaner`] look after the tokens
-//! that are kept in Secrets.
+//! The ServiceAccount controller, which creates the `default` account in every namespace. [`tokens`] and
+//! [`legacy_token_cleaner`] manage the tokens that are stored in Secrets.
 
 pub(crate) mod legacy_token_cleaner;
 pub(crate) mod tokens;

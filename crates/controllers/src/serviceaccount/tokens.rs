@@ -1,5 +1,5 @@
-//! Fills the Secrets of type `kubernetes.io/service-account-token` that users make for a service account, and deletes
-//! them with it.
+//! The token controller. It populates the Secrets of type `kubernetes.io/service-account-token` that users
+//! create for a service account, and deletes them with the account.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ pub(super) const TYPE: &str = "kubernetes.io/service-account-token";
 pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
 pub(super) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const ISSUER: &str = "kubernetes/serviceaccount";
-/// How often the reference to a deleted Secret is taken out of an account that others write meanwhile.
+/// The number of attempts, on conflicts, to remove a deleted Secret's reference from an account.
 const TRIES: u32 = 10;
 
 pub(crate) fn start(context: &Context) {
     let Some(key) = context.config.service_account_key.clone() else {
-        tracing::info!("no private key is given; secrets of type {TYPE} get no token");
+        tracing::info!("no service account private key is configured; secrets of type {TYPE} get no token");
         return;
     };
     let accounts = context.informers.get::<ServiceAccount>();
@@ -60,7 +60,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// Something to look at. Names and uids say which object it was about, should another one have its name by now.
+/// A work queue item. UIDs identify the object, in case another has taken its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Task {
     Account { key: Key, uid: String },
@@ -84,7 +84,7 @@ pub(super) fn annotation<'a>(secret: &'a Secret, key: &str) -> &'a str {
     secret.metadata.annotations.as_ref().and_then(|all| all.get(key)).map(String::as_str).unwrap_or_default()
 }
 
-/// The Secret is a token of this account.
+/// Whether the Secret is a token of this account.
 fn belongs(secret: &Secret, account: &str, account_uid: &str) -> bool {
     let named = annotation(secret, ACCOUNT_UID);
     secret.type_.as_deref() == Some(TYPE)
@@ -92,7 +92,7 @@ fn belongs(secret: &Secret, account: &str, account_uid: &str) -> bool {
         && (named.is_empty() || named == account_uid)
 }
 
-/// The Secret with what it lacks; nothing if it lacks nothing. A token that is there stays as it is.
+/// The Secret with its missing data filled in, or `None` if it is complete. An existing token is kept.
 fn plan(
     secret: &Secret,
     account: &ServiceAccount,
@@ -147,7 +147,7 @@ impl Controller {
         self.accounts.get_key(account).filter(|found| wanted.is_empty() || uid(&**found) == wanted)
     }
 
-    /// The tokens of an account that is gone go too.
+    /// Deletes the tokens of a deleted account.
     async fn account(&self, key: &Key, uid: &str) -> Result<()> {
         if self.known(key, uid).is_some() {
             return Ok(());
@@ -167,13 +167,13 @@ impl Controller {
             None => match self.client.get::<ServiceAccount>(&account.namespace, &account.name).await {
                 Ok(found) if account_uid.is_empty() || uid(&found) == account_uid => Arc::new(found),
                 Err(error) if !error.is_not_found() => {
-                    return Err(error).doing(|| format!("looking for service account {account}"));
+                    return Err(error).doing(|| format!("getting service account {account}"));
                 }
                 _ => return self.delete(secret).await,
             },
         };
         let root_ca = self.root_ca.get().into_bytes();
-        // A token that nobody wants would be made for nothing.
+        // Try with a placeholder first, to avoid signing a token that is not needed.
         let lacks = plan(secret, &found, &root_ca, || Ok(String::from("token")))?.is_some();
         if !lacks {
             return Ok(());
@@ -181,10 +181,10 @@ impl Controller {
         let key = key_of(secret);
         let live = match self.client.get::<Secret>(&key.namespace, &key.name).await {
             Err(error) if error.is_not_found() => return Ok(()),
-            live => live.doing(|| format!("looking at secret {key}"))?,
+            live => live.doing(|| format!("getting secret {key}"))?,
         };
         if live.metadata.resource_version != secret.metadata.resource_version {
-            // The informer will bring this here again.
+            // The informer's next event requeues the Secret.
             return Ok(());
         }
         let Some(filled) = plan(&live, &found, &root_ca, || self.token(&live, &found))? else {
@@ -192,7 +192,7 @@ impl Controller {
         };
         match self.client.update(&filled).await {
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("filling secret {key}")),
+            answer => answer.map(|_| ()).doing(|| format!("populating secret {key}")),
         }
     }
 
@@ -217,7 +217,7 @@ impl Controller {
         }
     }
 
-    /// An account does not go on naming a Secret that is gone.
+    /// Removes a deleted Secret's reference from its account.
     async fn forget(&self, secret: &Key, account: &Key, account_uid: &str) -> Result<()> {
         if self.known(account, account_uid).is_none() {
             return Ok(());
@@ -225,7 +225,7 @@ impl Controller {
         for _ in 0..TRIES {
             let mut live = match self.client.get::<ServiceAccount>(&account.namespace, &account.name).await {
                 Err(error) if error.is_not_found() => return Ok(()),
-                live => live.doing(|| format!("looking at service account {account}"))?,
+                live => live.doing(|| format!("getting service account {account}"))?,
             };
             let secrets = live.secrets.get_or_insert_default();
             let before = secrets.len();
@@ -236,10 +236,16 @@ impl Controller {
             match self.client.update(&live).await {
                 Err(error) if error.is_conflict() => {}
                 Err(error) if error.is_not_found() => return Ok(()),
-                answer => return answer.map(|_| ()).doing(|| format!("taking {secret} out of {account}")),
+                answer => {
+                    return answer
+                        .map(|_| ())
+                        .doing(|| format!("removing secret {secret} from service account {account}"));
+                }
             }
         }
-        Err(Error::NotYet(format!("service account {account} changes too often to take {secret} out of it")))
+        Err(Error::NotYet(format!(
+            "too many conflicts removing secret {secret} from service account {account}"
+        )))
     }
 }
 
@@ -247,7 +253,7 @@ impl Controller {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestTokenCreation`.
+    /// Cases from upstream's `TestTokenCreation`.
     #[test]
     fn what_a_secret_lacks() {
         let account: ServiceAccount =

@@ -14,11 +14,11 @@ use crate::error::Doing;
 use crate::observed::Pod;
 use crate::{Error, Result};
 
-/// So many pods at most are worked on at once.
+/// The maximum number of pods that are processed concurrently.
 const BATCH: usize = 500;
 
 impl Controller {
-    /// Works through a stage: in order, or in batches that double while they succeed.
+    /// Runs a stage, either in order or in batches that double while they succeed.
     pub(super) async fn run(&self, set: &StatefulSet, stage: Vec<Vec<Act>>) -> Result<()> {
         let mut rest = stage.into_iter();
         let mut size = 1;
@@ -65,13 +65,13 @@ impl Controller {
         let made = match self.make(set, pod, &claims).await {
             Ok(()) => match self.client.create_brief(pod).await {
                 Err(error) if error.is_already_exists() => {
-                    // A pod that is not the set's may keep the name for good.
+                    // A pod that the set does not own may hold the name indefinitely.
                     return Err(match self.pods.get_key(&key_of(pod)) {
                         Some(_) => Error::Expected(format!("the name of pod {} is taken", name(pod))),
                         None => Error::Behind(format!("pod {}", name(pod))),
                     });
                 }
-                made => made.map(|made| self.pods_written.note(&made)).doing(|| "creating it".into()),
+                made => made.map(|made| self.pods_written.note(&made)).doing(|| "creating the pod".into()),
             },
             Err(error) => Err(error),
         };
@@ -84,30 +84,30 @@ impl Controller {
         self.make(set, pod, &claims).await?;
         self.own(set, claims).await?;
         let live = self.client.get::<v1::Pod>(namespace(pod), name(pod)).await;
-        let mut wanted = live.doing(|| "looking at it".into())?;
+        let mut wanted = live.doing(|| "getting the pod".into())?;
         if uid(&wanted) != uid(pod) {
             return Err(Error::Behind(format!("pod {}", name(pod))));
         }
         identity::correct(set, &mut wanted);
-        let written = self.client.update_brief(&wanted).await.doing(|| "updating it".into())?;
+        let written = self.client.update_brief(&wanted).await.doing(|| "updating the pod".into())?;
         self.pods_written.note(&written);
         Ok(())
     }
 
-    /// Deletes a pod, but not the next one of its name.
+    /// Deletes a pod, but not a successor with the same name.
     pub(super) async fn delete(&self, set: &StatefulSet, pod: &Pod) -> Result<()> {
         let this = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
         let options = DeleteOptions { preconditions: Some(this), ..DeleteOptions::default() };
         let deleted = match self.client.delete::<Pod>(namespace(pod), name(pod), &options).await {
             Err(error) if error.is_not_found() => Ok(()),
             Err(error) if error.is_conflict() => return Err(Error::Behind(format!("pod {}", name(pod)))),
-            deleted => deleted.doing(|| "deleting it".into()),
+            deleted => deleted.doing(|| "deleting the pod".into()),
         };
         self.tell(set, pod, "Delete", &deleted);
         deleted
     }
 
-    /// Makes claims that a pod lacks.
+    /// Creates a pod's missing claims.
     async fn make(&self, set: &StatefulSet, pod: &impl Kind, claims: &Claims) -> Result<()> {
         let mut failed = None;
         for claim in &claims.missing {
@@ -136,7 +136,7 @@ impl Controller {
         failed.or(leaving).map_or(Ok(()), Err)
     }
 
-    /// Gives claims the owners that they should have.
+    /// Updates the owner references of claims.
     async fn own(&self, set: &StatefulSet, claims: Claims) -> Result<()> {
         for claim in &claims.foreign {
             let message = format!(
@@ -154,7 +154,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Records what became of a pod.
+    /// Records an event with the outcome of an operation on a pod.
     fn tell(&self, set: &StatefulSet, pod: &impl Kind, verb: &str, outcome: &Result<()>) {
         let what = format!("{verb} Pod {} in StatefulSet {}", name(pod), name(set));
         match outcome {

@@ -1,5 +1,5 @@
-//! The claims of a StatefulSet's pods: which are missing, and who has to own them so that they go when the set's
-//! retention policy says so (KEP-1847).
+//! The PersistentVolumeClaims of a StatefulSet's pods: which are missing, and which owner references they
+//! need for the set's retention policy (KEP-1847).
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use super::identity::{claim_name, range};
 use crate::context::{name, uid};
 use crate::owners;
 
-/// What is to be done about the claims of one pod.
+/// The changes needed for the claims of one pod.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Claims {
-    /// To be made, once [`labelled`].
+    /// Claims to create, after [`labelled`].
     pub(super) missing: Vec<PersistentVolumeClaim>,
-    /// Names of those that are being deleted: a pod cannot have them any more, nor new ones yet.
+    /// Names of claims that are being deleted. The pod cannot use them, and they cannot be recreated yet.
     pub(super) leaving: Vec<String>,
-    /// As they should be: they have other owners.
+    /// Claims to update, with their new owner references.
     pub(super) owned: Vec<PersistentVolumeClaim>,
-    /// Names of those that somebody else looks after, against the retention policy.
+    /// Names of claims that have another controller, which conflicts with the retention policy.
     pub(super) foreign: Vec<String>,
 }
 
-/// Looks at the claims of the pod with this ordinal; `find` gives a claim of the set's namespace.
+/// Checks the claims of the pod with this ordinal. `find` looks up a claim in the set's namespace.
 pub(super) fn look(
     set: &StatefulSet,
     pod: &impl Kind,
@@ -54,8 +54,8 @@ pub(super) fn look(
     claims
 }
 
-/// Whether a claim still belongs to the pod that had this name before: it will be deleted, and only then may there be
-/// a pod again.
+/// Whether a claim is still owned by the previous pod with this name. The pod may be recreated only once that
+/// claim has been deleted.
 pub(super) fn belong_to_the_last(
     set: &StatefulSet,
     pod: &impl Kind,
@@ -77,7 +77,8 @@ fn new(set: &StatefulSet, template: &PersistentVolumeClaim, name: String) -> Per
     claim
 }
 
-/// A missing claim with the labels that the set selects by. One at a time: there may be thousands of both.
+/// Adds the set's selector labels to a missing claim. This is done per claim, because there may be thousands
+/// of both.
 pub(super) fn labelled(set: &StatefulSet, claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
     let mut claim = claim.clone();
     let selected = set.spec.as_ref().and_then(|spec| spec.selector.match_labels.clone());
@@ -87,7 +88,7 @@ pub(super) fn labelled(set: &StatefulSet, claim: &PersistentVolumeClaim) -> Pers
     claim
 }
 
-/// Whether claims are to be deleted with the set, and when their pod is scaled away.
+/// Whether claims are deleted with the set, and whether they are deleted on scale-down.
 fn policy(set: &StatefulSet) -> (bool, bool) {
     let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
     let deletes = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
@@ -104,13 +105,13 @@ fn references(claim: &PersistentVolumeClaim) -> &[OwnerReference] {
     claim.metadata.owner_references.as_deref().unwrap_or_default()
 }
 
-/// Owned by an earlier object of the same name.
+/// Whether the claim is owned by an earlier object with the same name.
 fn is_stale<K: Kind>(claim: &PersistentVolumeClaim, owner: &K) -> bool {
     let reference = references(claim).iter().find(|reference| refers_to(reference, owner));
     reference.is_some_and(|reference| reference.uid != uid(owner))
 }
 
-/// There is something to decide, and somebody else decides it.
+/// Whether the retention policy needs to control the claim, but another controller does.
 fn is_foreign(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &impl Kind) -> bool {
     policy(set) != (false, false)
         && references(claim).iter().any(|reference| {
@@ -124,7 +125,7 @@ fn is_foreign(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &impl Kind)
         })
 }
 
-/// The owners that a claim should have; `None` if it has them, or is not to be touched.
+/// The desired owner references of a claim. `None` if they are up to date or must not be changed.
 fn other_owners(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,
@@ -214,10 +215,10 @@ mod tests {
         check("Delete,Delete", 0, "", Some("set"));
         check("Delete,Delete", 0, by_pod, Some("set"));
         check("Delete,Delete", 5, by_set, Some("pod"));
-        // What is not marked as the controller becomes it.
+        // A reference that is not marked as the controller gets marked.
         check("Delete,Retain", 0, "~StatefulSet/web/set", Some("set"));
         check("Delete,Retain", 0, "~Other/x/y", Some("y set"));
-        // Somebody else's is left to them, an earlier set's to the garbage collector.
+        // Another controller's claim is left alone, and an earlier set's is left to the garbage collector.
         check("Delete,Retain", 0, "Other/x/y", None);
         check("Delete,Retain", 0, "Other/x/y StatefulSet/web/set", Some("y"));
         check("Delete,Delete", 0, "StatefulSet/web/old", None);

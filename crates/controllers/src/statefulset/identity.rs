@@ -1,4 +1,4 @@
-//! Who a StatefulSet's pods are: their ordinals, names, labels and volumes.
+//! The identity of a StatefulSet's pods: their ordinals, names, labels and volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use crate::{owners, pods};
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The set that a name says a pod belongs to, and the pod's ordinal: `web-3` is 3 of `web`. An ordinal beyond
-/// any number has a parent, but no place.
+/// Splits a pod's name into the set's name and the ordinal: `web-3` is ordinal 3 of `web`. The ordinal is
+/// `None` if it overflows.
 pub(super) fn parse(pod: &str) -> Option<(&str, Option<i32>)> {
     let (parent, ordinal) = pod.rsplit_once('-')?;
     let digits = !ordinal.is_empty() && ordinal.bytes().all(|byte| byte.is_ascii_digit());
@@ -27,7 +27,7 @@ pub(super) fn ordinal(pod: &impl Kind) -> Option<i32> {
     parse(name(pod)).and_then(|(_, ordinal)| ordinal)
 }
 
-/// Whether the name says that a pod belongs to a set.
+/// Whether a pod's name makes it a member of the set.
 pub(super) fn is_member(set: &StatefulSet, pod: &impl Kind) -> bool {
     parse(name(pod)).is_some_and(|(parent, _)| parent == name(set))
 }
@@ -44,17 +44,17 @@ pub(super) fn replicas(set: &StatefulSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// The label that says of which revision a pod is.
+/// The pod's revision label.
 pub(super) fn revision(pod: &impl Labelled) -> &str {
     pod.labels().and_then(|labels| labels.get(REVISION_HASH)).map_or("", String::as_str)
 }
 
-/// The name of the claim that a pod has by one of the set's templates.
+/// The name of a pod's claim for one of the set's claim templates.
 pub(super) fn claim_name(set: &StatefulSet, template: &str, ordinal: i32) -> String {
     format!("{template}-{}-{ordinal}", name(set))
 }
 
-/// A new pod. `set` is the one of the revision that the pod is to be of.
+/// Builds a pod. `set` must be the StatefulSet at the pod's revision.
 pub(super) fn pod(set: &StatefulSet, revision: &str, ordinal: i32) -> v1::Pod {
     let spec = set.spec.clone().unwrap_or_default();
     let mut pod = pods::from_template(&set.metadata, spec.template, owners::controller_ref(set));
@@ -75,7 +75,7 @@ fn label(pod: &mut v1::Pod, ordinal: i32) {
     labels.insert(POD_INDEX.into(), ordinal.to_string());
 }
 
-/// Makes the set's claims the pod's volumes; one of the template that has the same name gives way.
+/// Adds the set's claims as volumes of the pod, replacing template volumes with the same name.
 fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
     let templates = || set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
     let volume = |template: &str| Volume {
@@ -87,7 +87,7 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
         ..Volume::default()
     };
     let spec = pod.spec.get_or_insert_default();
-    // In place: a volume takes kilobytes.
+    // Modify in place, because a volume takes kilobytes.
     let mut volumes = spec.volumes.take().unwrap_or_default();
     let claimed: BTreeSet<&str> = templates().map(name).collect();
     volumes.retain(|own| !claimed.contains(own.name.as_str()));
@@ -97,12 +97,12 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }
 
-/// Whether the pod still has the labels that its name asks for: they may have been changed.
+/// Whether the pod's identity labels still match its name.
 pub(super) fn is_labelled(pod: &(impl Kind + Labelled)) -> bool {
     pod.labels().and_then(|labels| labels.get(POD_NAME)).is_some_and(|label| label == name(pod))
 }
 
-/// Gives the pod the labels and volumes that it has to have.
+/// Restores the pod's identity labels and volumes.
 pub(super) fn correct(set: &StatefulSet, pod: &mut v1::Pod) {
     let Some(ordinal) = ordinal(pod) else { return };
     if !is_labelled(pod) {
@@ -135,12 +135,12 @@ pub(super) fn has_storage<'a>(
     })
 }
 
-/// Whether a pod's name is one that this set gives.
+/// Whether a pod's name follows this set's naming scheme.
 pub(super) fn names_pod(set: &StatefulSet, pod: &Key) -> bool {
     pod.namespace == namespace(set) && parse(&pod.name).is_some_and(|(parent, _)| parent == name(set))
 }
 
-/// Whether a claim's name is one that this set gives.
+/// Whether a claim's name follows this set's naming scheme.
 pub(super) fn names_claim(set: &StatefulSet, claim: &Key) -> bool {
     let template = parse(&claim.name).and_then(|(parent, _)| parent.strip_suffix(name(set)));
     claim.namespace == namespace(set) && template.is_some_and(|template| template.ends_with('-'))
@@ -152,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    /// The subjects of upstream's `TestGetParentNameAndOrdinal`.
+    /// Cases from upstream's `TestGetParentNameAndOrdinal`.
     #[test]
     fn names() {
         let check = |pod: &str, expect| assert_eq!(parse(pod), expect, "{pod}");
@@ -165,7 +165,7 @@ mod tests {
         check("-1", Some(("", Some(1))));
     }
 
-    /// Each with each would hold a thread for long.
+    /// A quadratic comparison would block a thread for too long.
     #[test]
     fn many_volumes_and_many_claims() {
         const MANY: usize = 20_000;
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(pod.spec.unwrap().volumes.unwrap().len(), 2 * MANY);
     }
 
-    /// The subjects of upstream's `TestUpdateIdentity` and `TestUpdateStorage`.
+    /// Cases from upstream's `TestUpdateIdentity` and `TestUpdateStorage`.
     #[test]
     fn pods_are_corrected() {
         let set: StatefulSet = tree::from_value(json!({

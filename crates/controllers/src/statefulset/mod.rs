@@ -1,7 +1,8 @@
-//! Gives each StatefulSet its pods, which have names, volumes and an order, and rolls them from one revision to the
-//! next.
+//! The StatefulSet controller. It maintains pods with stable names, volumes and ordering, and rolls them from
+//! one revision to the next.
 //!
-//! `identity` is who a pod is, `claims` what it keeps; `plan` says what to do, `apply` does it.
+//! `identity` defines a pod's name and labels, and `claims` its storage. `plan` decides what to do, and
+//! `apply` does it.
 
 mod apply;
 mod claims;
@@ -27,11 +28,11 @@ use plan::{Plan, Seen};
 
 const MOST: Metric = Metric::gauge(
     "statefulset_controller_statefulset_max_unavailable",
-    "How many pods of a StatefulSet may be unavailable during an update.",
+    "Maximum number of unavailable pods allowed during a StatefulSet update.",
 );
 const UNAVAILABLE: Metric = Metric::gauge(
     "statefulset_controller_statefulset_unavailable_replicas",
-    "Pods of a StatefulSet that are missing or not available.",
+    "Number of missing or unavailable pods of a StatefulSet.",
 );
 
 pub(crate) fn start(context: &Context) {
@@ -101,7 +102,7 @@ struct Controller {
 }
 
 impl Controller {
-    /// A figure of each set, from the set and its pods, as metrics have it.
+    /// Computes one metric sample per set, from the set and its pods.
     fn figures(&self, figure: impl Fn(&StatefulSet, &[Arc<Pod>]) -> usize) -> Vec<(String, f64)> {
         let of = |set: &Arc<StatefulSet>| {
             let policy = if plan::is_parallel(set) { "Parallel" } else { "OrderedReady" };
@@ -119,7 +120,7 @@ impl Controller {
         if let Event::Deleted(pod) = event {
             let key = key_of(&**pod);
             self.pods_written.gone(&key);
-            // Whoever's it was, a set may have waited for its name.
+            // A set may have been waiting for this name, regardless of the pod's owner.
             if let Some((parent, _)) = identity::parse(&key.name)
                 && let Some(set) = self.sets.get(&key.namespace, parent)
             {
@@ -136,7 +137,7 @@ impl Controller {
         }
     }
 
-    /// A pod may have waited for the claim of its predecessor to go.
+    /// A pod may have been waiting for its predecessor's claim to be deleted.
     fn claim_deleted(&self, claim: &PersistentVolumeClaim) {
         let key = key_of(claim);
         self.claims_written.gone(&key);
@@ -160,7 +161,7 @@ impl Controller {
         let mut revisions = owners::claim_all(&self.client, &*set, &selector, revisions).await?;
         history::sort(&mut revisions);
         if set.metadata.deletion_timestamp.is_some() && revisions.is_empty() {
-            // The garbage collector has taken them: another one would only be in its way.
+            // The garbage collector has deleted the revisions. A new one would only delay it.
             return Ok(());
         }
 
@@ -191,8 +192,8 @@ impl Controller {
         Ok(())
     }
 
-    /// The revision that the pods are to be of: the one that holds the set's template, which is made or, after a
-    /// rollback, becomes the newest.
+    /// The update revision, which holds the set's current template. It is created if missing, or renumbered
+    /// after a rollback.
     async fn update_revision(
         &self,
         set: &StatefulSet,
@@ -224,7 +225,7 @@ impl Controller {
                     if same(&found) {
                         return Ok(Arc::new(found));
                     }
-                    // A count that stayed the largest would try the same name for ever.
+                    // Wrap around, because a saturated count would retry the same name forever.
                     *collisions = collisions.wrapping_add(1);
                 }
                 made => return made.map(Arc::new).doing(doing),
@@ -241,7 +242,7 @@ impl Controller {
         pods: &[Arc<Pod>],
         collisions: i32,
     ) -> Result<StatefulSetStatus> {
-        // The revision of the update is the one with the set's own template.
+        // The update revision has the set's own template.
         let old = if name(current) == name(update) { None } else { Some(history::restored(set, current)?) };
         let old = old.as_ref().unwrap_or(set);
         let now = self.context.clock.now();
@@ -276,7 +277,7 @@ impl Controller {
         done.map(|()| status)
     }
 
-    /// Pods that are ready become available without an event.
+    /// Schedules another sync, because ready pods become available without an event.
     fn look_again(&self, key: Key, set: &StatefulSet, status: &StatefulSetStatus, pods: &[Arc<Pod>]) {
         let min_ready = plan::min_ready(set);
         if min_ready > 0

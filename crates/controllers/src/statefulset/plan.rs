@@ -1,8 +1,8 @@
-//! What a StatefulSet does next about its pods, and what its status is.
+//! Pure planning for a StatefulSet: the next actions on its pods, and its status.
 //!
-//! In order, one pod at a time: each has to be available before the next is made or deleted. With
-//! `podManagementPolicy: Parallel` nobody waits for another; only an update still goes pod by pod, unless the feature
-//! MaxUnavailableStatefulSet is on.
+//! By default, pods are handled in order, and each must be available before the next is created or deleted.
+//! With `podManagementPolicy: Parallel`, pods do not wait for each other. An update still goes pod by pod,
+//! unless the feature gate MaxUnavailableStatefulSet is on.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -20,17 +20,17 @@ use crate::context::unless_zero;
 use crate::observed::Pod;
 use crate::pods;
 
-/// What a plan is made from.
+/// The observed state that a plan is computed from.
 pub(super) struct Seen<'a> {
     pub(super) set: &'a StatefulSet,
-    /// The set as it was at the revision that its pods are of, and that revision's name.
+    /// The set at its current revision, and that revision's name.
     pub(super) current: (&'a StatefulSet, &'a str),
-    /// The same for the revision that they are to be of.
+    /// The set at its update revision, and that revision's name.
     pub(super) update: (&'a StatefulSet, &'a str),
     /// The set's own pods.
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) now: Timestamp,
-    /// The feature MaxUnavailableStatefulSet: an update may go on while some pods are not available.
+    /// The feature gate MaxUnavailableStatefulSet: an update may continue while some pods are unavailable.
     pub(super) several: bool,
 }
 
@@ -40,29 +40,29 @@ impl Seen<'_> {
     }
 }
 
-/// Something to do about one pod.
+/// An action on one pod.
 #[derive(Debug)]
 pub(super) enum Act {
-    /// Make it, its claims first.
+    /// Create its claims, then the pod.
     Create(Box<v1::Pod>, Claims),
-    /// It is pending: perhaps for want of a claim.
+    /// Create the missing claims of a pending pod.
     Complete(Arc<Pod>, Claims),
-    /// Write it as it should be.
+    /// Update the pod to its correct identity and storage.
     Correct(Arc<Pod>, Claims),
-    /// It will go, and its claims with it or not.
+    /// Update the owners of a condemned pod's claims, which decide whether they are deleted with it.
     Bequeath(Claims),
-    /// Delete it; it may be made again later.
+    /// Delete the pod. It may be recreated later.
     Delete(Arc<Pod>),
 }
 
-/// A plan.
+/// The actions and the status of one sync.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Each stage begins when the one before has succeeded. What belongs to one pod is done in its order.
+    /// Each stage starts once the previous one has succeeded. The actions for one pod run in order.
     pub(super) stages: Vec<Vec<Vec<Act>>>,
-    /// At last, pods of another revision to be deleted.
+    /// Pods of an old revision, which are deleted last.
     pub(super) outdated: Vec<Arc<Pod>>,
-    /// As it is before any of this.
+    /// The status before any of these actions.
     pub(super) status: StatefulSetStatus,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn min_ready(set: &StatefulSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
 }
 
-/// The plan; `find` gives a claim of the set's namespace.
+/// Plans one sync. `find` looks up a claim in the set's namespace.
 pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> Plan {
     let mut plan = Plan { status: status(seen), ..Plan::default() };
     let (mut wanted, mut condemned) = (BTreeMap::new(), BTreeMap::new());
@@ -118,11 +118,12 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
     plan
 }
 
-/// How many pods one plan makes. It holds them all, and a set may want billions; those that are made bring the next plan.
+/// The maximum number of pods that one plan creates. The plan holds them in memory, and a set may ask for
+/// billions. Their creation triggers the next sync.
 fn most_at_once(set: &StatefulSet) -> usize {
     const BYTES: usize = 4 << 20;
     let length = serde_json::to_vec(&set.spec).map_or(BYTES, |json| json.len());
-    // These take far more room than their text.
+    // These structs take far more memory than their JSON.
     let pod = set.spec.iter().flat_map(|spec| &spec.template.spec);
     let structs = pod.map(|pod| {
         size_of_val(pod.volumes.as_deref().unwrap_or_default())
@@ -132,7 +133,7 @@ fn most_at_once(set: &StatefulSet) -> usize {
     (BYTES / (length + structs.sum::<usize>())).clamp(1, 500)
 }
 
-/// What to do about one pod that there should be, and whether the next one may be looked at.
+/// The actions for one desired pod, and whether the next pod may be processed.
 fn replica(
     seen: &Seen,
     ordinal: i32,
@@ -149,7 +150,7 @@ fn replica(
         return (vec![Act::Create(Box::new(pod), claims)], false);
     };
     let leaves = pod.metadata.deletion_timestamp.is_some();
-    // Also one that has succeeded: how a pod ends when its node stops is up to its containers.
+    // Recreate a succeeded pod too: the phase after a node shutdown depends on the containers' exit codes.
     if pods::is_terminal(pod) {
         return (if leaves { vec![] } else { vec![Act::Delete(pod.clone())] }, false);
     }
@@ -164,7 +165,7 @@ fn replica(
     let volumes = pod.volumes().iter().map(|one| (one.name.as_str(), one.persistent_volume_claim.as_ref()));
     let mounted = has_storage(set, volumes, ordinal);
     if mounted {
-        // A claim that a running pod has lost cannot be made anew for it.
+        // A claim that a running pod has lost cannot be recreated for it.
         claims.missing.clear();
         claims.leaving.clear();
     }
@@ -174,7 +175,7 @@ fn replica(
     (acts, true)
 }
 
-/// A pod that there should be: below the partition of the revision that the others are of.
+/// Builds a desired pod. Below the partition, it uses the current revision.
 fn new(seen: &Seen, ordinal: i32) -> v1::Pod {
     let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     let keeps = match strategy.and_then(|strategy| strategy.rolling_update.as_ref()) {
@@ -198,8 +199,8 @@ fn is_available(set: &StatefulSet, pod: &Pod, now: Timestamp) -> bool {
     pods::phase(pod) == "Running" && pods::is_available(pod, min_ready(set), now)
 }
 
-/// Deletes pods beyond the set's size: the last one, or all of them. One that is not available has to become so
-/// first, unless it is the first that is not.
+/// Deletes pods beyond the set's size: the last one, or all of them in parallel mode. An unavailable pod must
+/// become available first, unless it is the first unavailable one.
 fn superfluous(seen: &Seen, condemned: &BTreeMap<i32, &Arc<Pod>>, parallel: bool) -> Vec<Act> {
     let stays = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_none();
     let delete = |pod: &Arc<Pod>| Act::Delete(pod.clone());
@@ -218,7 +219,7 @@ fn leaves(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// The pods that are to make room for others of the new revision.
+/// The pods to delete so that they are recreated at the update revision.
 fn outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod>> {
     let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
@@ -251,7 +252,7 @@ pub(super) fn max_unavailable(set: &StatefulSet) -> usize {
     usize::try_from(number).unwrap_or_default().max(1)
 }
 
-/// How many are, counting those that are not there.
+/// The number of unavailable pods, including missing ones.
 pub(super) fn unavailable(set: &StatefulSet, pods: &[Arc<Pod>], now: Timestamp) -> usize {
     let fine = |pod: &&Arc<Pod>| is_available(set, pod, now) && !leaves(pod);
     let range = range(set);
@@ -259,7 +260,7 @@ pub(super) fn unavailable(set: &StatefulSet, pods: &[Arc<Pod>], now: Timestamp) 
     range.len().saturating_sub(there.filter(fine).count())
 }
 
-/// The last pod of another revision, if all behind it are of the new one and available.
+/// The last pod of an old revision, if all pods after it are updated and available.
 fn last_outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>, partition: i32) -> Option<Arc<Pod>> {
     let range = range(seen.set);
     for ordinal in (range.start.saturating_add(partition)..range.end).rev() {
@@ -274,7 +275,7 @@ fn last_outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>, partition: i32)
     None
 }
 
-/// The status, with the update taken for complete if it is.
+/// Computes the status, and marks the update as complete if it is.
 fn status(seen: &Seen) -> StatefulSetStatus {
     let count = |which: &dyn Fn(&Pod) -> bool| {
         i32::try_from(seen.pods.iter().filter(|pod| which(pod)).count()).unwrap_or(i32::MAX)
@@ -301,7 +302,7 @@ fn status(seen: &Seen) -> StatefulSetStatus {
     }
 }
 
-/// Whether a status says anything that the set's own does not.
+/// Whether a status differs from the set's current one.
 pub(super) fn is_news(set: &StatefulSet, status: &StatefulSetStatus) -> bool {
     let old = set.status.clone().unwrap_or_default();
     let numbers = |s: &StatefulSetStatus| {

@@ -1,4 +1,5 @@
-//! Evicts pods from nodes with NoExecute taints that they do not tolerate, or not for longer.
+//! The taint eviction controller. It evicts pods from nodes with NoExecute taints that they do not tolerate,
+//! or no longer tolerate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,15 +19,17 @@ use crate::observed::Pod;
 use crate::pods::BY_NODE;
 use crate::{Result, pods};
 
-/// A node's pods go together, as upstream's do with a timer each: then their writes share the store's syncs, and their
-/// owners hear of many at once.
+/// A node's pods are evicted concurrently, as upstream does with one timer each. Their writes then share the
+/// store's disk syncs, and their owners see many deletions at once.
 const WORKERS: usize = 128;
 
-const DELETED: Metric =
-    Metric::counter("taint_eviction_controller_pod_deletions_total", "Pods that were evicted.");
+const DELETED: Metric = Metric::counter(
+    "taint_eviction_controller_pod_deletions_total",
+    "Number of pods evicted because of a taint.",
+);
 const LATE: Metric = Metric::bounds(
     "taint_eviction_controller_pod_deletion_duration_seconds",
-    "How long after its time a pod was evicted.",
+    "Time between a pod's eviction becoming due and its deletion.",
     &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0],
 );
 
@@ -48,7 +51,7 @@ pub(crate) fn start(context: &Context) {
     nodes.add_handler(move |event| {
         let same = match event {
             Event::Updated { old, new } => no_execute(old) == no_execute(new),
-            // Pods may still wait because of a node that had this name before.
+            // Evictions may still be pending from an earlier node with this name.
             Event::Added(node) => no_execute(node).is_empty() && this.waiting().is_empty(),
             Event::Deleted(_) => true,
         };
@@ -69,7 +72,7 @@ pub(crate) fn start(context: &Context) {
             {
                 false
             }
-            // A taint that comes later finds the pod, which is in the store by now.
+            // The pod is in the store by now, so a later taint will find it.
             _ => this.nodes.get("", node).is_none_or(|node| !no_execute(&node).is_empty()),
         };
         if matters {
@@ -96,11 +99,11 @@ fn tolerations(pod: &Pod) -> &[Toleration] {
 #[derive(Debug, PartialEq, Eq)]
 enum Stay {
     Forever,
-    /// From when the taints were first seen.
+    /// Counted from when the taints were first observed.
     For(Duration),
 }
 
-/// The shortest time of all tolerations that are needed; no time at all if a taint is not tolerated.
+/// The shortest time of all tolerations that are needed, or zero if a taint is not tolerated.
 fn plan(taints: &[Taint], tolerations: &[Toleration]) -> Stay {
     if taints.is_empty() {
         return Stay::Forever;
@@ -118,13 +121,13 @@ fn plan(taints: &[Taint], tolerations: &[Toleration]) -> Stay {
     })
 }
 
-/// A pod that will be evicted.
+/// A scheduled eviction.
 struct Waiting {
     uid: String,
     since: Instant,
-    /// What its tolerations allowed at the last look.
+    /// The time that the pod's tolerations allowed at the last sync.
     tolerated: Duration,
-    /// How long after `since` it goes.
+    /// How long after `since` the pod is evicted.
     due: Duration,
 }
 
@@ -133,7 +136,7 @@ impl Waiting {
         Waiting { uid: uid.to_owned(), since: now, tolerated, due: tolerated }
     }
 
-    /// A shorter time counts from now: it may be for a taint that has only just come.
+    /// Updates the tolerated time. A shorter time counts from now, because it may be for a new taint.
     fn allow(&mut self, tolerated: Duration, now: Instant) {
         self.due = if tolerated > self.tolerated {
             self.due.max(tolerated)
@@ -233,7 +236,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
-    /// The subjects of upstream's `TestCreatePod` and `TestGetMinTolerationTime`.
+    /// Cases from upstream's `TestCreatePod` and `TestGetMinTolerationTime`.
     #[test]
     fn stays() {
         let check = |taints: Value, tolerations: Value, expect: Stay| {

@@ -1,4 +1,4 @@
-//! Deletes Jobs some time after they have ended, where they ask for it.
+//! The TTL-after-finished controller, which deletes a finished Job after its `ttlSecondsAfterFinished`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::{Result, clock_jumps, job};
 
 const LATE: Metric = Metric::histogram(
     "ttl_after_finished_controller_job_deletion_duration_seconds",
-    "How long after its time a Job was deleted.",
+    "Time between the expiry of a Job's TTL and its deletion.",
     (0.1, 2.0, 14),
 );
 
@@ -57,10 +57,10 @@ impl Controller {
         if !self.is_over(&key, &job) {
             return Ok(());
         }
-        // The time may have been changed a moment ago.
+        // The TTL may have just been changed.
         let fresh = match self.client.get::<Job>(&key.namespace, &key.name).await {
             Err(error) if error.is_not_found() => return Ok(()),
-            answer => answer.doing(|| format!("looking at Job {key} before its deletion"))?,
+            answer => answer.doing(|| format!("getting Job {key} before deleting it"))?,
         };
         if !self.is_over(&key, &fresh) {
             return Ok(());
@@ -72,7 +72,7 @@ impl Controller {
             ..DeleteOptions::default()
         };
         let answer = self.client.delete::<Job>(&key.namespace, &key.name, &options).await;
-        answer.doing(|| format!("deleting Job {key}, whose time is over"))?;
+        answer.doing(|| format!("deleting Job {key}, whose TTL has expired"))?;
         if let Some(over) = over {
             let late = self.context.clock.now().duration_since(over);
             self.context.metrics.observe(&LATE, &[], late.as_secs_f64());
@@ -92,12 +92,12 @@ impl Controller {
     }
 }
 
-/// How long a Job may still be there; `None` if nothing says so, or it has not ended, or is being deleted.
+/// The Job's remaining TTL. `None` if it has no TTL, has not finished, or is being deleted.
 fn left(job: &Job, now: Timestamp) -> Option<Duration> {
     Some(Duration::try_from(end(job)?.duration_since(now)).unwrap_or_default())
 }
 
-/// When its time is over.
+/// When the Job's TTL expires.
 fn end(job: &Job) -> Option<Timestamp> {
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let end = job::finished(job).filter(|_| job.metadata.deletion_timestamp.is_none())?;
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
-    /// The subjects of upstream's `TestTimeLeft`.
+    /// Cases from upstream's `TestTimeLeft`.
     #[test]
     fn time_left() {
         let check = |ttl: Option<i32>, conditions: Value, deleted: bool, now: i64, expect: Option<u64>| {
@@ -127,7 +127,7 @@ mod tests {
         check(Some(20), ended("Failed", "True"), false, 80, Some(0));
         check(Some(20), ended("Failed", "True"), false, 99, Some(0));
         check(Some(0), ended("Complete", "True"), false, 60, Some(0));
-        // It ended in the future: clocks differ.
+        // It finished in the future, because of clock skew.
         check(Some(20), ended("Complete", "True"), false, 50, Some(30));
         check(None, ended("Complete", "True"), false, 99, None);
         check(Some(20), ended("Complete", "False"), false, 99, None);

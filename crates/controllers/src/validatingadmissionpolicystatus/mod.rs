@@ -1,5 +1,5 @@
-//! Tells the authors of validating admission policies where their expressions do not fit the kinds that they are
-//! about: in `status.typeChecking`, once for each generation.
+//! The ValidatingAdmissionPolicy status controller. Once per generation, it type-checks a policy's
+//! expressions against the kinds that it matches, and writes the warnings to `status.typeChecking`.
 
 use std::sync::Arc;
 
@@ -33,13 +33,13 @@ struct Controller {
     policies: Store<ValidatingAdmissionPolicy>,
 }
 
-/// Whether the types of a policy's generation have not been told yet.
+/// Whether the policy's current generation has not been type-checked yet.
 fn is_new(policy: &ValidatingAdmissionPolicy) -> bool {
     let observed = policy.status.as_ref().and_then(|status| status.observed_generation).unwrap_or_default();
     policy.metadata.generation.unwrap_or_default() > observed
 }
 
-/// The status of a policy as it is to be applied.
+/// The status to apply to a policy.
 fn plan(policy: &Value, others: &Elsewhere) -> Value {
     let found = warnings(policy, others);
     let found: tree::List =
@@ -62,17 +62,21 @@ impl Controller {
         let Ok(policy) = tree::to_value(&*policy) else { return Ok(()) };
         let mut others = Elsewhere::new();
         for (group, version) in elsewhere(&policy) {
-            // What is not served, or not now, is passed by: that is no fault of the policy.
+            // Skip groups that are not served or are unavailable. That is not an error in the policy.
             match self.described(&group, &version).await {
                 Ok(described) => drop(others.insert((group, version), described)),
-                Err(error) => tracing::debug!(%error, %group, %version, "asking for the types of a version"),
+                Err(error) => {
+                    tracing::debug!(%error, %group, %version, "failed to get the OpenAPI schema of a group version")
+                }
             }
         }
         let patch =
             Patch::Apply { object: plan(&policy, &others), field_manager: NAME.to_owned(), force: true };
         match self.client.patch_status::<ValidatingAdmissionPolicy>("", &key.name, &patch).await {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("telling of the types of policy {key}")),
+            answer => {
+                answer.map(|_| ()).doing(|| format!("writing the type checking status of policy {key}"))
+            }
         }
     }
 

@@ -1,4 +1,5 @@
-//! Makes the claims of generic ephemeral volumes. They belong to their pod, and go with it.
+//! The ephemeral volume controller. It creates the claims of generic ephemeral volumes, which their pod owns
+//! and which are deleted with it.
 
 use std::sync::Arc;
 
@@ -16,10 +17,14 @@ use crate::{Error, Metrics, Result};
 
 const WORKERS: usize = 5;
 
-const CREATED: Metric =
-    Metric::counter("ephemeral_volume_controller_create_total", "Claims that were to be made.");
-const FAILED: Metric =
-    Metric::counter("ephemeral_volume_controller_create_failures_total", "Claims that could not be made.");
+const CREATED: Metric = Metric::counter(
+    "ephemeral_volume_controller_create_total",
+    "Number of PersistentVolumeClaim creation requests.",
+);
+const FAILED: Metric = Metric::counter(
+    "ephemeral_volume_controller_create_failures_total",
+    "Number of failed PersistentVolumeClaim creation requests.",
+);
 
 pub(crate) fn start(context: &Context) {
     let (pods, claims) = (context.informers.get::<Pod>(), context.informers.get::<PersistentVolumeClaim>());
@@ -34,7 +39,7 @@ pub(crate) fn start(context: &Context) {
     });
     let queue = WorkQueue::new();
     let to = queue.clone();
-    // What a pod asks for never changes.
+    // A pod's volumes never change.
     pods.add_handler(move |event| {
         if let Event::Added(pod) = event
             && wants(pod)
@@ -59,7 +64,7 @@ fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     pod.volumes().iter().filter(|volume| volume.ephemeral.is_some())
 }
 
-/// Whether a pod is to have claims of its own.
+/// Whether a pod needs ephemeral claims.
 fn wants(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && volumes(pod).next().is_some()
 }
@@ -122,7 +127,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// The subjects of upstream's `TestSyncHandler`.
+    /// Cases from upstream's `TestSyncHandler`.
     #[test]
     fn a_claim_for_a_pod() {
         let pod: Pod = tree::from_value(json!({

@@ -1,5 +1,5 @@
-//! Says who lets a volume grow: nothing that Kubernetes mounts by itself does, and CSI drivers and other provisioners
-//! have their own resizers.
+//! The volume expansion controller. It only hands a resize over to an external resizer: no in-tree volume
+//! type is expanded here, and CSI drivers and other provisioners have their own resizers.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use crate::error::Doing;
 use crate::{Error, Result};
 
 const WORKERS: usize = 10;
-/// On a claim: who is to let its volume grow.
+/// The claim annotation that names the resizer.
 const RESIZER: &str = "volume.kubernetes.io/storage-resizer";
-/// On a volume that is to grow: how large it was before.
+/// The volume annotation that holds its size before an expansion.
 pub(super) const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 pub(crate) fn start(context: &Context) {
@@ -51,7 +51,7 @@ fn wants_more(claim: &PersistentVolumeClaim) -> bool {
     requested(claim) > storage(claim.status.as_ref().and_then(|status| status.capacity.as_ref()))
 }
 
-/// Who has to act, as the event says it, and the CSI driver that is to be named on the claim.
+/// The event message about the external resizer, and the CSI driver to name on the claim.
 fn plan(volume: &PersistentVolume) -> (String, Option<&'static str>) {
     let Some(old) = provisioner_of(volume) else {
         return ("waiting for an external controller to expand this PVC".into(), None);
@@ -89,7 +89,7 @@ impl Controller {
                 Patch::Merge(json!({"metadata": {"annotations": {RESIZER: resizer}, "uid": uid(&*claim)}}));
             let written =
                 self.client.patch_status::<PersistentVolumeClaim>(&key.namespace, &key.name, &change).await;
-            written.doing(|| format!("naming the resizer of claim {key}"))?;
+            written.doing(|| format!("setting the resizer annotation on claim {key}"))?;
         }
         Ok(())
     }
@@ -99,7 +99,7 @@ impl Controller {
 mod tests {
     use super::*;
 
-    /// The subjects of upstream's `TestSyncHandler`.
+    /// Cases from upstream's `TestSyncHandler`.
     #[test]
     fn who_lets_it_grow() {
         let check = |spec: tree::Value, expect: (&str, Option<&str>)| {

@@ -1,21 +1,21 @@
-//! Volumes of clouds that once were Kubernetes' own business: their names lead to CSI drivers now.
+//! CSI migration: maps the names of former in-tree cloud volume plugins to their CSI drivers.
 
 use std::collections::BTreeMap;
 
 use api::core::v1::PersistentVolume;
 use kinds::volume_binding::{MIGRATED, PROVISIONED_BY, PROVISIONER_FINALIZER, annotation};
 
-/// On a claim or a volume: the CSI driver that has taken over.
+/// The annotation of a claim or volume that names the CSI driver that it was migrated to.
 pub(super) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
-/// A volume that Kubernetes itself has provisioned is not forgotten before it is deleted.
+/// The finalizer that keeps a volume from an in-tree provisioner until its storage is deleted.
 const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
 
-/// The CSI driver behind a provisioner's old name.
+/// The CSI driver that replaces an in-tree provisioner.
 pub(super) fn driver(provisioner: &str) -> Option<&'static str> {
     MIGRATED.iter().find(|old| old.provisioner == provisioner).map(|old| old.driver)
 }
 
-/// The old name that a volume's source goes by; `None` for every other source.
+/// The in-tree plugin name of a volume's source. `None` if the source is not migrated.
 pub(super) fn provisioner_of(volume: &PersistentVolume) -> Option<&'static str> {
     let spec = volume.spec.as_ref()?;
     let sources = [
@@ -30,7 +30,7 @@ pub(super) fn provisioner_of(volume: &PersistentVolume) -> Option<&'static str> 
     sources.into_iter().find(|(present, _)| *present).map(|(_, name)| name)
 }
 
-/// Sets or removes what says that a driver has taken over from `provisioner`.
+/// Sets or removes the migrated-to annotation for `provisioner`.
 pub(super) fn mark(annotations: &mut BTreeMap<String, String>, provisioner: &str) {
     match driver(provisioner) {
         Some(driver) => annotations.insert(MIGRATED_TO.into(), driver.into()),
@@ -38,7 +38,7 @@ pub(super) fn mark(annotations: &mut BTreeMap<String, String>, provisioner: &str
     };
 }
 
-/// The volume with the annotations and finalizers that its provisioner wants; `None` if it has them.
+/// The volume with the annotations and finalizers that its provisioner needs. `None` if it has them.
 pub(super) fn adjust(volume: &PersistentVolume) -> Option<PersistentVolume> {
     let provisioner = annotation(&volume.metadata, PROVISIONED_BY)?;
     let mut wanted = volume.clone();
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// The subjects of upstream's `TestAnnealMigrationAnnotations` and `TestModifyDeletionFinalizers`.
+    /// Cases from upstream's `TestAnnealMigrationAnnotations` and `TestModifyDeletionFinalizers`.
     #[test]
     fn what_a_provisioner_wants() {
         let check =

@@ -1,6 +1,10 @@
-//! The controllers of persistent storage: claims meet volumes (`persistentvolume`), neither goes while it is in use
-//! (`pvcprotection`, `pvprotection`, `vacprotection`), pods get claims of their own (`ephemeral`), and volumes that
-//! have to be attached to a node are (`attachdetach`). `selinuxwarning` tells of pods that will not share one.
+//! The storage controllers.
+//!
+//! - `persistentvolume` binds claims to volumes.
+//! - `pvcprotection`, `pvprotection` and `vacprotection` keep objects that are in use from being deleted.
+//! - `ephemeral` creates the claims of generic ephemeral volumes.
+//! - `attachdetach` attaches volumes to nodes.
+//! - `selinuxwarning` warns about pods that cannot share a volume.
 
 pub(crate) mod attachdetach;
 pub(crate) mod ephemeral;
@@ -21,25 +25,25 @@ use crate::context::namespace;
 use crate::observed::{Pod, Volume};
 use crate::pods;
 
-/// The index that [`index_by_claim`] makes.
+/// The index that [`index_by_claim`] adds.
 pub(crate) const BY_CLAIM: &str = "claims";
 
-/// Lets pods be found by the claims that they name, as `namespace/name`.
+/// Indexes pods by the claims that they use, as `namespace/name`.
 pub(crate) fn index_by_claim(pods: &Informer<Pod>) {
     pods.store().add_index(BY_CLAIM, |pod| claims(pod).map(|key| key.to_string()).collect());
 }
 
-/// The name of the claim behind a pod's volume, be it named or made for the pod.
+/// The name of the claim behind a pod's volume, whether it is named explicitly or ephemeral.
 fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     claim_name_by(pod, &volume.name, volume.persistent_volume_claim.as_ref(), volume.ephemeral.is_some())
 }
 
-/// The claims that a pod names, those that are made for it among them.
+/// The claims that a pod uses, including ephemeral ones.
 pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
     pod.volumes().iter().filter_map(|volume| Some(Key::new(namespace(pod), &claim_name(pod, volume)?)))
 }
 
-/// The pod has ended, or is being deleted and none of its containers runs any more.
+/// Whether the pod is terminal, or is being deleted and has no running containers.
 pub(crate) fn is_over(pod: &Pod) -> bool {
     let lists = pod.status.iter().flat_map(|status| {
         [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]

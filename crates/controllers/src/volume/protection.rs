@@ -1,5 +1,5 @@
-//! What the controllers have in common that keep an object as long as it is in use: its finalizer, which admission sets
-//! and they take off.
+//! Code shared by the protection controllers, which keep an object while it is in use. Admission adds the
+//! finalizer, and these controllers remove it.
 
 use api::meta::v1::ObjectMeta;
 use client::{Client, Kind, key_of};
@@ -8,12 +8,12 @@ use serde::Serialize;
 use crate::Result;
 use crate::error::Doing;
 
-/// What a finalizer says about an object.
+/// The state of an object's protection finalizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Guard {
-    /// It is missing: the object is older than the admission plugin.
+    /// The finalizer is missing, because the object predates the admission plugin.
     Missing,
-    /// The object is to go, and only this may hold it.
+    /// The object is being deleted, and still has the finalizer.
     Asked,
     /// There is nothing to do.
     Quiet,
@@ -44,7 +44,7 @@ pub(super) async fn write<K: Kind + Serialize>(
     match client.update(&wanted).await {
         Err(error) if error.is_not_found() => Ok(()),
         answer => answer.map(|_| ()).doing(|| {
-            let what = if held { "protecting" } else { "letting go of" };
+            let what = if held { "protecting" } else { "removing the protection finalizer from" };
             format!("{what} {} {}", K::KIND, key_of(object))
         }),
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// The subjects of upstream's `TestIsDeletionCandidateSuccess` and `TestNeedToAddFinalizerSuccess`.
+    /// Cases from upstream's `TestIsDeletionCandidateSuccess` and `TestNeedToAddFinalizerSuccess`.
     #[test]
     fn guards() {
         for (finalizers, deleted, expect) in [

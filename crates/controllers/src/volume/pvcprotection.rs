@@ -1,4 +1,4 @@
-//! Keeps a claim as long as a pod uses it.
+//! The PVC protection controller, which keeps a claim while a pod uses it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::observed::Pod;
 use crate::{Result, pods};
 
 const WORKERS: usize = 5;
-/// Claims whose finalizer is to come or go, by namespace.
+/// The index, by namespace, of claims whose finalizer must be added or removed.
 const UNSETTLED: &str = "unsettled";
 
 pub(crate) fn start(context: &Context) {
@@ -30,7 +30,7 @@ pub(crate) fn start(context: &Context) {
         claims: all_claims.store().clone(),
         pods: all_pods.store().clone(),
     });
-    // By namespace: when many claims go at once, their pods are asked for once.
+    // Queue by namespace, so that pods are listed only once when many claims are deleted together.
     let queue = WorkQueue::new();
     let to = queue.clone();
     all_claims.add_handler(move |event| {
@@ -63,8 +63,8 @@ struct Controller {
     pods: Store<Pod>,
 }
 
-/// Whether a pod keeps a claim from going. Pods without a node do not: the kubelet will not start one whose claim is
-/// being deleted. Of a pod's own claim the pod must still run.
+/// Whether a pod blocks a claim's deletion. Unscheduled pods do not, because the kubelet will not start a pod
+/// whose claim is being deleted. An ephemeral claim is blocked only until its pod has shut down.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let meta = &pod.metadata;
     let shut_down = meta.deletion_timestamp.is_some() && meta.deletion_grace_period_seconds == Some(0);
@@ -77,7 +77,7 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 
 impl Controller {
     async fn sync(&self, namespace: &str) -> Result<()> {
-        // A claim that cannot be written holds up no other.
+        // A failed write must not block the other claims.
         let (mut unused, mut done) = (Vec::new(), Ok(()));
         for claim in self.claims.by_index(UNSETTLED, namespace) {
             match guard(&claim.metadata, CLAIM_FINALIZER) {
@@ -95,7 +95,7 @@ impl Controller {
             return done;
         }
         // A pod may be so new that the informer has not shown it.
-        let doing = || format!("looking for pods of {namespace} that use claims");
+        let doing = || format!("listing the pods of namespace {namespace} that use claims");
         let pods = self.client.list::<Pod>(namespace, &ListParams::default()).await.doing(doing)?.items;
         for claim in unused.iter().filter(|claim| !pods.iter().any(|pod| uses(pod, claim))) {
             done = write(&self.client, &**claim, CLAIM_FINALIZER, false).await.and(done);
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use tree::{Value, json};
 
-    /// The subjects of upstream's `TestPVCProtectionController`.
+    /// Cases from upstream's `TestPVCProtectionController`.
     #[test]
     fn who_uses_a_claim() {
         let claim = json!({"metadata": {"name": "p-own", "namespace": "n", "ownerReferences": [

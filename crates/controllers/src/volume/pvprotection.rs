@@ -1,4 +1,4 @@
-//! Keeps a volume as long as a claim is bound to it.
+//! The PV protection controller, which keeps a volume while a claim is bound to it.
 
 use std::sync::Arc;
 

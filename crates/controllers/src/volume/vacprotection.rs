@@ -1,4 +1,5 @@
-//! Keeps a VolumeAttributesClass as long as a claim or a volume names it.
+//! The VolumeAttributesClass protection controller, which keeps a class while a claim or a volume refers to
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// Indexes objects by the classes that they name, and queues classes that one names no longer.
+/// Indexes objects by the classes that they refer to, and queues a class when a reference to it is dropped.
 fn follow<K: Kind>(
     informer: &Informer<K>,
     queue: &WorkQueue<Key>,
@@ -57,7 +58,7 @@ fn follow<K: Kind>(
     informer.store().clone()
 }
 
-/// What a claim has, had and will have.
+/// The classes that a claim refers to: the desired, the current and the target of a modification.
 fn named_by_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
     let status = claim.status.as_ref();
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.clone());
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
     use tree::json;
 
-    /// The subjects of upstream's `TestVACProtectionController`.
+    /// Cases from upstream's `TestVACProtectionController`.
     #[test]
     fn classes_of_a_claim() {
         let claim = json!({"spec": {"volumeAttributesClassName": "new"}, "status": {

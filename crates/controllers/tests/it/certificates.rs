@@ -1,4 +1,4 @@
-//! Certificate requests on their way from a kubelet or a user to a certificate and to their end.
+//! The life cycle of CSRs, from a kubelet's or user's request through signing to deletion.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ async fn world() -> World {
 }
 
 impl World {
-    /// Its conditions and whether it has a certificate.
+    /// The CSR's conditions, and whether it has a certificate.
     fn request(&self, name: &str) -> String {
         let Some(found) = self.fake.get(REQUESTS, "", name) else { return "gone".into() };
         let conditions = found["status"]["conditions"].as_array().cloned().unwrap_or_default();

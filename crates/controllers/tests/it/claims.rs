@@ -1,4 +1,4 @@
-//! Claims of devices, from a pod's template to the pod's end.
+//! The life cycle of ResourceClaims, from a pod's template to the pod's termination.
 
 use tree::{List, Value, json};
 
@@ -9,7 +9,7 @@ fn pod(name: &str, claims: Value) -> Value {
 }
 
 impl World {
-    /// Plays the scheduler: gives a claim a device and reserves it.
+    /// Acts as the scheduler: allocates a device to a claim and reserves it.
     fn allocate(&self, claim: &str, pod: &str) {
         let uid = self.fake.get("pods", "n", pod).unwrap()["metadata"]["uid"].clone();
         self.fake.edit("resourceclaims", "n", claim, |claim| {
@@ -70,7 +70,7 @@ async fn shared_claims_give_their_devices_back() {
     assert!(claim["status"]["allocation"].is_null() && claim["status"]["reservedFor"].is_null(), "{claim}");
     assert!(claim["metadata"]["finalizers"].as_array().is_none_or(List::is_empty), "{claim}");
 
-    // A pod that came to its node without the scheduler has its claim reserved.
+    // The controller reserves the claim of a pod that bypassed the scheduler.
     let mut bound = pod("q", json!([{"name": "x", "resourceClaimName": "c"}]));
     bound["spec"]["nodeName"] = json!("node");
     world.fake.put("pods", bound);

@@ -1,4 +1,4 @@
-//! A small API server in memory: enough of the real one's behaviour for controllers to meet over it.
+//! A small in-memory API server, with enough of the real behaviour to run controllers together.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -67,26 +67,26 @@ struct Inner {
     /// By plural, namespace, name.
     objects: BTreeMap<(String, String, String), Value>,
     watchers: Vec<(String, String, mpsc::UnboundedSender<Bytes>)>,
-    /// What watches were told: revision, plural, namespace, line.
+    /// The watch events so far: revision, plural, namespace, line.
     history: Vec<(u64, String, String, Bytes)>,
     pub log: Vec<String>,
-    /// Who may create which subresources.
+    /// The subresources that each user may create.
     allowed: Vec<(String, String)>,
     /// Kinds that are not served now, by plural.
     hidden: Vec<String>,
     refused: usize,
     clashes: usize,
-    /// Kinds whose watches tell nothing any more, by plural.
+    /// Kinds whose watches deliver no events, by plural.
     muted: Vec<String>,
-    /// Paths whose answers take half a minute.
+    /// Paths whose responses take half a minute.
     slow: Vec<String>,
-    /// Paths whose requests are done, but answered with an error.
+    /// Paths whose requests are applied but return an error.
     spoiled: Vec<String>,
     /// `example.com` has a version v2 beside v1, and prefers it.
     newer: bool,
-    /// Answers of other servers, by path.
+    /// Responses of aggregated API servers, by path.
     served: BTreeMap<String, Value>,
-    /// Requests to other servers: those under way, and the most that were.
+    /// The current and the peak number of concurrent requests to aggregated API servers.
     asking: (usize, usize),
 }
 
@@ -126,12 +126,12 @@ impl Fake {
         assert!(self.inner.lock().unwrap().delete(plural, namespace, name, &options).is_ok());
     }
 
-    /// Lets a user create a subresource, as far as reviews are asked.
+    /// Makes SubjectAccessReviews allow a user to create a subresource.
     pub fn allow(&self, user: &str, subresource: &str) {
         self.inner.lock().unwrap().allowed.push((user.into(), subresource.into()));
     }
 
-    /// Serves a kind or does so no longer.
+    /// Starts or stops serving a kind.
     pub fn serve(&self, plural: &str, serve: bool) {
         let mut inner = self.inner.lock().unwrap();
         inner.hidden.retain(|hidden| hidden != plural);
@@ -141,47 +141,47 @@ impl Fake {
         }
     }
 
-    /// From now on informers of a kind are behind.
+    /// Stops watch events for a kind, so that its informers lag.
     pub fn mute(&self, plural: &str) {
         self.inner.lock().unwrap().muted.push(plural.into());
     }
 
-    /// Informers hear of what changes from now on.
+    /// Resumes watch events, starting with the next change.
     pub fn unmute(&self) {
         self.inner.lock().unwrap().muted.clear();
     }
 
-    /// From now on the answers for a path take half a minute.
+    /// Delays the responses for a path by half a minute.
     pub fn delay(&self, path: &str) {
         self.inner.lock().unwrap().slow.push(path.into());
     }
 
-    /// From now on the requests for a path are done, but answered with an error.
+    /// Makes requests for a path take effect but return an error.
     pub fn spoil(&self, path: &str) {
         self.inner.lock().unwrap().spoiled.push(path.into());
     }
 
-    /// Serves `example.com/v2` beside v1, and before it, or does so no longer.
+    /// Starts or stops serving `example.com/v2` as the preferred version, next to v1.
     pub fn serve_newer(&self, serve: bool) {
         self.inner.lock().unwrap().newer = serve;
     }
 
-    /// How many requests for a kind were refused since it is served no longer.
+    /// The number of requests that failed because their kind was not served.
     pub fn refused(&self) -> usize {
         self.inner.lock().unwrap().refused
     }
 
-    /// How many creations were refused since the name was taken.
+    /// The number of creations that failed because the name was taken.
     pub fn clashes(&self) -> usize {
         self.inner.lock().unwrap().clashes
     }
 
-    /// Answers a path as another server would behind the same door.
+    /// Sets the response for a path, as an aggregated API server would serve it.
     pub fn answer(&self, path: &str, answer: Value) {
         self.inner.lock().unwrap().served.insert(path.to_owned(), answer);
     }
 
-    /// The most requests that other servers had at a time.
+    /// The peak number of concurrent requests to aggregated API servers.
     pub fn most_asked(&self) -> usize {
         self.inner.lock().unwrap().asking.1
     }
@@ -210,7 +210,7 @@ impl Inner {
         self.history.push((self.revision, plural.to_owned(), namespace, line));
     }
 
-    /// Answers with the object as it is now, or was last.
+    /// Returns the object's new state, or its last state if it was deleted.
     fn store(&mut self, key: (String, String, String), mut object: Value) -> Value {
         self.revision += 1;
         object["metadata"]["resourceVersion"] = json!(self.revision.to_string());

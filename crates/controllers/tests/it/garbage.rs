@@ -1,4 +1,4 @@
-//! Owners and what they own, beyond what Deployments show.
+//! Garbage collection, beyond what the Deployment tests cover.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ async fn circles_go_and_only_those_who_block_are_waited_for() {
     world.settle().await;
     assert!(!world.has("a") && !world.has("b"), "{:#?}", world.fake.log());
 
-    // Something that holds on by a finalizer of its own keeps its owner only if it blocks.
+    // A dependent that its own finalizer holds keeps its owner only if it blocks the owner's deletion.
     for (blocks, stays) in [(true, true), (false, false)] {
         world.fake.put("configmaps", owned("n", "owner", &[]));
         let mut held = owned("n", "held", &[world.owner("configmaps", "n", "owner", blocks)]);
@@ -86,7 +86,7 @@ async fn kinds_come_and_go() {
     assert!(world.has("c"), "an owner of a kind that is not served is not known to be gone");
     let refused = world.fake.refused();
     tokio::time::sleep(Duration::from_secs(3600)).await;
-    assert_eq!(world.fake.refused(), refused, "nobody goes on asking for what is not served");
+    assert_eq!(world.fake.refused(), refused, "an unserved kind is not requested again");
     world.fake.serve("widgets", true);
     tokio::time::sleep(Duration::from_secs(60)).await;
     world.fake.delete("widgets", "n", "w", json!({}));
@@ -131,7 +131,7 @@ async fn a_pod_of_a_node_that_is_gone_is_collected_and_not_its_successor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_owner_is_not_absent_because_somebody_names_it_as_another_kind() {
+async fn a_reference_with_the_wrong_kind_does_not_mark_the_owner_absent() {
     let world = World::start().await;
     world.fake.mute("nodes");
     world.fake.put("nodes", json!({"metadata": {"name": "new"}, "spec": {}}));
@@ -145,7 +145,7 @@ async fn an_owner_is_not_absent_because_somebody_names_it_as_another_kind() {
     world.stop().await;
 }
 
-/// Discovery with one group, whose v1 has widgets and is not the first.
+/// Discovery with one group, whose v1 has widgets and is not the preferred version.
 fn behind(first: Value) -> Value {
     let versions = json!([first, {"version": "v1", "resources": widgets()}]);
     json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "example.com"}, "versions": versions}]})
@@ -190,7 +190,7 @@ async fn objects_are_not_forgotten_over_a_version_that_was_stale() {
     world.stop().await;
 }
 
-/// As between the change of a definition's versions and the next discovery.
+/// This happens between a change of a CRD's versions and the next discovery.
 #[tokio::test(start_paused = true)]
 async fn an_object_is_not_gone_because_its_version_is_not_served() {
     let world = World::start().await;
@@ -236,9 +236,9 @@ async fn the_kind_of_an_owner_may_be_in_small_letters() {
     world.stop().await;
 }
 
-/// As behind a conversion webhook that does not answer.
+/// This happens behind an unresponsive conversion webhook.
 #[tokio::test(start_paused = true)]
-async fn an_owner_about_which_no_answer_comes_holds_up_nobody_else() {
+async fn a_hanging_owner_lookup_blocks_no_other_objects() {
     let world = World::start().await;
     world.fake.delay("/apis/example.com/v1/namespaces/n/widgets/w");
     let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "name": "w", "uid": "w"});
@@ -252,11 +252,11 @@ async fn an_owner_about_which_no_answer_comes_holds_up_nobody_else() {
     assert!(!world.has("other"));
     assert!(names.iter().all(|name| world.has(name)));
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert!(!names.iter().any(|name| world.has(name)), "the answer counts for all when it comes");
+    assert!(!names.iter().any(|name| world.has(name)), "one response serves all dependents");
     world.stop().await;
 }
 
-/// Each of them has to ask about the owner.
+/// Each dependent has to look up the owner.
 #[tokio::test(start_paused = true)]
 async fn on_a_slow_server_the_dependents_of_a_waiting_owner_go_side_by_side() {
     let world = World::start().await;
@@ -270,7 +270,7 @@ async fn on_a_slow_server_the_dependents_of_a_waiting_owner_go_side_by_side() {
     }
     world.settle().await;
     world.fake.delete("configmaps", "n", "owner", json!({"propagationPolicy": "Foreground"}));
-    // Too short for fifty answers, one after the other.
+    // Too short for fifty sequential requests.
     tokio::time::sleep(Duration::from_secs(900)).await;
     assert!(!names.iter().any(|name| world.has(name)));
     assert!(!world.has("owner"));
@@ -295,7 +295,7 @@ async fn what_is_made_again_and_again_for_an_owner_that_goes_is_collected_slowly
                 world.fake.put("configmaps", owned("n", "again", &owner));
                 made += 1;
             }
-            // The end of one dependent makes an owner that waits look at all.
+            // The deletion of one dependent makes a waiting owner check all of them.
             world.fake.put("configmaps", owned("n", "other", &owner));
             world.fake.delete("configmaps", "n", "other", json!({}));
             tokio::time::sleep(Duration::from_millis(10)).await;

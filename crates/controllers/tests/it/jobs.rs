@@ -1,4 +1,4 @@
-//! Jobs and CronJobs, with controllers that die between any two of their writes.
+//! Jobs and CronJobs, with controllers that crash between any two of their writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tree::{List, Value, json};
 use super::fake::Fake;
 use super::{Virtual, World, Zeros};
 
-/// The way to the API server of a controller that dies when it writes once too often. Statuses that the real server
-/// would refuse fail the test.
+/// The transport of a controller that crashes after a given number of writes. A status that the real API
+/// server would reject fails the test.
 struct Mortal {
     fake: Fake,
     writes: AtomicUsize,
@@ -42,7 +42,7 @@ impl Transport for Mortal {
         }
         let before = self.fake.written();
         let answer = self.fake.send(request);
-        // What was refused changes nothing, and is no progress.
+        // A rejected write changes nothing, and does not count as progress.
         if counts && self.fake.written() > before {
             self.writes.fetch_sub(1, Ordering::Relaxed);
         }
@@ -50,7 +50,7 @@ impl Transport for Mortal {
     }
 }
 
-/// What the API server thinks of a new status.
+/// Validates a new status as the API server would.
 fn accept(new: &Value, old: &Value) {
     if new["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"] {
         return;
@@ -60,10 +60,10 @@ fn accept(new: &Value, old: &Value) {
     assert!(errors.is_empty(), "{errors:?}\n{old:#}\n{new:#}");
 }
 
-/// What becomes of a running pod, by how many have ended before it.
+/// The final phase of a running pod, given how many pods have finished before it.
 type Fate = fn(usize) -> &'static str;
 
-/// A cluster whose controllers come and go while its pods and its time go on.
+/// A cluster whose controllers restart while its pods and its clock keep running.
 struct Cluster {
     fake: Fake,
     began: tokio::time::Instant,
@@ -80,8 +80,8 @@ impl Cluster {
         self.fake.get("jobs", "n", "j").unwrap()
     }
 
-    /// Lets controllers live for so many writes, or until `over`, while pods end as `fate` says. False if they
-    /// died.
+    /// Runs the controllers for `writes` writes or until `over`, while pods finish as `fate` says. Returns
+    /// false if the controllers crashed.
     async fn live(&mut self, writes: usize, fate: Fate, over: impl Fn(&Cluster) -> bool) -> bool {
         let death = CancellationToken::new();
         let transport = Mortal { fake: self.fake.clone(), writes: writes.into(), death: death.clone() };
@@ -110,7 +110,7 @@ impl Cluster {
         alive
     }
 
-    /// The kubelet: pods run, then end.
+    /// Acts as the kubelet: pods run, then finish.
     fn play(&mut self, fate: Fate) {
         for pod in self.fake.list("pods") {
             let (name, uid) =
@@ -161,13 +161,13 @@ fn mixed(before: usize) -> &'static str {
     if before % 3 == 1 { "Failed" } else { "Succeeded" }
 }
 
-/// Runs a Job to its end with controllers that die after every `writes` writes.
+/// Runs a Job to its end with controllers that crash after every `writes` writes.
 async fn finish(spec: Value, writes: usize, fate: Fate) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.fake.put("jobs", job(spec));
     for _ in 0..1000 {
         if cluster.live(writes, fate, is_over).await {
-            // Whatever is still to be done has the time for it.
+            // Allow time for any remaining work.
             let later = cluster.began.elapsed() + Duration::from_secs(20);
             cluster.live(usize::MAX, fate, |cluster| cluster.began.elapsed() > later).await;
             return cluster;
@@ -309,7 +309,7 @@ fn cron_job(spec: Value) -> Value {
     json!({"metadata": {"name": "c", "namespace": "n"}, "spec": whole})
 }
 
-/// The times of the jobs that were made, in minutes.
+/// The scheduled times of the created Jobs, in minutes.
 fn made(fake: &Fake) -> Vec<i64> {
     fake.log().iter().filter_map(|line| line.strip_prefix("create jobs/c-")?.parse().ok()).collect()
 }
@@ -381,7 +381,7 @@ async fn forbid_waits_for_a_job_that_the_status_has_missed_but_not_for_one_made_
     let first = format!("c-{}", made(&world.fake)[0]);
     let mut by_hand = world.fake.get("jobs", "n", &first).unwrap();
     by_hand["metadata"]["name"] = json!("c-1");
-    // As if the status had not been written until the next time.
+    // Simulate a status that was still unwritten at the next scheduled time.
     world.clock.1.store(60, Ordering::Relaxed);
     world.fake.edit("cronjobs", "n", "c", |cron| cron["status"] = json!({}));
     world.fake.put("jobs", by_hand);

@@ -1,4 +1,4 @@
-//! Several controllers at once, over an API server in memory and on virtual time.
+//! Integration tests that run several controllers against an in-memory API server, on virtual time.
 
 mod certificates;
 mod claims;
@@ -25,14 +25,14 @@ use fake::Fake;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-/// Since when, and how many seconds it has been set forward.
+/// A virtual clock: its start, and the seconds by which it was set forward.
 struct Virtual(tokio::time::Instant, AtomicI64);
 
 impl Clock for Virtual {
     fn now(&self) -> jiff::Timestamp {
         let passed = jiff::SignedDuration::try_from(self.0.elapsed()).unwrap();
         let passed = passed + jiff::SignedDuration::from_secs(self.1.load(Ordering::Relaxed));
-        // As old as the fake's objects.
+        // The clock starts at the creation time of the fake server's objects.
         "2023-11-14T22:13:20Z".parse::<jiff::Timestamp>().unwrap() + passed
     }
 }
@@ -58,7 +58,7 @@ impl World {
         World::with(|_| ()).await
     }
 
-    /// The same with a changed configuration.
+    /// Like `start`, with a changed configuration.
     async fn with(change: impl FnOnce(&mut Config)) -> World {
         World::of(World::cluster(), change).await
     }
@@ -74,7 +74,7 @@ impl World {
         fake
     }
 
-    /// Starts these controllers over a cluster that is there.
+    /// Starts these controllers on an existing cluster.
     async fn over(fake: Fake, controllers: &[&str]) -> World {
         let names = controllers.iter().map(ToString::to_string).collect();
         World::of(fake, |config| config.controllers = names).await
@@ -98,7 +98,7 @@ impl World {
         world
     }
 
-    /// Plays the kubelet and the scheduler until nothing changes any more.
+    /// Acts as the kubelet and the scheduler until nothing changes any more.
     async fn settle(&self) {
         loop {
             let before = self.fake.log().len();
@@ -168,7 +168,7 @@ async fn namespaces_and_nodes_get_what_is_theirs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn root_certificates_that_somebody_else_made_first_are_put_right() {
+async fn a_root_ca_config_map_created_by_another_client_is_corrected() {
     let world = World::over(World::cluster(), &["root-ca-certificate-publisher-controller"]).await;
     let name = "kube-root-ca.crt";
     world.fake.mute("configmaps");
@@ -176,7 +176,7 @@ async fn root_certificates_that_somebody_else_made_first_are_put_right() {
     let data = json!({"ca.crt": "OTHER"});
     world.fake.put("configmaps", json!({"metadata": {"name": name, "namespace": "m"}, "data": data}));
     world.settle().await;
-    // Only now the informer hears of it.
+    // Only now does the informer get the event.
     world.fake.unmute();
     world.fake.edit("configmaps", "m", name, |_| ());
     world.settle().await;
@@ -302,7 +302,7 @@ async fn the_last_pod_does_not_cut_the_delay_of_a_namespace_short() {
     world.stop().await;
 }
 
-/// Else they would run without their network policies (CVE-2024-7598).
+/// Otherwise the pods would run without their network policies (CVE-2024-7598).
 #[tokio::test(start_paused = true)]
 async fn nothing_of_a_namespace_goes_before_its_pods() {
     let world = World::start().await;

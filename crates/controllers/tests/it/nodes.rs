@@ -1,4 +1,4 @@
-//! The pods of a lost node are not ready, whatever comes between the writes.
+//! The pods of an unreachable node are marked as not ready, whatever happens between the writes.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn pods_are_marked_though_the_write_of_their_node_seemed_to_fail() {
     world.stop().await;
 }
 
-/// As a new leader sees it.
+/// This is what a new leader sees.
 #[tokio::test(start_paused = true)]
 async fn pods_are_marked_if_their_node_is_lost_at_first_sight() {
     let world = with_a_ready_pod_on("lost").await;

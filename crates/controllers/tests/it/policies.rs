@@ -1,4 +1,4 @@
-//! Types of admission policies.
+//! Type checking of admission policies.
 
 use tree::json;
 
@@ -17,7 +17,7 @@ async fn types_of_custom_kinds_are_asked_for() {
         .fake
         .answer("/openapi/v3/apis/example.com/v1", json!({"components": {"schemas": {"Widget": schema}}}));
     let rule = |version: &str| json!({"operations": ["*"], "apiGroups": ["example.com"], "apiVersions": [version], "resources": ["widgets"]});
-    // Nobody knows of v7, which keeps nothing from being told of v1.
+    // v7 is not served, which does not prevent the warnings for v1.
     world.fake.put(
         "validatingadmissionpolicies",
         json!({"metadata": {"name": "p", "generation": 1}, "spec": {

@@ -1,4 +1,4 @@
-//! ResourceQuotas follow what there is.
+//! ResourceQuota usage follows the objects that exist.
 
 use tree::json;
 

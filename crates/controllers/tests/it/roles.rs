@@ -1,4 +1,4 @@
-//! Cluster roles that are made of others.
+//! Aggregated ClusterRoles.
 
 use tree::{List, Value, json};
 

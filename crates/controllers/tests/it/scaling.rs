@@ -1,4 +1,4 @@
-//! Budgets, autoscalers, mirrored endpoints, and zones of nodes.
+//! Disruption budgets, autoscalers, mirrored endpoints, and eviction rates per zone.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl World {
         reasons
     }
 
-    /// Lets time pass, in which the first node goes on reporting.
+    /// Advances time while the first node keeps sending heartbeats.
     async fn pass(&self, seconds: u64) {
         for second in 0..seconds {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -112,7 +112,7 @@ async fn budgets_know_what_they_allow() {
         "True SufficientPods"
     );
 
-    // An eviction that nothing comes of: the pod counts again, and says that it stays.
+    // An eviction that is not followed by a deletion: the pod counts again, and its condition is reset.
     let pod = world.fake.list("pods")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     let now = "2023-11-14T22:13:20Z";
     world.fake.edit("poddisruptionbudgets", "n", "share", |budget| {
@@ -131,7 +131,7 @@ async fn budgets_know_what_they_allow() {
     assert_eq!(world.condition_of("pods", &pod, "DisruptionTarget"), "False ");
     assert!(world.reasons("Pod").contains(&"NotDeleted".to_owned()));
 
-    // Owners of any kind are asked by their scale; those that have none are said to.
+    // Owners of any kind are read through their scale subresource. A missing subresource is reported.
     let owned = |name: &str, app: &str, kind: &str, version: &str, uid: &Value| {
         let owner = json!({"apiVersion": version, "kind": kind, "name": app, "uid": uid, "controller": true});
         let meta =
@@ -207,7 +207,7 @@ async fn an_autoscaler_follows_the_load() {
         json!({"averageUtilization": 100, "averageValue": "100m"})
     );
 
-    // Down only after what was recommended before is old enough.
+    // It scales down only after the stabilization window.
     load("10m");
     world.pass(30).await;
     assert_eq!((replicas(), condition("AbleToScale").as_str()), (5, "True ScaleDownStabilized"));
@@ -220,7 +220,7 @@ async fn an_autoscaler_follows_the_load() {
         world.reasons("HorizontalPodAutoscaler"),
         ["FailedComputeMetricsReplicas", "FailedGetResourceMetric", "SuccessfulRescale"]
     );
-    // A quiet autoscaler writes nothing.
+    // An idle autoscaler writes nothing.
     let before = world.fake.log().len();
     world.pass(60).await;
     assert_eq!(world.fake.log().len(), before, "{:#?}", &world.fake.log()[before..]);
@@ -248,7 +248,7 @@ async fn autoscalers_read_metrics_of_others() {
     let value = |about: &str, value: &str| json!({"describedObject": {"name": about}, "timestamp": "2024-01-01T00:00:00Z", "value": value});
     let queue = "/apis/external.metrics.k8s.io/v1beta1/namespaces/n/queue";
     world.fake.answer(queue, json!({"items": [value("", "60"), value("", "30")]}));
-    // As long as some are missing, the others may add pods.
+    // While some metrics are missing, the others may still scale up.
     world.pass(20).await;
     let status = || world.fake.get("horizontalpodautoscalers", "n", "h").unwrap()["status"].clone();
     assert_eq!(world.deployment()["spec"]["replicas"], 3);
@@ -312,7 +312,8 @@ async fn endpoints_without_a_selector_are_mirrored() {
     world.stop().await;
 }
 
-/// `TestMonitorNodeHealthEvictPodsWithDisruption`: nodes by zone, and how many of each go silent.
+/// `TestMonitorNodeHealthEvictPodsWithDisruption`: nodes by zone, and how many of each stop sending
+/// heartbeats.
 #[tokio::test(start_paused = true)]
 async fn zones_lose_their_pods_at_their_own_pace() {
     let check = async |zones: &[(&str, usize, usize)], after: u64, expect: &[(&str, usize)]| {
@@ -355,7 +356,8 @@ async fn zones_lose_their_pods_at_their_own_pace() {
     // One at once, then one every ten seconds.
     check(&[("a", 8, 3)], 50, &[("a", 1)]).await;
     check(&[("a", 8, 3)], 80, &[("a", 3)]).await;
-    // Most of a small zone: none; all of a zone: as ever, while another one is well.
+    // Most of a small zone is down: no evictions. A whole zone is down: the normal rate, while another zone
+    // is healthy.
     check(&[("a", 5, 3), ("b", 2, 2)], 100, &[("a", 0), ("b", 2)]).await;
 }
 
@@ -396,7 +398,7 @@ async fn a_node_that_does_not_count_for_its_zone_is_tainted_too() {
 async fn after_all_nodes_were_lost_none_is_tainted_with_the_return_of_the_first() {
     let world = World::over(World::cluster(), &["node-lifecycle-controller"]).await;
     put_node(&world, "late", json!({"a": "b"}));
-    // They go silent together.
+    // They stop sending heartbeats together.
     world.pass(1).await;
     tokio::time::sleep(Duration::from_secs(100)).await;
     assert!(!is_sent_off(&world, "late"));
@@ -441,7 +443,7 @@ async fn a_missing_target_brings_no_discovery_about_at_each_sync() {
     assert_eq!(world.condition_of(PLURAL, "h", "AbleToScale"), "False FailedGetScale");
     let status = || world.fake.get(PLURAL, "n", "h").unwrap()["status"].clone();
     let before = status();
-    // Its condition would tell of a discovery.
+    // Another discovery would fail, and show in the condition.
     world.fake.spoil("/apis");
     world.pass(15).await;
     assert_eq!(status(), before);
@@ -459,7 +461,7 @@ async fn an_autoscaler_that_is_made_again_lets_go_of_the_old_pods() {
     }
     world.pass(40).await;
     assert_eq!(world.condition_of(PLURAL, "b", "ScalingActive"), "False AmbiguousSelector");
-    // No sync sees that there was none in between.
+    // No sync sees the gap between deletion and recreation.
     world.fake.edit(PLURAL, "n", "a", |again| {
         again["metadata"]["uid"] = json!("another");
         again["spec"]["scaleTargetRef"]["name"] = json!("missing");

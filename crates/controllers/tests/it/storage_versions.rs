@@ -1,4 +1,4 @@
-//! API servers that come and go, and what they have said of the versions that they write.
+//! StorageVersion entries of API servers that come and go.
 
 use tree::{List, json};
 

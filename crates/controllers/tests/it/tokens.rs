@@ -1,4 +1,4 @@
-//! Tokens that are kept in Secrets: those of service accounts, and those by which nodes join.
+//! Tokens stored in Secrets: service account tokens and bootstrap tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn secrets_of_service_accounts() {
         |secret: &str| json!({"metadata": {"name": "a", "namespace": "n"}, "secrets": [{"name": secret}]});
     world.fake.put("serviceaccounts", account("s"));
     world.fake.put("secrets", token_of("a", "s"));
-    world.fake.put("secrets", token_of("nobody", "stray"));
+    world.fake.put("secrets", token_of("missing", "stray"));
     world.settle().await;
     assert!(world.fake.get("secrets", "n", "stray").is_none());
     let secret = world.fake.get("secrets", "n", "s").unwrap();
@@ -54,7 +54,7 @@ async fn secrets_of_service_accounts() {
     );
     assert_eq!(secret["metadata"]["annotations"]["kubernetes.io/service-account.uid"], *uid);
 
-    // Whoever takes the token out gets another one; whoever deletes the Secret gets no more mention of it.
+    // A removed token is replaced, and a deleted Secret is removed from the account.
     world.fake.edit("secrets", "n", "s", |secret| secret["data"]["token"] = Value::Null);
     world.settle().await;
     let token = decoded(&world.fake.get("secrets", "n", "s").unwrap()["data"]["token"]);
@@ -63,7 +63,7 @@ async fn secrets_of_service_accounts() {
     world.settle().await;
     assert_eq!(world.fake.get("serviceaccounts", "n", "a").unwrap()["secrets"], json!([]));
 
-    // They go with their account.
+    // Tokens are deleted with their account.
     world.fake.put("secrets", token_of("a", "t"));
     world.settle().await;
     world.fake.delete("serviceaccounts", "n", "a", json!({}));
@@ -91,11 +91,11 @@ async fn a_renewed_authority_reaches_maps_and_secrets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tokens_nobody_uses() {
+async fn unused_legacy_tokens() {
     let map = json!({"metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking",
         "namespace": "kube-system"}, "data": {"since": "2023-01-01"}});
     let world = World::with(|config| {
-        // Months pass: nobody else needs to live through them.
+        // Months pass, so run only this controller.
         config.controllers = vec!["legacy-serviceaccount-token-cleaner-controller".into()];
         config.legacy_token_clean_up_period = Duration::from_secs(30 * 86_400);
     })
@@ -169,7 +169,7 @@ async fn a_token_that_cannot_be_written_keeps_no_other_valid() {
         fake.spoil(&format!("/api/v1/namespaces/n/secrets/{name}"));
     }
     let world = World::over(fake, &["legacy-serviceaccount-token-cleaner-controller"]).await;
-    // Every write seems to fail, and the informer does not tell otherwise.
+    // Every write appears to fail, and the informer shows no change.
     world.fake.mute("secrets");
     world.clock.1.store(400 * 86_400, std::sync::atomic::Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(86_400 + 60)).await;

@@ -1,5 +1,5 @@
-//! Claims, volumes and pods through the controllers of persistent storage. The provisioner and the attacher, which are
-//! others' programs, are played.
+//! Claims, volumes and pods under the storage controllers. The tests act as the external provisioner and
+//! attacher.
 
 use tree::{Value, json};
 
@@ -47,7 +47,7 @@ async fn a_claim_finds_a_volume_and_leaves_it() {
     world.settle().await;
     assert_eq!(phase(&world, "persistentvolumeclaims", "n", "c"), "Pending");
     assert_eq!(events(&world, "FailedBinding").len(), 1);
-    // One that comes later does as well.
+    // A volume that is created later is bound too.
     world.fake.put("persistentvolumes", volume("v", json!({"nfs": {"server": "s", "path": "/"}})));
     world.settle().await;
     let bound = world.fake.get("persistentvolumeclaims", "n", "c").unwrap();
@@ -56,7 +56,7 @@ async fn a_claim_finds_a_volume_and_leaves_it() {
     assert_eq!(phase(&world, "persistentvolumes", "", "v"), "Bound");
     assert_eq!(bound["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
 
-    // It stays as long as a pod uses it, and the volume as long as it is bound.
+    // The claim is kept while a pod uses it, and the volume while it is bound.
     let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "c"}});
     world.fake.put("pods", pod("p", json!("node"), named));
     world.fake.delete("persistentvolumeclaims", "n", "c", json!({}));
@@ -84,7 +84,7 @@ async fn two_claims_never_share_a_volume() {
         claims.iter().filter_map(|claim| claim["spec"]["volumeName"].as_str()).collect();
     volumes.sort_unstable();
     assert_eq!(volumes, ["v", "w"]);
-    // A claim whose volume is gone has lost it.
+    // A claim whose volume is deleted becomes Lost.
     let owner = claims.iter().find(|claim| claim["spec"]["volumeName"] == "v").unwrap();
     world.fake.edit("persistentvolumes", "", "v", |volume| volume["metadata"]["finalizers"] = json!([]));
     world.fake.delete("persistentvolumes", "", "v", json!({}));
@@ -108,7 +108,7 @@ async fn a_provisioner_is_told_and_heard() {
     world.settle().await;
     let made = world.fake.get("persistentvolumeclaims", "n", "p-data").expect("the pod's own claim");
     assert_eq!(made["metadata"]["ownerReferences"][0]["name"], "p");
-    assert!(made["metadata"]["annotations"].is_null(), "nobody has chosen a node");
+    assert!(made["metadata"]["annotations"].is_null(), "no node has been selected");
     world.fake.edit("persistentvolumeclaims", "n", "p-data", |claim| {
         claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "node"});
     });
@@ -131,7 +131,7 @@ async fn a_provisioner_is_told_and_heard() {
     world.settle().await;
     assert_eq!(phase(&world, "persistentvolumeclaims", "n", "p-data"), "Bound");
 
-    // The pod's claim goes with it, and the provisioner sees that its volume is free to go.
+    // The pod's claim is deleted with it, and its volume is released for the provisioner to delete.
     world.fake.delete("pods", "n", "p", json!({}));
     world.settle().await;
     assert_eq!(phase(&world, "persistentvolumeclaims", "n", "p-data"), "gone");
@@ -165,7 +165,7 @@ async fn a_volume_is_scrubbed_and_used_again() {
     world.settle().await;
     assert_eq!(phase(&world, "persistentvolumes", "", "v"), "Bound");
     world.fake.delete("persistentvolumeclaims", "n", "c", json!({}));
-    // The pod that scrubs is made in the namespace `default`, where this test plays the kubelet.
+    // The recycler pod is created in the namespace `default`, where this test acts as the kubelet.
     for _ in 0..100 {
         if world.fake.get("pods", "default", "recycler-for-v").is_some() {
             break;
@@ -347,7 +347,7 @@ async fn two_volumes_with_one_handle_are_one_disk() {
         world.settle().await;
         assert_eq!(only(&world), first, "{name}");
     }
-    // The volume that it was attached for is not needed any more; the disk is.
+    // The volume that the disk was attached for is no longer needed, but the disk still is.
     world.fake.delete("pods", "n", "p", json!({}));
     world.settle().await;
     assert_eq!(only(&world), first);
@@ -387,7 +387,7 @@ async fn a_volume_that_was_removed_by_force_is_let_go_after_its_pod() {
     mount(&world, json!([])).await;
     assert_eq!(phase(&world, "persistentvolumeclaims", "n", "c"), "Lost");
     assert_eq!(holders(&world), ["node"]);
-    // Till then it keeps its disk from others.
+    // Until then, the disk is not attached to other nodes.
     world.fake.put("persistentvolumes", volume("w", json!({"csi": {"driver": "d", "volumeHandle": "h"}})));
     world.fake.put("persistentvolumeclaims", claim("twin", ""));
     let named = json!({"name": "data", "persistentVolumeClaim": {"claimName": "twin"}});
@@ -406,7 +406,7 @@ async fn a_volume_that_was_removed_before_the_start_is_known_from_its_node() {
     let fake = world.fake.clone();
     world.stop().await;
     fake.delete("persistentvolumes", "", "v", json!({}));
-    // One that nothing tells of is somebody else's.
+    // An attachment of an unknown volume belongs to another client.
     let foreign = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "x"}});
     fake.put(
         "volumeattachments",
@@ -431,7 +431,7 @@ async fn a_claim_that_cannot_be_written_keeps_no_other_from_going() {
         fake.delete(CLAIMS, "n", name, json!({}));
     }
     let world = World::over(fake, &["pvc-protection"]).await;
-    // Every write of the first is a conflict from now on.
+    // From now on, every write of the first claim is a conflict.
     world.fake.mute(CLAIMS);
     world.fake.edit(CLAIMS, "n", "a", |_| ());
     for name in ["a", "b"] {

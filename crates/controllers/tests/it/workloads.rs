@@ -1,4 +1,4 @@
-//! Workloads: rollouts, sizes, nodes that come, and controllers that start again in the middle.
+//! Workloads: rollouts, scaling, new nodes, and controllers that restart midway.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl World {
         World::over(World::cluster(), CONTROLLERS).await
     }
 
-    /// The controllers stop and start again.
+    /// Restarts the controllers.
     async fn again(self) -> World {
         let fake = self.fake.clone();
         self.stop().await;
@@ -30,7 +30,7 @@ impl World {
         self.fake.list("pods").iter().map(image).collect()
     }
 
-    /// Creations and deletions of pods since a place in the log.
+    /// Creations and deletions of pods since a position in the log.
     fn pod_log(&self, from: usize) -> Vec<String> {
         let log = self.fake.log().split_off(from);
         log.into_iter().filter(|l| l.contains(" pods/") && !l.starts_with("patch")).collect()
@@ -61,7 +61,7 @@ async fn a_stateful_set_rolls_scales_and_goes_back() {
     let first = set(&world)["status"].clone();
     assert_eq!((&first["readyReplicas"], &first["currentRevision"]), (&json!(3), &first["updateRevision"]));
 
-    // One pod after the other from the end, also when the controllers start again in between.
+    // Pods are updated one at a time from the end, even if the controllers restart in between.
     let from = world.fake.log().len();
     world.fake.edit("statefulsets", "n", "w", |set| set["spec"]["template"] = template("two"));
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -75,7 +75,7 @@ async fn a_stateful_set_rolls_scales_and_goes_back() {
     assert_eq!(world.count("controllerrevisions"), 2);
     assert_eq!(set(&world)["status"]["currentRevision"], set(&world)["status"]["updateRevision"]);
 
-    // Back: the first revision becomes the newest.
+    // Roll back: the first revision becomes the newest.
     world.fake.edit("statefulsets", "n", "w", |set| set["spec"]["template"] = template("one"));
     world.settle().await;
     assert_eq!((world.images(), world.count("controllerrevisions")), (vec!["one".to_owned(); 3], 2));
@@ -211,7 +211,7 @@ async fn a_paused_deployment_scales_and_rolls_only_when_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deployment_whose_hash_is_taken_finds_another() {
-    // One cluster tells the name; in the next a stranger has it.
+    // Learn the generated name in one cluster, then give it to an unrelated ReplicaSet in the next.
     let world = World::quiet().await;
     world.fake.put("deployments", deployment(2, "one"));
     world.settle().await;
@@ -239,7 +239,7 @@ async fn a_rollout_goes_on_from_a_set_that_has_the_new_size_already() {
     world.fake.put("deployments", deployment(3, "one"));
     world.settle().await;
     let set = world.fake.list("replicasets")[0]["metadata"]["name"].as_str().unwrap().to_owned();
-    // Both at once: the set was made for three, and nothing is to be scaled.
+    // Change both at once: the set is annotated for three replicas, but already has the right size.
     world.fake.edit("replicasets", "n", &set, |set| set["spec"]["replicas"] = json!(5));
     world.fake.edit("deployments", "n", "d", |d| d["spec"] = deployment(5, "two")["spec"].take());
     let world = world.again().await;
@@ -258,9 +258,9 @@ async fn what_names_an_owner_from_another_namespace_is_not_its_own() {
     let uid = fake.get("replicasets", "n", "w").unwrap()["metadata"]["uid"].clone();
     let owner =
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "w", "uid": uid, "controller": true});
-    // The garbage collector leaves alone what has an owner of a kind that it does not know.
+    // The garbage collector ignores an object with an owner of an unknown kind.
     let unknown = json!({"apiVersion": "example.com/v1", "kind": "Unknown", "name": "u", "uid": "u"});
-    let metadata = json!({"name": "stranger", "namespace": "m", "labels": {"app": "w"}, "ownerReferences": [owner, unknown]});
+    let metadata = json!({"name": "foreign", "namespace": "m", "labels": {"app": "w"}, "ownerReferences": [owner, unknown]});
     let spec = json!({"nodeName": "node", "containers": [{"name": "c", "image": "other"}]});
     fake.put("pods", json!({"metadata": metadata, "spec": spec, "status": {"phase": "Running"}}));
     let world = World::over(fake, CONTROLLERS).await;
@@ -320,7 +320,7 @@ async fn pods_are_made_again_only_when_their_informer_is_past_them() {
     world.fake.put("statefulsets", stateful_set(json!({"replicas": 1})));
     tokio::time::sleep(Duration::from_secs(1800)).await;
     assert_eq!((world.count("pods"), world.fake.clashes()), (2, 0));
-    // They go without ever having shown.
+    // The pods are deleted before the informer ever shows them.
     world.names("pods").iter().for_each(|pod| world.fake.delete("pods", "n", pod, json!({})));
     world.fake.unmute();
     world.fake.put("pods", json!({"metadata": {"name": "another", "namespace": "n"}}));

@@ -1,4 +1,4 @@
-//! Subjects after upstream's `cronjob_controllerv2_test.go` and `utils_test.go`.
+//! Cases based on upstream's `cronjob_controllerv2_test.go` and `utils_test.go`.
 
 use super::*;
 use tree::{Value, json};
@@ -46,7 +46,7 @@ fn starts() {
     };
     let last = |time: &str| json!({"lastScheduleTime": at(time).to_string()});
     let active = |time: &str| json!({"lastScheduleTime": at(time).to_string(), "active": [{"name": "c-1", "uid": "old"}]});
-    // From its creation on.
+    // The schedule counts from the CronJob's creation.
     check(json!({}), json!({}), "02T09:50:00", minutes(10), &[]);
     check(json!({}), json!({}), "02T10:00:00", Next::Start(at("02T10:00:00")), &[]);
     check(json!({}), json!({}), "02T10:20:00", Next::Start(at("02T10:00:00")), &[]);
@@ -59,7 +59,7 @@ fn starts() {
         Next::Start(at("12T13:00:00")),
         &["TooManyMissedTimes"],
     );
-    // What the controller does not know yet but has started.
+    // A Job that the controller has started but not yet observed.
     let named =
         json!({"active": [{"name": format!("c-{}", at("02T10:00:00").as_second() / 60), "uid": "x"}]});
     check(json!({}), named, "02T10:20:00", minutes(40), &[]);
@@ -82,7 +82,7 @@ fn starts() {
     check(zone("Asia/Nowhere"), last("02T00:00:00"), "03T00:00:00", Next::Rest, &["UnknownTimeZone"]);
     let within = json!({"schedule": "TZ=Asia/Tokyo 0 9 * * *"});
     check(within, last("02T00:00:00"), "02T23:00:00", minutes(60), &["UnsupportedSchedule"]);
-    // Schedules that are none.
+    // Invalid schedules.
     check(json!({"schedule": "often"}), json!({}), "02T10:00:00", Next::Rest, &["UnparseableSchedule"]);
     check(json!({"schedule": "59 23 31 2 *"}), json!({}), "02T10:00:00", Next::Rest, &["InvalidSchedule"]);
 }
@@ -170,7 +170,7 @@ fn active_jobs() {
     check(&["a", "b"], &["a 02T06:00:00 Failed"], &["b"], None, &["SawCompletedJob"]);
     check(&["a"], &["a 02T06:00:00 02T06:10:00"], &[], Some("02T06:10:00"), &["SawCompletedJob"]);
     check(&["a"], &["a 02T03:00:00 02T03:10:00"], &[], None, &["SawCompletedJob"]);
-    // One that is not active any more counts all the same.
+    // A Job that is no longer active still counts.
     check(&[], &["a 02T06:00:00 02T06:10:00"], &[], Some("02T06:10:00"), &[]);
     check(&[], &["a 02T06:00:00 Suspended"], &[], None, &["UnexpectedJob"]);
 }

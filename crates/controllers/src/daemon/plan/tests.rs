@@ -72,7 +72,7 @@ fn with_seen<T>(rolling: &Value, at: &[&str], there: &[&str], what: impl FnOnce(
     what(&seen)
 }
 
-/// Nodes that get a pod as `+node`, pods that go as `-pod`.
+/// Formats a creation as `+node` and a deletion as `-pod`.
 fn text(plan: &Plan) -> String {
     let create = plan.create.iter().map(|node| format!("+{node}"));
     let delete = plan.delete.iter().map(|pod| format!("-{}", name(&**pod)));
@@ -147,7 +147,7 @@ fn updates() {
     check(json!({"maxUnavailable": 1}), &abc, &["p a new running", "q b old ready", "r c old ready"], "");
     check(json!({"maxUnavailable": 1}), &abc, &["p a new 995", "q b old ready", "r c old ready"], "");
     check(json!({"maxUnavailable": 1}), &abc, &["q b old ready", "r c old ready"], "");
-    // Those that nobody misses go at once.
+    // Unavailable pods are deleted at once.
     check(
         json!({"maxUnavailable": 1}),
         &abc,
@@ -163,7 +163,7 @@ fn updates() {
     check(surge(1), &abc, &["p a old ready", "s a new running", "q b old ready", "r c old ready"], "");
     check(surge(1), &abc, &["p a old ready", "s a new ready", "q b old ready", "r c old ready"], "+b -p");
     check(surge(1), &abc, &["p a old running", "q b old running", "r c old ready"], "+a +b +c");
-    // A pod on a node that it is no longer for goes when enough others are available.
+    // A pod on a node that is no longer eligible is deleted once enough others are available.
     check(surge(1), &["a:NoSchedule", "b"], &["p a old ready", "q b old ready"], "+b -p");
     check(surge(1), &["a:NoSchedule", "b"], &["p a old ready", "q b old running"], "+b");
     check(surge(1), &["a:NoSchedule", "b"], &["p a old running", "q b new ready"], "-p");

@@ -2,7 +2,7 @@ use tree::{Value, json};
 
 use super::*;
 
-/// Nodes as `zone:cpus`, with `!` not ready, with `^` of the control plane.
+/// Nodes as `zone:cpus`. `!` marks a not-ready node, and `^` a control plane node.
 fn nodes(text: &str) -> Vec<Arc<Node>> {
     let one = |text: &str| {
         let (zone, cpu) = text.trim_start_matches(['!', '^']).split_once(':').unwrap();
@@ -103,7 +103,7 @@ fn hints() {
     check(&auto, "a a a b", "a>a b>b", ("a>b a>a a>a b>b", "a>a b>b", ""));
     check(&auto, "a b", "a b>b", ("a>a b>b | a>a b>b", "", ""));
     check(&auto, "a b", "a>c b>b", ("a>a b>b | a>a b>b", "", ""));
-    // With a word about it where it cannot be.
+    // An event is recorded if hints cannot be set.
     check(&auto, "a -", "a>a b>b", ("a - | a b", "", "TopologyAwareHintsDisabled"));
     check(&auto, "a", "", ("a", "", "TopologyAwareHintsDisabled"));
     check(&auto, "a b", "a>a b>b", ("a>a b>b", "a>a b>b", "TopologyAwareHintsEnabled"));

@@ -30,7 +30,7 @@ fn node(_: &str) -> Option<Arc<Node>> {
     Some(Arc::new(tree::from_value(node).unwrap()))
 }
 
-/// What is written for a plan without hints.
+/// The writes for a plan without hints.
 fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -90,7 +90,7 @@ fn slices_over_time() {
     step(&[], "+[] ~[0] -0");
 }
 
-/// The subjects of upstream's `TestSyncService`.
+/// Cases from upstream's `TestSyncService`.
 #[test]
 fn the_content_of_a_slice() {
     let plan = plan(&service(json!({"clusterIP": "None"})), &[pod(1, false, 8080)], node, &[]);
@@ -159,7 +159,8 @@ fn families_and_owners() {
     check(json!({"ipFamilies": ["IPv4", "IPv6"]}), &json!([{"ip": "10.0.0.9"}]), &["IPv4:10.0.0.9", "IPv6:"]);
     check(json!({"ipFamilies": null, "clusterIP": "fd00::1"}), &both, &["IPv6:fd00::9"]);
     check(json!({"ipFamilies": null, "clusterIP": "None"}), &both, &["IPv4:10.0.0.9", "IPv6:fd00::9"]);
-    // Slices of a family that is gone, of an older Service of this name, and such that go already.
+    // Slices of a removed address family, of an earlier Service with this name, and slices that are being
+    // deleted.
     let mut slices: Vec<EndpointSlice> = made(json!({"ipFamilies": ["IPv4", "IPv6"]}), &both, &[]).2.create;
     slices.iter_mut().enumerate().for_each(|(n, slice)| slice.metadata.name = Some(format!("s-{n}")));
     let shared = |slices: &[EndpointSlice]| slices.iter().cloned().map(Arc::new).collect::<Vec<_>>();

@@ -1,5 +1,5 @@
-//! Whole syncs on paper, after the subjects of upstream's `job_controller_test.go`, `indexed_job_utils_test.go` and
-//! `backoff_utils_test.go`: every request is taken to succeed.
+//! Simulated syncs in which every request succeeds. The cases are based on upstream's
+//! `job_controller_test.go`, `indexed_job_utils_test.go` and `backoff_utils_test.go`.
 
 use super::super::count::{Done, count};
 use super::*;
@@ -49,7 +49,7 @@ fn pod(text: &str) -> Arc<Pod> {
     Arc::new(tree::from_value(value).unwrap())
 }
 
-/// What a status says, without zeros.
+/// Formats a status, omitting zeros.
 fn told(status: &JobStatus) -> String {
     let mut said = Vec::new();
     let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
@@ -94,7 +94,7 @@ fn case(spec: Value, status: Value) -> Case {
 }
 
 impl Case {
-    /// The change of pods; then the status before finalizers go, and after.
+    /// Checks the pod changes, and the status before and after the finalizers are removed.
     fn check(&self, pods: &[&str], change: &str, before: &str, after: &str) {
         let got = self.run(pods);
         assert_eq!(got, [change, before, after].map(str::to_owned), "{pods:?} {} {}", self.spec, self.status);
@@ -207,12 +207,12 @@ fn ends_are_counted_once() {
         "active=1 succeeded=1 succeeding=a failing=b",
         "active=1 succeeded=2 failed=1",
     );
-    // Their finalizers are gone, or they are.
+    // Their finalizers were removed, or the pods were deleted.
     named.steady(&["a Succeeded free", "c Running"], "right", "active=1 succeeded=2 failed=1");
     // The store does not show yet that the finalizer is gone.
     let released = Case { released: &["a", "b"], ..case(json!({}), json!({"succeeded": 1, "failed": 1})) };
     released.steady(&pods, "create 1", "active=2 succeeded=1 failed=1");
-    // Named as failed when it was being deleted, it has succeeded after all: once is enough.
+    // The pod was recorded as failed while terminating, and then succeeded. It is counted only once.
     let failing = case(json!({}), json!({"uncountedTerminatedPods": {"failed": ["a"]}}));
     failing.check(
         &["a Succeeded", "b Running", "c Running"],
@@ -262,7 +262,7 @@ fn delays() {
 #[test]
 fn limits_end_a_job() {
     let limit = "FailureTarget:BackoffLimitExceeded";
-    // What runs is stopped, and has failed.
+    // Running pods are stopped and count as failed.
     case(json!({"backoffLimit": 1}), json!({"failed": 1})).check(
         &["a Failed", "b Running ready"],
         "stop b",
@@ -278,7 +278,7 @@ fn limits_end_a_job() {
         &format!("failed=3 {limit}"),
         &format!("failed=3 {limit} Failed:BackoffLimitExceeded"),
     );
-    // It is not over before all its pods have been seen.
+    // The Job does not finish until all its pods have been observed.
     let behind = Case { settled: false, ..fresh(json!({"backoffLimit": 0})) };
     behind.check(&["a Failed"], "stop", "failing=a", "failed=1");
     // Restarts count where pods restart their containers.
@@ -328,7 +328,7 @@ fn completion() {
         reached,
         &format!("{reached} Complete:CompletionsReached"),
     );
-    // Without a number one success is enough, once all others have ended.
+    // Without `completions`, one success is enough once all other pods have finished.
     let any = fresh(json!({"completions": null}));
     any.steady(&[], "create 2", "active=2");
     any.check(&["a Succeeded", "b Running"], "right", "active=1 succeeding=a", "active=1 succeeded=1");
@@ -398,7 +398,7 @@ fn completion_by_index() {
     indexed(json!({}), json!({})).steady(&[], "create 0,1", "active=2");
     let one = "active=2 succeeded=1 completed=0";
     indexed(json!({}), json!({})).steady(&["a Succeeded i0", "b Running i1"], "create 2", one);
-    // The same index again is no second success, and an index that the Job has not is none at all.
+    // A repeated index counts only once, and an index out of range does not count.
     let again = ["a Succeeded i0", "b Running i1", "c Running i2", "d Succeeded i0", "e Succeeded i7"];
     indexed(json!({}), json!({"succeeded": 1, "completedIndexes": "0"})).steady(&again, "right", one);
     let reached = "succeeded=3 completed=0-2 SuccessCriteriaMet:CompletionsReached";
@@ -426,7 +426,7 @@ fn limits_per_index() {
         "active=2 lost=0 failing=a",
         "active=2 failed=1 lost=0",
     );
-    // It waits, and stays until its successor has taken over the count.
+    // The index is in back-off, and the pod stays until its replacement has inherited the count.
     fresh().steady(&["a Failed i0 f0 -4", "b Running i1"], "right again 6", "active=1");
     fresh().steady(&["a Failed i0 f0", "b Running i1"], "create 0", "active=2");
     let replaced = ["a Failed i0 f0", "b Running i1", "c Running i0 f1"];
@@ -463,7 +463,7 @@ fn success_policy() {
         "active=2 succeeded=1 completed=0",
     );
     let met = "succeeded=1 completed=1 SuccessCriteriaMet:SuccessPolicy";
-    // What runs is stopped, and has not failed.
+    // Running pods are stopped and do not count as failed.
     let stopped = format!("terminating=1 {met}");
     job(json!({})).steady(&["a Running ready i0", "b Succeeded i1"], "stop a", &stopped);
     let conditions = json!([{"type": "SuccessCriteriaMet", "status": "True", "reason": "SuccessPolicy"}]);

@@ -69,7 +69,7 @@ fn rates() {
     check("Disabled", &[], &[], 20, 3, (20, "ScaleDownLimit"));
     check("Max", &[], &[], 3, 0, (2, "TooFewReplicas"));
     check("Max", &[], &[], 20, 25, (25, "DesiredWithinRange"));
-    // What was done within the period is taken into account, in both directions.
+    // Scale events within the period count, in both directions.
     check("Max", &[(10, 30)], &[], 30, 90, (30, "ScaleUpLimit"));
     check("Max", &[(10, 61)], &[], 30, 90, (45, "ScaleUpLimit"));
     check("Max", &[(10, 30)], &[(4, 20)], 26, 90, (30, "ScaleUpLimit"));
@@ -92,7 +92,7 @@ fn windows() {
     check(json!(120), json!(300), &[(4, 30), (3, 60)], 3, 9, (3, "ScaleUpStabilized"));
     check(json!(45), json!(300), &[(4, 30), (3, 60)], 3, 9, (4, "ScaleUpStabilized"));
     check(json!(0), json!(0), &[(4, 30), (3, 60)], 3, 9, (9, "ReadyForNewScale"));
-    // Without a window of its own, scaling down has the general one.
+    // Without its own window, scaling down uses the default one.
     check(json!(0), Value::Null, &[(8, 299)], 8, 5, (8, "ScaleDownStabilized"));
     check(json!(0), Value::Null, &[(8, 301)], 8, 5, (5, "ReadyForNewScale"));
 }

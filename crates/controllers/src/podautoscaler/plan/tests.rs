@@ -21,7 +21,7 @@ fn at_zero(holds: bool) -> HorizontalPodAutoscalerStatus {
         .unwrap()
 }
 
-/// The subjects of upstream's `TestZeroReplicas`, `TestTooFewReplicas` and `TestTooManyReplicas`.
+/// Cases from upstream's `TestZeroReplicas`, `TestTooFewReplicas` and `TestTooManyReplicas`.
 #[test]
 fn ways() {
     let check = |min: i32, metric: &str, allowed: bool, was: bool, current: i32, expect: Way| {
@@ -32,7 +32,7 @@ fn ways() {
     check(2, "Resource", false, false, 1, Way::Set(2, BELOW));
     check(2, "Resource", false, false, 11, Way::Set(10, "Current number of replicas above Spec.MaxReplicas"));
     check(2, "Resource", false, true, 0, Way::Off);
-    // From zero it goes on only if it went there itself, and some metric is there without pods.
+    // It scales up from zero only if it scaled to zero itself, and a metric is available without pods.
     check(0, "External", true, true, 0, Way::Measure);
     check(0, "External", true, false, 0, Way::Off);
     check(0, "External", false, true, 0, Way::Off);

@@ -1,4 +1,4 @@
-//! Cases after the subjects of upstream's `replica_calculator_test.go`.
+//! Cases based on upstream's `replica_calculator_test.go`.
 
 use tree::{Value, json};
 
@@ -81,9 +81,9 @@ fn by_utilization() {
     check("rrrl", 4, 30, &[500, 500, 500, 900], Ok((8, 60)));
     // They do not keep it from shrinking.
     check("rru", 3, 50, &[100, 300, 900], Ok((1, 20)));
-    // Those that go or have failed are not there.
+    // Terminating and failed pods are ignored.
     check("rrdf", 4, 30, &[600, 600, 9000, 9000], Ok((4, 60)));
-    // Without a sample: idle when there are too few pods, busy when there are too many.
+    // A pod without a sample counts as idle when scaling up, and as busy when scaling down.
     check("rrm", 3, 30, &[600, 600], Ok((4, 60)));
     check("rrm", 3, 50, &[100, 100], Ok((3, 10)));
     check("rrrm", 4, 80, &[100, 100, 100], Ok((2, 10)));
@@ -136,7 +136,7 @@ fn by_average() {
     check("rrr", 3, "", 15_000, &[20_000, 10_000, 30_000], (4, 20_000));
     check("rrr", 3, "", 20_000, &[12_000, 12_000, 12_000], (2, 12_000));
     check("rrr", 3, "", 20_000, &[20_000, 21_000, 21_000], (3, 20_666));
-    // Readiness matters for the processor alone.
+    // Readiness matters only for CPU.
     check("rru", 3, "", 15_000, &[50_000, 10_000, 30_000], (6, 30_000));
     check("rru", 3, "cpu", 15_000, &[50_000, 10_000, 30_000], (4, 30_000));
     check("rrm", 3, "", 15_000, &[50_000, 10_000], (4, 30_000));

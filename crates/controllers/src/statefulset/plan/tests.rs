@@ -51,7 +51,7 @@ fn planned(set: &StatefulSet, pods: &[&str]) -> Plan {
     planned_with(set, pods, false)
 }
 
-/// With the feature MaxUnavailableStatefulSet, or without it.
+/// Plans with or without the feature gate MaxUnavailableStatefulSet.
 fn planned_with(set: &StatefulSet, pods: &[&str], several: bool) -> Plan {
     let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
     let now = Timestamp::from_second(NOW).unwrap();
@@ -59,7 +59,7 @@ fn planned_with(set: &StatefulSet, pods: &[&str], several: bool) -> Plan {
     plan(&seen, |_| None)
 }
 
-/// Everything that is planned, stages separated by `|`, an update at last.
+/// Checks the whole plan. Stages are separated by `|`, and the update comes last.
 fn check(spec: Value, pods: &[&str], expect: &str) {
     let plan = planned(&set(spec.clone()), pods);
     let stages = plan.stages.iter().map(|stage| {
@@ -104,7 +104,7 @@ fn in_parallel() {
         &["0 new running", "1 new ready", "2 new ready", "3 new running", "4 new leaving", "5 new ready"],
         "delete w-5, delete w-3",
     );
-    // An update goes one by one all the same, while others are missing.
+    // An update still goes one by one, even while other pods are missing.
     check(&["0 old ready", "1 old ready", "2 new running"], "");
     check(&["0 old ready", "1 old ready", "2 old running"], "update w-2");
     check(&["0 old ready", "2 old ready"], "create w-1 new | update w-2");
@@ -144,7 +144,7 @@ fn updates() {
     let on_delete = json!({"updateStrategy": {"type": "OnDelete"}});
     check(on_delete.clone(), &old, "");
     check(on_delete, &["0 old ready", "1 old ready"], "create w-2 new");
-    // Scaling goes before updating.
+    // Scaling comes before updating.
     check(json!({"replicas": 2}), &old, "delete w-2");
 }
 
@@ -242,7 +242,7 @@ fn several_at_a_time() {
     let halfway = ["0 old ready", "1 old ready", "2 old ready", "3 new ready", "4 new pending"];
     check(json!(2), 0, &halfway, &["w-2"]);
     check(json!(1), 0, &halfway, &[]);
-    // One that is missing, or on its way out, is not available either.
+    // A missing or terminating pod is unavailable too.
     check(json!(2), 0, &["0 old ready", "1 old ready", "2 old ready", "3 old leaving"], &[]);
     check(json!(3), 0, &["0 old ready", "1 old ready", "2 old ready", "3 old leaving"], &["w-2"]);
 }

@@ -1,4 +1,4 @@
-//! What is counted of volumes on nodes, under upstream's names.
+//! The attach/detach controller's metrics, under upstream's names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,14 +8,16 @@ use crate::metrics::{Metric, text};
 
 const IN_USE: Metric = Metric::gauge(
     "storage_count_attachable_volumes_in_use",
-    "Volumes that the pods of a node need attached.",
+    "Number of attachable volumes that the pods of a node use.",
 );
-const TOTAL: Metric =
-    Metric::gauge("attachdetach_controller_total_volumes", "Volumes that are attached, and that are to be.");
-/// Volumes that were taken from nodes which still used them.
+const TOTAL: Metric = Metric::gauge(
+    "attachdetach_controller_total_volumes",
+    "Number of volumes that are attached or should be attached.",
+);
+/// Volumes that were force-detached from nodes that still used them.
 pub(super) const FORCED: Metric = Metric::counter(
     "attach_detach_controller_attachdetach_controller_forced_detaches",
-    "Volumes that were taken from nodes by force.",
+    "Number of forced detaches.",
 );
 
 pub(super) fn show(controller: &Arc<Controller>) {
@@ -49,9 +51,9 @@ fn plugin(driver: &str) -> String {
 }
 
 impl Controller {
-    /// Tells of each volume on each node that needs it, and by how many pods.
+    /// Calls `tell` for each volume on each node that needs it, with the number of pods.
     fn each_wanted(&self, mut tell: impl FnMut(&str, &str, usize)) {
-        // Apart from the loop, which takes the same lock.
+        // Release the lock before the loop, which takes it too.
         let stored = self.volumes().stored();
         for volume in stored {
             let Some(source) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else { continue };

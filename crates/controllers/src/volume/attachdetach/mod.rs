@@ -1,10 +1,12 @@
-//! Has CSI volumes attached to the nodes whose pods need them, and let go when they do not. The drivers' own attachers do
-//! the work; a VolumeAttachment tells them, and they tell in it how it went.
+//! The attach/detach controller. It attaches CSI volumes to the nodes whose pods need them, and detaches them
+//! afterwards. It does so by creating and deleting VolumeAttachments. Each driver's external attacher does
+//! the work and reports the result there.
 //!
-//! A node that still uses a volume keeps it. What a node may mount is in its status, and is taken out of there before
-//! the volume is let go.
+//! A node that still uses a volume keeps it. The node's status lists the volumes that it may mount, and a
+//! volume is removed from that list before it is detached.
 //!
-//! What is attached is a *disk*: a driver's handle, under [`plan::unique_name`]. Several volumes may name the same.
+//! The unit of attachment is a *disk*: a driver's volume handle, named by [`plan::unique_name`]. Several
+//! PersistentVolumes may refer to the same disk.
 
 mod metrics;
 mod plan;
@@ -30,18 +32,18 @@ use crate::{Error, Metrics, Result, pods};
 use plan::{Needs, Observed, Step};
 use volumes::Volumes;
 
-/// On a node: this controller attaches its volumes.
+/// The node annotation that lets this controller attach its volumes.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
-/// When a node turns out to use a volume that was to go, it is looked at again after this time at the latest.
+/// The longest delay before retrying a detach when the node turns out to still use the volume.
 const AGAIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Item {
     /// A disk, with all the volumes that name it.
     Disk(String),
-    /// What a node's status says of volumes.
+    /// The volume list in a node's status.
     Node(String),
 }
 
@@ -106,7 +108,7 @@ pub(crate) fn start(context: &Context) {
         if !matches!(event, Event::Updated { old, new } if shows(old) == shows(new)) {
             this.node(name(&**event.object()));
         }
-        // Its pods may have been there first.
+        // The node's pods may have been observed before the node.
         if !matches!(event, Event::Updated { old, new } if is_managed(old) == is_managed(new)) {
             this.pods.by_index(pods::BY_NODE, name(&**event.object())).iter().for_each(|pod| this.pod(pod));
         }
@@ -154,14 +156,13 @@ struct Controller {
 
 #[derive(Default)]
 struct State {
-    /// Since when nobody has needed a volume on a node, by attachment.
+    /// When each attachment stopped being needed.
     idle: BTreeMap<String, Instant>,
-    /// Attachments that are to go: their nodes may not mount the volumes any more.
+    /// Attachments that are about to be deleted. Their nodes may no longer mount the volumes.
     going: BTreeSet<String>,
-    /// What pods were told last of an attachment that is not there yet, or, by `disk uid`, of a volume that others
-    /// have.
+    /// The last event recorded on pods, by pending attachment or, for multi-attach errors, by `disk uid`.
     told: BTreeMap<String, String>,
-    /// The attachment that was asked for last, by disk, until the store has it.
+    /// The last attachment created for each disk, until the store shows it.
     asked: BTreeMap<String, String>,
 }
 
@@ -174,7 +175,7 @@ impl Controller {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A volume, be it one that was removed while it was attached.
+    /// Looks up a volume, including one that was removed while it was attached.
     fn find(&self, volume: &str) -> Option<Arc<PersistentVolume>> {
         self.volumes().get(volume)
     }
@@ -213,7 +214,7 @@ impl Controller {
         self.attachments.by_index(BY_NODE, node).iter().for_each(|attachment| self.attachment(attachment));
     }
 
-    /// What the stores have of a volume.
+    /// Collects the cached state of a volume.
     fn observe(&self, volume: Arc<PersistentVolume>) -> Observed {
         Observed {
             is_stored: self.volumes().is_stored(name(&*volume)),
@@ -223,8 +224,8 @@ impl Controller {
         }
     }
 
-    /// The pods that need a volume, on the nodes that are this controller's. Not observed with the rest: thousands may share
-    /// one that is never attached, and each of them brings a sync about.
+    /// The pods that need a volume, on nodes that this controller manages. This is separate from `observe`,
+    /// because thousands of pods may share a volume that is never attached, and each triggers a sync.
     fn wanted(&self, one: &Observed) -> BTreeMap<String, Vec<Arc<Pod>>> {
         let Some(claim) = claim_of(&one.volume) else { return BTreeMap::new() };
         let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &claim.to_string()));
@@ -232,14 +233,15 @@ impl Controller {
         one.wanted(pods)
     }
 
-    /// Fails while the store lacks an attachment that was made: a second node would be given the volume.
+    /// Fails while the store lacks a created attachment. Otherwise the volume could be attached to a second
+    /// node.
     async fn caught_up(&self, disk: &str) -> Result<()> {
         let asked = self.state().asked.get(disk).cloned();
         if let Some(asked) = asked.filter(|asked| self.attachments.get("", asked).is_none()) {
             match self.client.get::<VolumeAttachment>("", &asked).await {
                 Ok(_) => return Err(Error::Behind(format!("attachment {asked}"))),
                 Err(error) if error.is_not_found() => {}
-                answer => drop(answer.doing(|| format!("looking for attachment {asked}"))?),
+                answer => drop(answer.doing(|| format!("getting VolumeAttachment {asked}"))?),
             }
         }
         self.state().asked.remove(disk);
@@ -339,12 +341,13 @@ impl Controller {
         Ok(())
     }
 
-    /// Asks the API server, after the node has lost its leave to mount: it may have begun to a moment before.
+    /// Reads the live node after the volume was removed from its status, because it may have just started to
+    /// mount it.
     async fn is_in_use(&self, node: &str, source: &CSIPersistentVolumeSource) -> Result<bool> {
         match self.client.get::<Node>("", node).await {
             Err(error) if error.is_not_found() => Ok(false),
             answer => {
-                let found = answer.doing(|| format!("asking what node {node} uses"))?;
+                let found = answer.doing(|| format!("getting the volumes in use on node {node}"))?;
                 Ok(plan::forced(&found, source).is_some())
             }
         }
@@ -365,7 +368,7 @@ impl Controller {
             let (name, node) = (name(&**attachment), &attachment.spec.node_name);
             if wanted.contains_key(node) {
                 state.idle.remove(name);
-                // A detach that failed half way is called off: the node may mount the volume again.
+                // Cancel a partly completed detach, so that the node may mount the volume again.
                 if state.going.remove(name) {
                     self.queue.add(Item::Node(node.clone()));
                 }
@@ -377,7 +380,7 @@ impl Controller {
         idle
     }
 
-    /// Tells the pods how the attaching went that this controller asked for.
+    /// Records events on the pods with the result of an attach that this controller requested.
     fn tell(&self, volume: &str, attachment: &VolumeAttachment, pods: Option<&Vec<Arc<Pod>>>) {
         let status = attachment.status.clone().unwrap_or_default();
         let error = status.attach_error.and_then(|error| error.message).unwrap_or_default();
@@ -405,7 +408,7 @@ impl Controller {
         }
     }
 
-    /// Tells the pods of a node that others have their volume, once.
+    /// Records a multi-attach event, once, on the pods of a node whose volume is attached elsewhere.
     fn busy(&self, disk: &str, node: &str, needs: &Needs) {
         let (volume, wanted) = (needs.volume(node), &needs.pods);
         let others: Vec<Arc<Pod>> = wanted
@@ -422,7 +425,7 @@ impl Controller {
         }
     }
 
-    /// Writes which volumes a node may mount: those that are attached and stay.
+    /// Writes the volumes that a node may mount: those that are attached and not about to be detached.
     async fn report(&self, node: &str) -> Result<()> {
         let Some(found) = self.nodes.get("", node) else { return Ok(()) };
         let before =
@@ -442,7 +445,9 @@ impl Controller {
             Patch::Merge(json!({"metadata": {"uid": uid(&*found)}, "status": {"volumesAttached": list}}));
         match self.client.patch_status::<Node>("", node, &change).await {
             Err(error) if error.is_not_found() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("saying what is attached to node {node}")),
+            answer => answer
+                .map(|_| ())
+                .doing(|| format!("writing the attached volumes to the status of node {node}")),
         }
     }
 }

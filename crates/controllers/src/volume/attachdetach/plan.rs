@@ -1,4 +1,4 @@
-//! Where a volume is to be attached, and where it is to be let go.
+//! Pure planning for attach/detach: where a volume must be attached, and where it must be detached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,13 +15,14 @@ use crate::observed::Pod;
 use crate::pods;
 use crate::volume::{claim_phase, is_over};
 
-/// A node that says nothing keeps its volumes for this long after the last pod has gone.
-pub(super) const PATIENCE: Duration = Duration::from_secs(6 * 60);
+/// How long an unresponsive node keeps a volume after its last pod is gone (upstream's
+/// `maxWaitForUnmountDuration`).
+pub(super) const FORCE_DETACH_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// What a [`unique_name`] begins with.
 const CSI: &str = "kubernetes.io/csi/";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// How a volume is called in the status of nodes.
+/// A volume's name in the status of nodes.
 pub(super) fn unique_name(source: &CSIPersistentVolumeSource) -> String {
     format!("{CSI}{}^{}", source.driver, source.volume_handle)
 }
@@ -42,10 +43,10 @@ fn is_shared(volume: &PersistentVolume) -> bool {
 /// Pods by their nodes.
 type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
 
-/// A volume, and what the stores have of it.
+/// A volume and its related cached objects.
 pub(super) struct Observed {
     pub(super) volume: Arc<PersistentVolume>,
-    /// Whether there is a volume of its name.
+    /// Whether a PersistentVolume with its name exists.
     pub(super) is_stored: bool,
     /// The claim that it names.
     pub(super) claim: Option<Arc<PersistentVolumeClaim>>,
@@ -53,8 +54,8 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Which of its claim's pods need it. If it or the claim was removed by force, they keep it where it is attached, and get it
-    /// nowhere else.
+    /// Filters the claim's pods to those that need the volume. If the volume or the claim was force-deleted,
+    /// pods keep it where it is attached, but it is attached nowhere else.
     pub(super) fn wanted(&self, mut pods: ByNode) -> ByNode {
         let of = self.volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
         let is_bound = self.claim.as_deref().is_none_or(|claim| {
@@ -69,10 +70,10 @@ impl Observed {
     }
 }
 
-/// The volumes that count for a disk, and the names of the removed ones that may be forgotten. One that was removed counts
-/// until its attachments are gone or another has its name.
+/// The volumes that count for a disk, and the names of removed ones that can be forgotten. A removed volume
+/// counts until its attachments are gone or another volume has its name.
 pub(super) fn volumes(mut stored: Vec<Observed>, mut removed: Vec<Observed>) -> (Vec<Observed>, Vec<String>) {
-    // Not forgotten: that other may be this one, gone a moment ago.
+    // Skip these without forgetting them: the stored one may be this same volume, deleted a moment ago.
     removed.retain(|one| stored.iter().all(|other| name(&*other.volume) != name(&*one.volume)));
     let (spent, counting): (Vec<Observed>, Vec<Observed>) =
         removed.into_iter().partition(|one| one.is_stored || one.attachments.is_empty());
@@ -80,11 +81,12 @@ pub(super) fn volumes(mut stored: Vec<Observed>, mut removed: Vec<Observed>) -> 
     (stored, spent.iter().map(|one| name(&*one.volume).to_owned()).collect())
 }
 
-/// Who needs a disk, by node.
+/// The pods that need a disk, by node.
 #[derive(Default)]
 pub(super) struct Needs {
     pub(super) pods: ByNode,
-    /// A volume through which they do: the attacher reads in it how to attach.
+    /// For each node, a volume through which its pods need the disk. The attacher reads its parameters from
+    /// it.
     through: BTreeMap<String, Arc<PersistentVolume>>,
 }
 
@@ -95,7 +97,7 @@ impl Needs {
     }
 }
 
-/// Puts together who needs each of the volumes that name one disk.
+/// Merges the needs of all volumes that refer to one disk.
 pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode)>) -> Needs {
     let mut needs = Needs::default();
     for (volume, wanted) in volumes {
@@ -107,16 +109,16 @@ pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode
     needs
 }
 
-/// What a decision about one disk rests on.
+/// The observed state for a decision about one disk.
 pub(super) struct Seen<'a> {
     pub(super) source: &'a CSIPersistentVolumeSource,
     pub(super) needs: &'a Needs,
     pub(super) attachments: &'a [Arc<VolumeAttachment>],
-    /// The nodes that attachments name, as far as they are there.
+    /// The nodes that the attachments name, if they exist.
     pub(super) nodes: &'a BTreeMap<String, Arc<Node>>,
-    /// How long nobody has needed the volume on a node.
+    /// How long the volume has been unneeded on each node.
     pub(super) idle: &'a BTreeMap<String, Duration>,
-    /// Whether a node that is not well loses a volume that it uses, after [`PATIENCE`].
+    /// Whether a volume is force-detached from an unhealthy node after [`FORCE_DETACH_TIMEOUT`].
     pub(super) forces: bool,
 }
 
@@ -124,9 +126,9 @@ pub(super) struct Seen<'a> {
 pub(super) enum Step {
     Attach(String),
     Detach(String),
-    /// The node still has it mounted: look again after this time.
+    /// The node still has it mounted. Sync again after this delay.
     Wait(Duration),
-    /// It is wanted on a node while others have it, which it does not allow.
+    /// This node needs the volume, but it is attached elsewhere and does not allow multi-attach.
     Busy(String),
 }
 
@@ -138,7 +140,7 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
     for attachment in seen.attachments {
         let node = &attachment.spec.node_name;
         held = true;
-        // One that is being deleted is gone soon.
+        // An attachment that is being deleted needs no further action.
         if seen.needs.pods.contains_key(node) || attachment.metadata.deletion_timestamp.is_some() {
             continue;
         }
@@ -149,7 +151,7 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
             Err(left) => steps.push(Step::Wait(left)),
         }
     }
-    // One volume that is for a single node makes the disk so.
+    // A single-node volume makes the whole disk single-node.
     let shared = seen.needs.through.values().all(|volume| is_shared(volume));
     for node in seen.needs.pods.keys().filter(|node| !attached.contains(*node)) {
         if held && !shared {
@@ -162,8 +164,9 @@ pub(super) fn plan(seen: &Seen) -> Vec<Step> {
     steps
 }
 
-/// Whether a volume may be taken from a node: at once when the node does not use it or is out of service, by force
-/// when the node is not well and has had its time, if `forces`; else how long to wait.
+/// Whether a volume may be detached from a node, or else how long to wait. It may be detached at once if the
+/// node does not use it or is out of service. With `forces`, it is also detached from an unhealthy node after
+/// the timeout.
 fn may_detach(node: Option<&Node>, volume: &str, idle: Duration, forces: bool) -> Result<(), Duration> {
     let status = node.and_then(|node| node.status.as_ref());
     let in_use =
@@ -175,14 +178,14 @@ fn may_detach(node: Option<&Node>, volume: &str, idle: Duration, forces: bool) -
     }
     let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
-    match PATIENCE.checked_sub(idle).filter(|left| !left.is_zero()) {
+    match FORCE_DETACH_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero()) {
         Some(left) => Err(left),
-        None if ready || !forces => Err(PATIENCE),
+        None if ready || !forces => Err(FORCE_DETACH_TIMEOUT),
         None => Ok(()),
     }
 }
 
-/// Why a volume is taken from a node that still uses it, in upstream's words; `None` if it does not.
+/// Upstream's reason for force-detaching a volume from a node. `None` if the node does not use it.
 pub(super) fn forced(node: &Node, source: &CSIPersistentVolumeSource) -> Option<&'static str> {
     let volume = unique_name(source);
     node.status.as_ref()?.volumes_in_use.iter().flatten().find(|used| **used == volume)?;
@@ -190,16 +193,17 @@ pub(super) fn forced(node: &Node, source: &CSIPersistentVolumeSource) -> Option<
     Some(if taints.any(|taint| taint.key == OUT_OF_SERVICE) { "out-of-service" } else { "timeout" })
 }
 
-/// What a node's attachments come to.
+/// The volumes to report in a node's status.
 #[derive(Default)]
 pub(super) struct Report {
-    /// What it may mount.
+    /// The volumes that the node may mount.
     pub(super) attached: Vec<AttachedVolume>,
-    /// Removed volumes that only its status tells of: they are to be kept before that is written.
+    /// Removed volumes that are known only from the node's status. They must be remembered before it is
+    /// overwritten.
     pub(super) recalled: Vec<Arc<PersistentVolume>>,
 }
 
-/// `listed` is what the node's status says so far; `find` gives a volume by its name.
+/// `listed` is the node's current `status.volumesAttached`. `find` looks up a volume by name.
 pub(super) fn report(
     attachments: &[Arc<VolumeAttachment>],
     listed: &[AttachedVolume],
@@ -223,7 +227,8 @@ pub(super) fn report(
     report
 }
 
-/// What the status of its node tells of the volume of an attachment, if that went before the controller started.
+/// Reconstructs an attachment's volume from the node's status, if the volume was deleted before the
+/// controller started.
 fn recall(attachment: &VolumeAttachment, listed: &[AttachedVolume]) -> Option<PersistentVolume> {
     let mut volume = PersistentVolume::default();
     volume.metadata.name = Some(attachment.spec.source.persistent_volume_name.clone()?);
@@ -241,8 +246,8 @@ fn recall(attachment: &VolumeAttachment, listed: &[AttachedVolume]) -> Option<Pe
     Some(volume)
 }
 
-/// What a pod is told whose volume other nodes have. `others` are the pods there, which it only gets to know when they
-/// are in its own namespace.
+/// The multi-attach message for a pod. `others` are the pods on the other nodes. Only those in its own
+/// namespace are named.
 pub(super) fn busy(volume: &str, pod: &Pod, others: &[Arc<Pod>]) -> String {
     let (near, far): (Vec<_>, Vec<_>) =
         others.iter().partition(|other| namespace(&***other) == namespace(pod));
@@ -356,10 +361,11 @@ mod tests {
         check("ReadWriteOnce", &[], &["-idle"], 0, &[]);
         check("ReadWriteOnce", &["a", "b"], &[], 0, &[attach("a"), busy("b")]);
         check("ReadWriteOnce", &["a"], &["idle"], 0, &[detach("idle"), busy("a")]);
-        check("ReadWriteMany", &["a"], &["uses"], 0, &[Step::Wait(PATIENCE), attach("a")]);
-        // Who still uses it keeps it, unless it has been silent for long or is out of service.
+        check("ReadWriteMany", &["a"], &["uses"], 0, &[Step::Wait(FORCE_DETACH_TIMEOUT), attach("a")]);
+        // A node that still uses it keeps it, unless the node has long been unresponsive or is out of
+        // service.
         check("ReadWriteOnce", &[], &["uses"], 2, &[Step::Wait(minutes(4))]);
-        check("ReadWriteOnce", &[], &["uses"], 7, &[Step::Wait(PATIENCE)]);
+        check("ReadWriteOnce", &[], &["uses"], 7, &[Step::Wait(FORCE_DETACH_TIMEOUT)]);
         check("ReadWriteOnce", &[], &["silent"], 5, &[Step::Wait(minutes(1))]);
         check("ReadWriteOnce", &[], &["silent"], 6, &[detach("silent")]);
         check("ReadWriteOnce", &[], &["gone"], 5, &[Step::Wait(minutes(1))]);
@@ -369,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_removed_volume_counts_where_it_is_attached() {
-        // Its claim is lost.
+        // The claim is in the Lost phase.
         let observed = |name: &str, is_stored: bool, attached: &[&str]| {
             let volume = json!({"metadata": {"name": name}, "spec": {"claimRef": {"uid": "u"}}});
             let claim =
@@ -408,7 +414,7 @@ mod tests {
         assert_eq!(unique_name(&source), "kubernetes.io/csi/d^h");
     }
 
-    /// The subjects of upstream's `Test_ReportMultiAttachError`.
+    /// Cases from upstream's `Test_ReportMultiAttachError`.
     #[test]
     fn who_has_it() {
         let check = |others: &[(&str, &str)], expect: &str| {

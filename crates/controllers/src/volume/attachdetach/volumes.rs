@@ -1,7 +1,9 @@
-//! The volumes that are stored, and those that were removed by force while they were attached. An attachment names only its
-//! volume: without the latter nobody would know which disk it is of, nor whether its node still uses that.
+//! A cache of the existing volumes, and of those that were force-deleted while attached. An attachment has
+//! only its volume's name, so without the deleted volume the controller could not identify the disk or tell
+//! whether the node still uses it.
 //!
-//! The informer's store will not do for the former: a volume leaves it before a handler hears of that, and would be neither.
+//! The informer's store cannot serve for the existing volumes. A volume leaves it before the handlers run,
+//! and would briefly be in neither set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use client::{Event, Store, key_of};
 use super::{plan, source};
 use crate::context::name;
 
-/// Volumes by what nodes call them.
+/// The index of volumes by their unique name on nodes.
 const BY_DISK: &str = "disk";
 
 pub(super) struct Volumes {
@@ -40,7 +42,8 @@ impl Volumes {
         }
     }
 
-    /// What a node's status says of a removed volume, which is less than the volume itself does.
+    /// Remembers a removed volume that was reconstructed from a node's status, which has only some of its
+    /// fields.
     pub(super) fn recall(&mut self, volume: &Arc<PersistentVolume>) {
         self.removed.entry(name(&**volume).to_owned()).or_insert_with(|| volume.clone());
     }
@@ -57,12 +60,12 @@ impl Volumes {
         self.stored.get("", volume).is_some()
     }
 
-    /// Of a removed one.
+    /// Forgets a removed volume.
     pub(super) fn forget(&mut self, volume: &str) {
         self.removed.remove(volume);
     }
 
-    /// The stored ones and the removed ones.
+    /// The existing and the removed volumes of a disk.
     pub(super) fn of_disk(&self, wanted: &str) -> [Vec<Arc<PersistentVolume>>; 2] {
         let removed = self.removed.values().filter(|volume| disk(volume).as_deref() == Some(wanted));
         [self.stored.by_index(BY_DISK, wanted), removed.cloned().collect()]

@@ -1,4 +1,4 @@
-//! What to do about a claim.
+//! Pure planning for a PersistentVolumeClaim (upstream's `syncClaim`).
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use crate::context::name;
 use crate::volume::expand::PRE_RESIZE_CAPACITY;
 use crate::volume::{claim_phase, migration};
 
-/// What a decision about a claim rests on.
+/// The observed state for a decision about a claim.
 pub(super) struct Seen<'a> {
-    /// If the claim names one, no other is looked at.
+    /// The candidate volumes. If the claim names one, no other is considered.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     /// The class that the claim names, if there is one of that name.
     pub(super) class: Option<&'a StorageClass>,
     pub(super) default_class: Option<&'a str>,
     /// Pods that use the claim and have no node yet.
     pub(super) waiting: &'a [String],
-    /// Whether volumes are made on demand at all.
+    /// Whether dynamic provisioning is enabled.
     pub(super) provisioning: bool,
 }
 
@@ -31,17 +31,17 @@ pub(super) struct Seen<'a> {
 pub(super) enum Plan {
     /// Bind the two, or finish doing so.
     Bind(Arc<PersistentVolume>),
-    /// Ask for the default class.
+    /// Assign the default storage class.
     Class(String),
     /// Ask this provisioner for a volume.
     Provision(String),
-    /// Pending, and why if there is something to say.
+    /// Set the phase to Pending, with an optional event.
     Pend(Option<Note>),
-    /// What was bound is gone.
+    /// The bound volume is gone.
     Lose(Note),
-    /// Only say something.
+    /// Only record an event.
     Say(Note),
-    /// Say it, and try again.
+    /// Record an event, and retry.
     Retry(Note, String),
     Nothing,
 }
@@ -63,7 +63,7 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
     }
 }
 
-/// The claim has been bound before.
+/// Plans for a claim that has been bound before.
 fn bound(claim: &PersistentVolumeClaim, wanted: &str, volume: Option<&Arc<PersistentVolume>>) -> Plan {
     let lost = |reason, message: &str| Plan::Lose(Note::warning(reason, message));
     if wanted.is_empty() {
@@ -81,7 +81,7 @@ fn bound(claim: &PersistentVolumeClaim, wanted: &str, volume: Option<&Arc<Persis
     }
 }
 
-/// The user does not care which volume it is.
+/// Plans for a claim that accepts any volume.
 fn any(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
     let mode = seen.class.and_then(|class| class.volume_binding_mode.as_deref());
     let delayed = mode == Some("WaitForFirstConsumer");
@@ -127,14 +127,15 @@ fn provision(class_name: &str, class: Option<&StorageClass>) -> Plan {
     match provisioner.strip_prefix("kubernetes.io/") {
         None => Plan::Provision(provisioner.to_owned()),
         Some("host-path") => failed(format!(
-            "Failed to create provisioner: provisioning in volume plugin {provisioner:?} is disabled: it is not built"
+            "Failed to create provisioner: provisioning in volume plugin {provisioner:?} is disabled: \
+             it is not supported"
         )),
         Some("nfs" | "fc" | "iscsi" | "csi") => failed("no provisionable volume plugin matched".into()),
         Some(_) => failed(format!("no volume plugin matched name: {provisioner}")),
     }
 }
 
-/// The user wants one certain volume.
+/// Plans for a claim that names a specific volume.
 fn this(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Plan {
     let Some(volume) = volume else { return Plan::Pend(None) };
     let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -160,7 +161,7 @@ fn this(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -
     Plan::Retry(note, format!("volume {} is already claimed by {other}", name(&**volume)))
 }
 
-/// Why a volume that was asked for by its name will not do.
+/// Why the volume that a claim names does not satisfy it.
 fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<String> {
     let attributes = |class: Option<&String>| class.cloned().unwrap_or_default();
     let wanted = attributes(claim.spec.as_ref().and_then(|s| s.volume_attributes_class_name.as_ref()));
@@ -199,7 +200,7 @@ pub(super) fn bind(
     (bound != *claim).then_some(bound)
 }
 
-/// The claim's status in a phase, with what its volume offers; `None` if that is what it says.
+/// The claim's status for a phase, with its volume's properties. `None` if it is up to date.
 pub(super) fn status(
     claim: &PersistentVolumeClaim,
     phase: &str,
@@ -213,7 +214,7 @@ pub(super) fn status(
     };
     let spec = volume.spec.clone().unwrap_or_default();
     new.access_modes = spec.access_modes;
-    // Once it is bound, the size is written by whoever lets it grow.
+    // Once the claim is bound, the resizer maintains its capacity.
     if claim_phase(claim) != phase {
         let before =
             annotation(&volume.metadata, PRE_RESIZE_CAPACITY).and_then(|text| Quantity::parse(text).ok());

@@ -1,4 +1,4 @@
-//! What is counted of volumes and claims, under upstream's names. Most of it is counted when somebody asks.
+//! Metrics of volumes and claims, under upstream's names. Most are computed at scrape time.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,24 @@ use crate::metrics::{Metric, text};
 use crate::volume::claim_phase;
 
 const TOTAL: Metric = Metric::gauge("pv_collector_total_pv_count", "Volumes.");
-const BOUND: Metric = Metric::gauge("pv_collector_bound_pv_count", "Volumes that are bound.");
-const UNBOUND: Metric = Metric::gauge("pv_collector_unbound_pv_count", "Volumes that are not bound.");
-const BOUND_CLAIMS: Metric = Metric::gauge("pv_collector_bound_pvc_count", "Claims that are bound.");
-const UNBOUND_CLAIMS: Metric = Metric::gauge("pv_collector_unbound_pvc_count", "Claims that are not bound.");
-/// Claims that were given the default class after they were made.
-pub(super) const RETROACTIVE: Metric =
-    Metric::counter("retroactive_storageclass_total", "Claims to be given the default class later.");
-pub(super) const RETROACTIVE_ERRORS: Metric =
-    Metric::counter("retroactive_storageclass_errors_total", "Those that could not be given it.");
+const BOUND: Metric = Metric::gauge("pv_collector_bound_pv_count", "Number of bound PersistentVolumes.");
+const UNBOUND: Metric =
+    Metric::gauge("pv_collector_unbound_pv_count", "Number of unbound PersistentVolumes.");
+const BOUND_CLAIMS: Metric =
+    Metric::gauge("pv_collector_bound_pvc_count", "Number of bound PersistentVolumeClaims.");
+const UNBOUND_CLAIMS: Metric =
+    Metric::gauge("pv_collector_unbound_pvc_count", "Number of unbound PersistentVolumeClaims.");
+/// Claims that were assigned the default class after their creation.
+pub(super) const RETROACTIVE: Metric = Metric::counter(
+    "retroactive_storageclass_total",
+    "Number of attempts to assign the default StorageClass to a claim retroactively.",
+);
+pub(super) const RETROACTIVE_ERRORS: Metric = Metric::counter(
+    "retroactive_storageclass_errors_total",
+    "Number of failed retroactive StorageClass assignments.",
+);
 
-/// Upstream's name for the sort of a volume.
+/// Upstream's plugin name for a volume.
 fn plugin(volume: &PersistentVolume) -> String {
     let Some(spec) = &volume.spec else { return "N/A".into() };
     match &spec.csi {

@@ -1,10 +1,12 @@
-//! Binds claims to volumes, and does with a volume what its policy says when its claim is gone.
+//! The PersistentVolume controller. It binds claims to volumes, and applies a volume's reclaim policy once
+//! its claim is gone.
 //!
-//! A binding has two halves: the volume names its claim first, then the claim its volume. Either may be the user's.
-//! After each step anybody may have changed anything, so every sync looks at both and goes on from there ([`claim`]
-//! and [`volume`] decide). One worker does all of it: two at once could give one volume to two claims.
+//! A binding has two halves: first the volume refers to its claim, then the claim to its volume. The user may
+//! set either. Other clients can change anything between steps, so every sync reads both objects and
+//! continues from their state ([`claim`] and [`volume`] decide). There is one worker, because two could bind
+//! one volume to two claims.
 //!
-//! Volumes are made by others, who are told through the claim's annotations.
+//! External provisioners create the volumes. The claim's annotations tell them to.
 
 mod claim;
 mod metrics;
@@ -29,17 +31,16 @@ use crate::observed::Pod;
 use crate::{Error, Metrics, Result, pods};
 use newest::Newest;
 
-/// Claims that wait for a volume, by this value alone.
+/// The index of claims that wait for a volume, all under this one value.
 const PENDING: &str = "pending";
 /// Volumes by the claim that they refer to, `namespace/name`; the free ones by an empty value.
 const OF_CLAIM: &str = "claim";
 /// Claims by the volume that they name.
 const OF_VOLUME: &str = "volume";
-/// What failed for reasons that no informer tells of is tried again after this time (upstream's
-/// `--pvclaimbinder-sync-period`).
+/// The retry period for failures that no informer event resolves (upstream's `--pvclaimbinder-sync-period`).
 const AGAIN: Duration = Duration::from_secs(15);
 
-/// What an event says.
+/// The content of an event.
 #[derive(Clone, Debug, PartialEq)]
 struct Note {
     event: EventType,
@@ -145,7 +146,7 @@ fn with_phase(volume: &PersistentVolume, phase: &str, message: &str) -> Persiste
 }
 
 impl Controller {
-    /// Looks again at the waiting claims for which something may have changed.
+    /// Queues the pending claims that `concerned` selects.
     fn wake(&self, concerned: impl Fn(&PersistentVolumeClaim) -> bool) {
         for claim in self.seen_claims.by_index(PENDING, PENDING) {
             if concerned(&claim) {
@@ -156,8 +157,8 @@ impl Controller {
 
     fn volume_event(&self, event: &Event<PersistentVolume>) {
         let volume = event.object();
-        // Its claim may be lost now, or found again. It comes first: a volume that has only lost its half of the
-        // binding must not become available to others.
+        // Its claim may now be lost, or found again. Queue the claim first: a volume that has only lost its
+        // half of the binding must not become available to others.
         if !matches!(event, Event::Updated { old, new } if old.spec == new.spec) {
             let naming = self.seen_claims.by_index(OF_VOLUME, name(&**volume));
             for key in naming.iter().map(|claim| key_of(&**claim)).chain(claim_of(volume)) {
@@ -195,8 +196,8 @@ impl Controller {
         }
     }
 
-    /// Claims that wait for their first user tell of pods that are still without a node after a while; a recycler's pod
-    /// has done something.
+    /// Queues the volume of a recycler pod. For a new unscheduled pod, queues its pending claims after a
+    /// delay, so that those waiting for their first consumer can report the pod.
     fn pod_event(&self, event: &Event<Pod>) {
         let pod = event.object();
         if let Some(volume) = recycle::volume_of(&**pod) {
@@ -267,7 +268,7 @@ impl Controller {
         Ok(())
     }
 
-    /// The claim with the name of the CSI driver that has taken over from its provisioner.
+    /// Annotates the claim with the CSI driver that its provisioner was migrated to.
     async fn marked(&self, claim: Arc<PersistentVolumeClaim>) -> Result<Arc<PersistentVolumeClaim>> {
         let provisioner = annotation(&claim.metadata, STORAGE_PROVISIONER)
             .or_else(|| annotation(&claim.metadata, BETA_STORAGE_PROVISIONER));
@@ -277,7 +278,7 @@ impl Controller {
         if wanted == *claim { Ok(claim) } else { self.write_claim(&wanted).await }
     }
 
-    /// Tells the provisioner to begin, and the user who it is.
+    /// Annotates the claim for the provisioner, and records an event that names it.
     async fn provision(&self, claim: &PersistentVolumeClaim, provisioner: &str) -> Result<()> {
         if annotation(&claim.metadata, STORAGE_PROVISIONER) != Some(provisioner) {
             let mut wanted = claim.clone();
@@ -286,7 +287,7 @@ impl Controller {
                 annotations.insert(key.into(), provisioner.into());
             }
             migration::mark(annotations, provisioner);
-            // The sync that follows from this says the rest.
+            // The sync that this write triggers records the event.
             return self.write_claim(&wanted).await.map(|_| ());
         }
         let message = format!(
@@ -298,7 +299,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Both halves and both phases, the volume first; what is so already is not written.
+    /// Writes both halves of the binding and both phases, the volume first. Unchanged objects are not
+    /// written.
     async fn bind(&self, volume: &Arc<PersistentVolume>, claim: &Arc<PersistentVolumeClaim>) -> Result<()> {
         let mut volume = volume.clone();
         if let Some(bound) = binding::bind_volume(&volume, claim) {
@@ -331,7 +333,7 @@ impl Controller {
             }
             volume::Plan::Unbind => self.unbind(&volume).await?,
             volume::Plan::Reclaim => {
-                // A failure is left to be seen while it is tried again.
+                // Keep the Failed phase visible during retries.
                 if !matches!(volume::phase(&volume), "Released" | "Failed") {
                     volume = self.volume_phase(&volume, "Released", "").await?;
                 }
@@ -341,8 +343,8 @@ impl Controller {
         Ok(())
     }
 
-    /// The claim that a volume refers to, unless it is another one of that name. Before a volume is given up, the API
-    /// server is asked: the claim may be so new that no informer has shown it.
+    /// The claim that a volume refers to, unless its UID differs. Before a volume is released, the claim is
+    /// read from the API server, because it may be too new for the informer.
     async fn claim_for(&self, volume: &PersistentVolume) -> Result<Option<Arc<PersistentVolumeClaim>>> {
         let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let wanted = of.and_then(|of| of.uid.as_deref()).unwrap_or_default();
@@ -357,11 +359,11 @@ impl Controller {
         match self.client.get::<PersistentVolumeClaim>(&key.namespace, &key.name).await {
             Err(error) if error.is_not_found() => Ok(None),
             answer => {
-                let claim = answer.doing(|| format!("looking for claim {key}"))?;
+                let claim = answer.doing(|| format!("getting claim {key}"))?;
                 if uid(&claim) != wanted {
                     return Ok(None);
                 }
-                // If it goes before the informer has shown it, no event may tell.
+                // If the claim is deleted before the informer sees it, there may be no event.
                 self.queue.add_after(Item::Volume(key_of(volume)), AGAIN);
                 Ok(Some(Arc::new(claim)))
             }
@@ -386,7 +388,7 @@ impl Controller {
         }
     }
 
-    /// Marks a volume as Failed, and says why when that is new.
+    /// Marks a volume as Failed, and records an event if that is a change.
     async fn fail(&self, volume: &Arc<PersistentVolume>, reason: &'static str, why: String) -> Result<()> {
         if volume::phase(volume) != "Failed" {
             let failed = self.volume_phase(volume, "Failed", &why).await?;
@@ -410,7 +412,9 @@ impl Controller {
             return Ok(volume.clone());
         }
         let written = self.client.update_status(&with_phase(volume, phase, message)).await;
-        Ok(self.volumes.put(written.doing(|| format!("saying that volume {} is {phase}", name(&**volume)))?))
+        Ok(self
+            .volumes
+            .put(written.doing(|| format!("setting the phase of volume {} to {phase}", name(&**volume)))?))
     }
 
     async fn claim_status(
@@ -422,7 +426,9 @@ impl Controller {
         let Some(status) = claim::status(claim, phase, volume) else { return Ok(claim.clone()) };
         let wanted = PersistentVolumeClaim { status: Some(status), ..PersistentVolumeClaim::clone(claim) };
         let written = self.client.update_status(&wanted).await;
-        Ok(self.claims.put(written.doing(|| format!("saying that claim {} is {phase}", key_of(&wanted)))?))
+        Ok(self
+            .claims
+            .put(written.doing(|| format!("setting the phase of claim {} to {phase}", key_of(&wanted)))?))
     }
 
     async fn write_volume(&self, volume: &PersistentVolume) -> Result<Arc<PersistentVolume>> {
@@ -436,7 +442,7 @@ impl Controller {
     }
 }
 
-/// The class of claims that name none: the newest of those that are marked so, by name if they are of one age.
+/// The default storage class: the newest of those marked as default, with ties broken by name.
 fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
     let marks =
         ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];

@@ -1,5 +1,5 @@
-//! Objects as they are after one's own writes, which an informer shows a moment later. Binding takes four writes to
-//! two objects, and the next claim must not be given the same volume.
+//! A cache that overlays the controller's own writes on an informer's store, which shows them only later.
+//! Binding takes four writes to two objects, and the next claim must not get the same volume.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use client::{Key, Kind, Store, key_of};
 
 use crate::context::{name, namespace};
 
-/// An informer's store with newer objects laid over it.
+/// An informer's store, overlaid with newer written objects.
 pub(super) struct Newest<K> {
     store: Store<K>,
     written: Mutex<BTreeMap<Key, Arc<K>>>,
@@ -19,7 +19,7 @@ impl<K: Kind> Newest<K> {
         Newest { store, written: Mutex::default() }
     }
 
-    /// An object was written and came back.
+    /// Records the object that a write returned.
     pub(super) fn put(&self, object: K) -> Arc<K> {
         let object = Arc::new(object);
         self.written().insert(key_of(&*object), object.clone());
@@ -31,12 +31,13 @@ impl<K: Kind> Newest<K> {
         newer(&mut self.written(), key, seen)
     }
 
-    /// Those under some values of an index, and all of which the index cannot know yet, by name.
+    /// The objects under these index values, plus all written objects that the index may not have yet, sorted
+    /// by name.
     pub(super) fn by_index(&self, index: &str, values: impl IntoIterator<Item = String>) -> Vec<Arc<K>> {
         let written: Vec<Key> = self.written().keys().cloned().collect();
         let mut found: Vec<Arc<K>> = written.iter().filter_map(|key| self.get(key)).collect();
         found.extend(self.store.by_index_any(index, values.into_iter()));
-        // Stable, so that what was written stays.
+        // The sort is stable, so deduplication keeps the written object.
         found.sort_by(|a, b| place(&**a).cmp(&place(&**b)));
         found.dedup_by(|a, b| place(&**a) == place(&**b));
         found
@@ -47,8 +48,8 @@ impl<K: Kind> Newest<K> {
     }
 }
 
-/// The newer one of what was seen and what was written; forgets the latter once it has been seen. What the informer
-/// does not have was deleted: nothing is written here that it has not shown before.
+/// The newer of the observed and the written object. The written one is dropped once it has been observed. An
+/// object that the informer lacks was deleted, because only objects that it has shown are ever written.
 fn newer<K: Kind>(written: &mut BTreeMap<Key, Arc<K>>, key: &Key, seen: Option<Arc<K>>) -> Option<Arc<K>> {
     let Some(own) = written.get(key) else { return seen };
     let same = seen.as_ref().is_some_and(|seen| seen.metadata().uid == own.metadata().uid);

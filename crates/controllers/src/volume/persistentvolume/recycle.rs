@@ -1,4 +1,5 @@
-//! Scrubs volumes of the policy `Recycle`, with a pod that deletes what is in them, and makes them available again.
+//! The recycler for volumes with the `Recycle` policy. It runs a pod that deletes the volume's content, then
+//! makes the volume available again.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::{Error, Result, pods};
 
 const NAMESPACE: &str = "default";
 const PREFIX: &str = "recycler-for-";
-/// On a pod that scrubs: the uid of the claim whose data it removes.
+/// The annotation of a recycler pod with the UID of the claim whose data it removes.
 const AFTER: &str = "corten.dev/recycles-after";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRUB: &str =
@@ -28,7 +29,7 @@ pub(super) fn volume_of(pod: &impl Kind) -> Option<&str> {
     name(pod).strip_prefix(PREFIX).filter(|_| namespace(pod) == NAMESPACE)
 }
 
-/// How long scrubbing may take, in seconds: some for each Gi, but no less than a minimum.
+/// The deadline for scrubbing, in seconds. It grows with the volume's size, and is at least `least`.
 fn deadline(volume: &PersistentVolume, least: i64) -> i64 {
     (capacity(volume).value() / (1 << 30) * 30).max(least)
 }
@@ -38,7 +39,8 @@ fn claim_uid(volume: &PersistentVolume) -> &str {
     of.and_then(|of| of.uid.as_deref()).unwrap_or_default()
 }
 
-/// Whether a pod of the scrubber's name was made for something else: its success says nothing of the volume.
+/// Whether a pod with the recycler's name was created for something else, so that its success says nothing
+/// about this volume.
 fn is_left_over(pod: &Pod, volume: &PersistentVolume) -> bool {
     annotation(&pod.metadata, AFTER) != Some(claim_uid(volume))
 }
@@ -63,10 +65,10 @@ fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
 }
 
 impl Controller {
-    /// One step; the pod's events lead to the next.
+    /// Advances recycling by one step. The pod's events trigger the next.
     pub(super) async fn recycle(&self, volume: &Arc<PersistentVolume>) -> Result<()> {
         let claim = claim_of(volume).unwrap_or_default();
-        // Another claim of that name has another volume.
+        // If a new claim has the same name, the pods use that claim's volume.
         if self.claims.get(&claim).is_none() {
             let users = self.pods.by_index(BY_CLAIM, &claim.to_string());
             let users: Vec<String> =
@@ -110,7 +112,7 @@ impl Controller {
         Ok(())
     }
 
-    /// What is scrubbed does not come back, so the API server is asked whether the volume is still as it was seen.
+    /// Scrubbing is irreversible, so this first confirms with the API server that the volume is unchanged.
     async fn start_scrubber(&self, volume: &PersistentVolume, pod: &v1::Pod) -> Result<()> {
         let doing = || format!("starting the recycler of {}", name(volume));
         let now = self.client.get::<PersistentVolume>("", name(volume)).await.doing(doing)?;

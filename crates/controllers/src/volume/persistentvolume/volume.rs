@@ -1,4 +1,4 @@
-//! What to do about a volume.
+//! Pure planning for a PersistentVolume (upstream's `syncVolume`).
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kinds::volume_binding::{BOUND_BY_CONTROLLER, PROVISIONED_BY, annotation, modes_differ};
@@ -9,15 +9,15 @@ use crate::volume::migration;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Plan {
-    /// It is in this phase.
+    /// Set this phase.
     Phase(&'static str),
-    /// The claim's own sync goes on from here.
+    /// Let the claim's sync continue.
     Claim,
-    /// Something is to be said of the volume and of the claim.
+    /// Record an event on both the volume and the claim.
     Mismatch { volume: Note, claim: Note },
-    /// Its claim is gone or has another volume: do with it what its policy says.
+    /// Its claim is gone or bound to another volume. Apply the reclaim policy.
     Reclaim,
-    /// Its claim has another volume: others may have it.
+    /// Its claim is bound to another volume. Make it available again.
     Unbind,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or_default()
 }
 
-/// `claim` is the one that the volume refers to, by its uid too; `None` if it is not there any more.
+/// `claim` is the one that the volume refers to, with a matching UID, or `None` if it no longer exists.
 pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Plan {
     let of = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if of.and_then(|of| of.uid.as_deref()).unwrap_or_default().is_empty() {
@@ -65,7 +65,7 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
     }
 }
 
-/// The volume without its half of a binding. What the user has reserved stays reserved.
+/// The volume without its half of a binding. A pre-binding by the user is kept.
 pub(super) fn unbind(volume: &PersistentVolume) -> PersistentVolume {
     let mut free = volume.clone();
     let spec = free.spec.get_or_insert_default();
@@ -83,10 +83,10 @@ pub(super) fn unbind(volume: &PersistentVolume) -> PersistentVolume {
     free
 }
 
-/// Whether somebody else deletes what lies behind a volume.
+/// Checks that an external provisioner deletes the volume's storage.
 ///
 /// # Errors
-/// When nobody does.
+/// No deleter exists for the volume.
 pub(super) fn deleted_by_others(volume: &PersistentVolume) -> Result<(), String> {
     let none = "no deletable volume plugin matched";
     match annotation(&volume.metadata, PROVISIONED_BY).filter(|by| !by.is_empty()) {

@@ -1,4 +1,4 @@
-//! Which pods use which volume, and which of them are in each other's way.
+//! Tracks which pods use which volume, and the conflicts between them.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use super::plan::Source;
 /// How a pod uses a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Used {
-    /// `user:role:type:level`, empty if nobody says it.
+    /// `user:role:type:level`, or empty if unspecified.
     pub(super) label: String,
     pub(super) policy: String,
 }
 
-/// What two pods disagree about.
+/// The property on which two pods conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
     Label,
@@ -29,7 +29,7 @@ impl What {
         }
     }
 
-    /// Of the event.
+    /// The event's reason.
     pub(super) fn reason(self) -> &'static str {
         match self {
             What::Label => "SELinuxLabelConflict",
@@ -38,7 +38,7 @@ impl What {
     }
 }
 
-/// Seen from one of the two pods.
+/// A conflict, from the point of view of one of the two pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Conflict {
     pub(super) what: What,
@@ -49,7 +49,7 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
-    /// What the pod is told. Who is in another namespace stays unnamed.
+    /// The event's message. A pod in another namespace is not named.
     pub(super) fn message(&self) -> String {
         let (property, value, other) = (self.what.property(), &self.value, &self.other_value);
         let end = "If both pods land on the same node, only one of them may access the volume.";
@@ -79,7 +79,7 @@ impl Conflict {
     }
 }
 
-/// Two labels cannot be the same one. Absent parts are filled in by the nodes, but for the last.
+/// Whether two labels definitely differ. Nodes fill in defaults for all missing parts except the level.
 fn differ(one: &str, other: &str) -> bool {
     let parts = |label: &str| -> [String; 4] {
         let mut parts = label.splitn(4, ':').map(str::to_owned);
@@ -95,7 +95,7 @@ fn differ(one: &str, other: &str) -> bool {
 pub(super) struct Users(BTreeMap<String, (String, BTreeMap<Key, Used>)>);
 
 impl Users {
-    /// Notes how a pod uses a volume, and answers the conflicts that are new by it, each from both sides.
+    /// Records how a pod uses a volume. Returns the new conflicts, each from both sides.
     pub(super) fn put(&mut self, source: Source, pod: &Key, used: Used) -> Vec<Conflict> {
         let (driver, users) = self.0.entry(source.id).or_default();
         *driver = source.driver;
@@ -106,7 +106,7 @@ impl Users {
         others.flat_map(|(other, theirs)| between((pod, &used), (other, theirs))).collect()
     }
 
-    /// A pod uses nothing any more.
+    /// Removes a pod from all volumes.
     pub(super) fn remove(&mut self, pod: &Key) {
         self.0.retain(|_, (_, users)| {
             users.remove(pod);
@@ -119,7 +119,7 @@ impl Users {
         self.0.values().filter(move |(of, _)| of == driver).flat_map(|(_, users)| users.keys())
     }
 
-    /// All that there are now, each from both sides.
+    /// All current conflicts, each from both sides.
     pub(super) fn conflicts(&self) -> impl Iterator<Item = Conflict> + '_ {
         self.0.values().flat_map(|(_, users)| {
             let pairs = users
@@ -196,7 +196,7 @@ mod tests {
         let mut got = put("n/b", "v", "MountOption", ":::s0:c2");
         got.sort();
         assert_eq!(got, expect);
-        assert!(put("n/b", "v", "MountOption", ":::s0:c2").is_empty(), "that has been said");
+        assert!(put("n/b", "v", "MountOption", ":::s0:c2").is_empty(), "the conflict was already reported");
         let got = put("m/d", "w", "Recursive", ":::s0:c2");
         let far = format!(
             "m/d: SELinuxChangePolicyConflict SELinuxChangePolicy\"Recursive\" conflicts with another pod that uses the \

@@ -1,7 +1,8 @@
-//! Warns of pods that use one volume under different SELinux labels: once volumes are mounted with a label, only one of
-//! them could use it on a node (KEP-1710). Off unless it is asked for.
+//! The SELinux warning controller (KEP-1710), which is off by default. It warns about pods that use one
+//! volume with different SELinux labels. Once volumes are mounted with a label, only one of those pods can
+//! use it on a node.
 //!
-//! [`plan`] says what a pod uses, [`conflicts`] who is in whose way.
+//! [`plan`] computes what a pod uses, and [`conflicts`] finds the conflicts.
 
 mod conflicts;
 mod plan;
@@ -22,7 +23,7 @@ use plan::Source;
 
 const CONFLICTS: Metric = Metric::gauge(
     "selinux_warning_controller_selinux_volume_conflict",
-    "Pods that use the same volume and are in each other's way.",
+    "Conflicts between pods that use the same volume.",
 );
 
 pub(crate) fn start(context: &Context) {
@@ -46,7 +47,7 @@ pub(crate) fn start(context: &Context) {
     });
     let queue = controller.queue.clone();
     all_pods.add_handler(move |event| {
-        // What a pod uses never changes, only that it does.
+        // A pod's volumes never change. Only its termination matters.
         let same = matches!(event, Event::Updated { old, new }
             if pods::phase(old) == pods::phase(new) || !pods::is_terminal(new));
         if !same {
@@ -114,7 +115,8 @@ impl Controller {
         }
     }
 
-    /// Where a volume of a pod comes from; `None` as long as its claim is not bound, and for what has no label.
+    /// The source of a pod's volume. `None` while its claim is unbound, and for volumes without SELinux
+    /// labels.
     fn source(&self, pod: &Pod, volume: &Volume) -> Option<Source> {
         let Some(claim) = claim_name(pod, volume) else { return Source::of_pod(volume) };
         let claim = self.claims.get(namespace(pod), &claim)?;
@@ -128,7 +130,7 @@ impl Controller {
         let Some(pod) = self.pods.get_key(key).filter(|pod| !pods::is_terminal(pod)) else {
             return self.users().remove(key);
         };
-        // Before drivers are read, so that a change of one finds this pod among its users.
+        // Lock before reading the drivers, so that a change of a driver finds this pod among its users.
         let mut users = self.users();
         let (uses, twice) = plan::uses(&pod, |volume| self.source(&pod, volume));
         for volume in twice {
@@ -143,7 +145,7 @@ impl Controller {
     }
 
     fn tell(&self, conflict: &Conflict) {
-        // One that is gone is in nobody's way.
+        // A deleted pod conflicts with nothing.
         if let Some(pod) = self.pods.get_key(&conflict.pod) {
             self.recorder.event(&*pod, EventType::Normal, conflict.what.reason(), conflict.message());
         }

@@ -1,4 +1,4 @@
-//! What a pod uses, under which label and how the label gets onto the files.
+//! Computes the volumes that a pod uses, their SELinux labels, and how each label is applied.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ const RECURSIVE: &str = "Recursive";
 /// The volume is mounted with the label.
 const MOUNT: &str = "MountOption";
 
-/// A volume, wherever it is used.
+/// The identity of a volume, independent of the pod that uses it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     /// The same for all pods that use it.
     pub(super) id: String,
     /// Its CSI driver, if it has one.
     pub(super) driver: String,
-    /// It can be mounted with a label.
+    /// Whether it can be mounted with a label.
     pub(super) labelled: bool,
 }
 
@@ -28,7 +28,7 @@ impl Source {
         Some(Source { id, driver: String::new(), labelled })
     }
 
-    /// Of a volume that a pod names itself. What is the pod's alone has no source.
+    /// The source of an inline volume. A volume that is private to the pod has none.
     pub(super) fn of_pod(volume: &Volume) -> Option<Source> {
         if let Some(path) = &volume.host_path {
             return Source::new(format!("host-path/{}", path.path), false);
@@ -43,7 +43,7 @@ impl Source {
         Source::new(format!("fc/{:?}:{:?}:{:?}", disk.target_wwns, disk.wwids, disk.lun), true)
     }
 
-    /// Of a persistent volume; `mounts` tells whether a driver mounts with labels.
+    /// The source of a PersistentVolume. `mounts` tells whether a driver supports mounting with a label.
     pub(super) fn of_volume(volume: &PersistentVolume, mounts: impl Fn(&str) -> bool) -> Option<Source> {
         let spec = volume.spec.as_ref()?;
         if let Some(csi) = &spec.csi {
@@ -64,7 +64,7 @@ impl Source {
     }
 }
 
-/// User, role, type and level; nobody but the nodes knows what stands for an absent one.
+/// Formats user, role, type and level. Only the nodes know the defaults for missing parts.
 fn label(options: &SELinuxOptions) -> String {
     let parts = [&options.user, &options.role, &options.type_, &options.level];
     let label = parts.map(|part| part.as_deref().unwrap_or_default()).join(":");

@@ -103,7 +103,7 @@ fn claims_without_a_volume_of_their_choice() {
         (
             "kubernetes.io/host-path",
             "!ProvisioningFailed: Failed to create provisioner: provisioning in volume plugin \
-             \"kubernetes.io/host-path\" is disabled: it is not built",
+             \"kubernetes.io/host-path\" is disabled: it is not supported",
         ),
     ] {
         check(&gold, &[], Some(&class(provisioner, "Immediate")), &[], expect);
@@ -113,7 +113,7 @@ fn claims_without_a_volume_of_their_choice() {
     assert_eq!(text(&plan(&gold, &seen)), "nothing");
 }
 
-/// The subjects of upstream's `TestSync`.
+/// Cases from upstream's `TestSync`.
 #[test]
 fn claims_with_a_volume() {
     let check = |claim: PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], expect: &str| {
@@ -202,7 +202,7 @@ fn statuses() {
     check(json!({"phase": "Pending"}), "Bound", Some(&six), Some(full.clone()));
     check(full.clone(), "Bound", Some(&six), None);
     check(full.clone(), "Lost", None, Some(json!({"phase": "Lost"})));
-    // A claim that is bound knows its size better than the volume does.
+    // A bound claim's capacity is not overwritten from the volume.
     let small = json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "5Gi"}});
     check(small, "Bound", Some(&six), None);
     let mut grows = PersistentVolume::clone(&six);

@@ -14,7 +14,7 @@ fn text(plan: &Plan) -> String {
     }
 }
 
-/// The subjects of upstream's `TestSync`.
+/// Cases from upstream's `TestSync`.
 #[test]
 fn volumes() {
     let claim = |spec: Value| -> Option<PersistentVolumeClaim> {
@@ -39,7 +39,8 @@ fn volumes() {
          volumeMode. / !VolumeMismatch: Cannot bind PersistentVolume \"v\" to requested PersistentVolumeClaim due to \
          incompatible volumeMode.",
     );
-    // The claim has another volume: what was made for it is not needed, everything else is free again.
+    // The claim is bound elsewhere. A volume that was provisioned for it is reclaimed, and any other becomes
+    // available.
     let elsewhere = || claim(json!({"volumeName": "w"}));
     let made = || json!({PROVISIONED_BY: "example.com/x"});
     check(bound("Delete"), made(), elsewhere(), "Reclaim");
@@ -58,7 +59,7 @@ fn what_is_left_of_a_binding() {
     check(json!({"a": "b"}), json!([{"claimRef": {"name": "c"}}, {"name": "v", "annotations": {"a": "b"}}]));
 }
 
-/// The subjects of upstream's `TestDeleteSync`.
+/// Cases from upstream's `TestDeleteSync`.
 #[test]
 fn who_deletes() {
     let check = |spec: Value, by: &str, expect: Result<(), &str>| {
@@ -73,8 +74,9 @@ fn who_deletes() {
         Err("no volume plugin matched name: kubernetes.io/glusterfs"),
     );
     check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), "", Ok(()));
-    let nobody = "error getting deleter volume plugin for volume \"v\": no volume plugin matched";
-    check(json!({"local": {"path": "/a"}}), "", Err(nobody));
-    let nobody = "error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched";
-    check(json!({"nfs": {"path": "/a", "server": "s"}}), "", Err(nobody));
+    let no_deleter = "error getting deleter volume plugin for volume \"v\": no volume plugin matched";
+    check(json!({"local": {"path": "/a"}}), "", Err(no_deleter));
+    let no_deleter =
+        "error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched";
+    check(json!({"nfs": {"path": "/a", "server": "s"}}), "", Err(no_deleter));
 }
