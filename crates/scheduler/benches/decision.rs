@@ -1,6 +1,6 @@
-//! How many pods a second the scheduler decides about, alone and on one thread, and what a pod costs in memory.
+//! Measures scheduling decisions per second, on one thread and without an API server, and the memory per pod.
 //!
-//! `cargo bench -p scheduler --bench decision [NAME]`. Not for asserting anything.
+//! Run `cargo bench -p scheduler --bench decision [NAME]`. It asserts nothing.
 
 use std::sync::Arc;
 
@@ -91,14 +91,14 @@ fn zone(_: usize) -> Value {
             [{"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["zone-1"]}]}}]}}})
 }
 
-/// In a zone with pods of the app.
+/// Pod affinity to the app's pods, by zone.
 fn together(_: usize) -> Value {
     json!({"containers": container("100m"), "affinity": {"podAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "topology.kubernetes.io/zone",
             "labelSelector": {"matchLabels": {"app": "app"}}}]}}})
 }
 
-/// One to a node, whatever their namespaces.
+/// Anti-affinity: one pod per node, across namespaces.
 fn apart(_: usize) -> Value {
     json!({"containers": container("100m"), "affinity": {"podAntiAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname",
@@ -110,12 +110,12 @@ fn spread(_: usize) -> Value {
         "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"arrives": "true"}}}]})
 }
 
-/// On every node ten pods of three processors each, of 32, are in the way of it ([`resident`]).
+/// A pod that must preempt: each node has 32 CPUs, and ten pods of three CPUs each ([`resident`]).
 fn urgent(_: usize) -> Value {
     json!({"priority": 1000, "containers": container("3")})
 }
 
-/// The spec of a pod that is there already.
+/// The spec of a pod that is already placed.
 fn resident(scenario: &Scenario, n: usize) -> Value {
     if scenario.name == "preemption" { json!({"containers": container("3")}) } else { plain(n) }
 }
@@ -146,7 +146,7 @@ fn pod(trial: &Trial, n: usize, arrives: bool, spec: Value) -> Arc<PodInfo> {
     }))
 }
 
-/// Decides about a pod, for which others make room if there is none, and puts it on its node.
+/// Schedules a pod, with preemption if necessary, and places it on its node.
 fn decide(trial: &mut Trial, pod: Arc<PodInfo>, tie: u64) -> bool {
     let Trial { cluster, profile, decider, .. } = trial;
     let (diagnosis, state) = match decider.schedule(&pod, cluster, profile, tie) {
@@ -167,8 +167,8 @@ fn decide(trial: &mut Trial, pod: Arc<PodInfo>, tie: u64) -> bool {
     true
 }
 
-/// Processor time of this process in seconds: what else the machine does blurs it less than time.
-fn processor() -> f64 {
+/// The CPU time of this process in seconds. Other load on the machine affects it less than wall time.
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
@@ -189,11 +189,11 @@ fn run(scenario: &Scenario) {
     }
     let each = (MEMORY.current_usage() - before) / placed;
     let pods: Vec<Arc<PodInfo>> = (0..*arriving).map(|n| pod(&trial, placed + n, true, spec(n))).collect();
-    let (begun, mut found) = (processor(), 0);
+    let (begun, mut found) = (cpu_seconds(), 0);
     for (tie, pod) in pods.into_iter().enumerate() {
         found += usize::from(decide(&mut trial, pod, tie as u64 * 7919));
     }
-    let took = processor() - begun;
+    let took = cpu_seconds() - begun;
     println!(
         "{name:32} {nodes:>7} nodes {placed:>8} pods: {:>9.0} a second, {:>6.1} µs each, {found} found, {each} bytes a pod",
         *arriving as f64 / took,

@@ -1,4 +1,5 @@
-//! Why a pod has no node, and the smallest single change that would give it one. Pure.
+//! Explains why a pod is unschedulable, and finds the smallest single change that would fix it. This is pure,
+//! and implements `corten explain-pod`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,32 +14,32 @@ use crate::plugins::node_affinity::accepts_node;
 use crate::pod::PodInfo;
 use crate::ranking::pre_filter;
 
-/// So many names are written out.
+/// The maximum number of node names that are listed.
 const NAMED: usize = 5;
 
-/// What stands between a pod and every node.
+/// Why each node rejects a pod, and what would help.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
     /// How many nodes there are.
     pub nodes: usize,
     /// The nodes that could take the pod.
     pub fits: Vec<Arc<str>>,
-    /// The first plugin that refuses each node, with what it says, and the nodes; most nodes first.
+    /// The nodes grouped by the first plugin that rejects them and its reason, largest group first.
     pub reasons: Vec<(&'static str, String, Vec<Arc<str>>)>,
-    /// What would do by itself, and on which nodes; the smallest change first.
+    /// Each change that would suffice by itself, with the nodes that it frees up, smallest change first.
     pub changes: Vec<(String, Vec<Arc<str>>)>,
 }
 
-/// A change, and how large it is beside others of its kind.
+/// A change, and its size relative to others of the same kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Advice {
-    /// Upstream's name of what is short, or the change itself.
+    /// Upstream's name of the insufficient resource, or else the change itself.
     about: String,
     amount: i64,
     text: String,
 }
 
-/// Looks at every node with every plugin of the profile.
+/// Runs every filter plugin of the profile on every node.
 pub fn explain(pod: &PodInfo, cluster: &mut Cluster, profile: &Profile) -> Explanation {
     let mut state = CycleState::default();
     let mut explanation = Explanation { nodes: cluster.len(), ..Explanation::default() };
@@ -78,7 +79,7 @@ pub fn explain(pod: &PodInfo, cluster: &mut Cluster, profile: &Profile) -> Expla
         {
             let (least, nodes) =
                 changes.entry(advice.about.clone()).or_insert_with(|| (advice.clone(), Vec::new()));
-            // Of one kind the smallest counts, and the nodes where it is enough.
+            // Keep the smallest change of each kind, and the nodes where it suffices.
             if advice.amount < least.amount {
                 (*least, *nodes) = (advice.clone(), Vec::new());
             }
@@ -96,7 +97,7 @@ pub fn explain(pod: &PodInfo, cluster: &mut Cluster, profile: &Profile) -> Expla
     explanation
 }
 
-/// The one change that would silence a plugin, if there is one.
+/// The single change that would satisfy a plugin, if there is one.
 fn advice(rejection: &Rejection, pod: &PodInfo, node: &NodeInfo) -> Option<Advice> {
     let change = |text: String| Some(Advice { about: text.clone(), amount: 0, text });
     match rejection.plugin {
@@ -130,7 +131,7 @@ fn advice(rejection: &Rejection, pod: &PodInfo, node: &NodeInfo) -> Option<Advic
     }
 }
 
-/// What is short, when it is one resource.
+/// The missing amount, if exactly one resource is insufficient.
 fn shortage(pod: &PodInfo, node: &NodeInfo) -> Option<Advice> {
     let (wanted, used, all) = (pod.requests(), &node.requested, &node.node.allocatable);
     let names = ["cpu", "memory", "ephemeral-storage"];
@@ -197,7 +198,8 @@ mod tests {
     use crate::plugins::default_plugins;
     use crate::trial::{Trial, handle};
 
-    /// Nodes as `name cpu taint label`, `-` for none; what a pod that wants `cpu` is told, line by line.
+    /// Nodes are `name cpu taint label`, with `-` for none. `expect` is the explanation, line by line, for a
+    /// pod that requests `cpu`.
     fn check(nodes: &[&str], cpu: &str, more: Value, expect: &[&str]) {
         let mut trial = Trial::new(default_plugins(&handle()).unwrap());
         for node in nodes {

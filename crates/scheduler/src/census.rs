@@ -1,5 +1,7 @@
-//! How many pods of which sort are where. A plugin asks a [`Question`] once; the answer is then kept up to date, so that
-//! no decision has to look at the pods that are already placed.
+//! Incremental counts of matching pods per topology domain.
+//!
+//! A plugin registers a [`Question`] once. Its count is then kept up to date, so that no scheduling decision
+//! has to iterate over the placed pods.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -19,7 +21,7 @@ type Labels = BTreeMap<String, String>;
 /// The labels of all namespaces.
 pub type Namespaces = BTreeMap<String, Labels>;
 
-/// Something that is the same only as itself: templates are shared by all who have them.
+/// An `Arc` that is compared by address. Equal templates are interned, so they have the same address.
 #[derive(Debug)]
 pub struct Same<T>(pub Arc<T>);
 
@@ -37,11 +39,11 @@ impl<T> PartialEq for Same<T> {
 
 impl<T> Eq for Same<T> {}
 
-/// Pods of some namespaces with some labels, as affinity terms and spread constraints name them.
+/// Selects pods by namespace and labels, as affinity terms and spread constraints do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
     pub namespaces: BTreeSet<String>,
-    /// Adds the namespaces with such labels.
+    /// Also selects the namespaces with these labels.
     pub namespace_selector: Selector,
     pub selector: Selector,
 }
@@ -57,27 +59,27 @@ impl Selection {
     }
 }
 
-/// Which pods.
+/// The pods to count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pods {
-    /// Those that every one of these takes; none if there is none.
+    /// Pods that match all of these selections. An empty list matches no pod.
     Selected(Arc<Vec<Selection>>),
-    /// Those of a template in a namespace: they have the same affinity terms.
+    /// The pods of one template in one namespace, which have the same affinity terms.
     Like(Same<Template>, String),
 }
 
-/// On which nodes pods and domains count.
+/// The nodes whose pods and domains are counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Nodes {
     /// Nodes must be in a domain for all of these keys.
     pub with: Vec<TopologyKey>,
-    /// Nodes must fit the selector and the required affinity of this template.
+    /// Nodes must match the node selector and the required node affinity of this template.
     pub accepted_by: Option<Same<Template>>,
-    /// Nodes must have no taint that keeps pods of this template away.
+    /// Nodes must have no scheduling taint that this template does not tolerate.
     pub tolerated_by: Option<Same<Template>>,
 }
 
-/// What is to be counted, by the domains of a key.
+/// A query for pod counts per domain of a topology key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
     pub pods: Pods,
@@ -121,21 +123,21 @@ impl Question {
     }
 }
 
-/// Keeps the answer to a question alive: it is forgotten some time after the last of its copies.
+/// A handle that keeps a count alive. The count is dropped some time after the last clone.
 #[derive(Clone, Debug)]
 pub struct Counted(Arc<usize>);
 
-/// The answer to a question.
+/// The result of a query, kept up to date.
 #[derive(Debug)]
 pub struct Count {
     pub question: Question,
     ticket: Counted,
-    /// Where each node counts.
+    /// The domain that each node counts in.
     place: Vec<Option<Domain>>,
     on_node: Vec<u32>,
     in_domain: Vec<u32>,
     nodes_in: Vec<u32>,
-    /// How many domains have so many pods.
+    /// A histogram: the number of domains for each pod count.
     levels: BTreeMap<u32, u32>,
     /// Pods in all domains.
     total: u64,
@@ -149,7 +151,7 @@ fn grow<T: Clone + Default>(all: &mut Vec<T>, index: usize) -> &mut T {
 }
 
 impl Count {
-    /// Pods on a node, wherever it counts.
+    /// The matching pods on a node, regardless of its domain.
     pub fn on(&self, node: NodeId) -> u32 {
         self.on_node.get(node.index()).copied().unwrap_or(0)
     }
@@ -173,7 +175,7 @@ impl Count {
         self.levels.values().map(|count| *count as usize).sum()
     }
 
-    /// The smallest number of pods in a domain, if these had so many more (or fewer); 0 when there is no domain.
+    /// The smallest pod count of any domain after applying these deltas. 0 if there is no domain.
     pub fn least(&self, changes: &[(Domain, i64)]) -> i64 {
         let count = |domain: Domain| i64::from(self.in_domain(domain));
         let mut changed: BTreeMap<Domain, i64> = BTreeMap::new();
@@ -196,7 +198,7 @@ impl Count {
         }
     }
 
-    /// So many more pods, and so many more nodes, in a domain.
+    /// Adjusts a domain's numbers of pods and nodes.
     fn change(&mut self, domain: Domain, pods: i64, nodes: i64) {
         let plus = |count: u32, more: i64| u32::try_from(i64::from(count) + more).unwrap_or(0);
         let (had, nodes_had) =
@@ -233,18 +235,18 @@ impl Count {
     }
 }
 
-/// Pods that no question tells apart.
+/// A group of pods that no query can distinguish.
 #[derive(Debug)]
 struct Kind {
     template: Arc<Template>,
     group: Arc<Group>,
     terminating: bool,
     on: Map<NodeId, u32>,
-    /// The counts that they are in.
+    /// The counts that include these pods.
     counted: Vec<usize>,
 }
 
-/// A template with affinity terms that some placed pod has, and its namespace.
+/// The template and namespace of placed pods that have affinity terms.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub template: Arc<Template>,
@@ -252,16 +254,16 @@ pub struct Host {
     kinds: usize,
 }
 
-/// All placed pods, sorted, and all that is counted.
+/// All placed pods in groups, and all registered counts.
 #[derive(Debug, Default)]
 pub struct Census {
     /// By the addresses of template and group, and whether the pods are being deleted.
     kinds: Map<(usize, usize, bool), Kind>,
     counts: Vec<Option<Count>>,
-    /// The places of the counts for each key, and those without a count.
+    /// The slots of the counts for each key, and the free slots.
     by_key: Map<TopologyKey, Vec<usize>>,
     free: Vec<usize>,
-    /// How many counts the last sweep has left. The next one waits for twice as many places.
+    /// The number of counts after the last sweep. The next sweep runs at twice as many slots.
     kept: usize,
     hosts: Vec<Host>,
     namespaces: Arc<Namespaces>,
@@ -274,12 +276,12 @@ fn has_terms(template: &Template) -> bool {
 }
 
 impl Census {
-    /// Goes up when there are other [`Census::hosts`] or other labels of namespaces.
+    /// Increases whenever [`Census::hosts`] or the labels of a namespace change.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Whose affinity terms count for other pods.
+    /// The placed pods whose affinity terms affect other pods.
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
@@ -289,11 +291,11 @@ impl Census {
     }
 
     /// # Panics
-    /// Never: whoever has `counted` keeps the count.
+    /// Never, because `counted` keeps the count alive.
     pub fn of(&self, counted: &Counted) -> &Count {
         match &self.counts[*counted.0] {
             Some(count) => count,
-            None => unreachable!("a count that is still referred to"),
+            None => unreachable!("a count was dropped while it still had a handle"),
         }
     }
 
@@ -331,7 +333,7 @@ impl Census {
         ticket
     }
 
-    /// Counts the pods that are there already.
+    /// Initializes a count from the pods that are already placed.
     fn fill(&mut self, mut count: Count, at: usize) {
         for kind in self.kinds.values_mut() {
             if count.question.covers(&kind.template, &kind.group, kind.terminating, &self.namespaces) {
@@ -342,7 +344,7 @@ impl Census {
         self.counts[at] = Some(count);
     }
 
-    /// Forgets what nobody refers to any more.
+    /// Drops the counts that have no handle any more.
     fn sweep(&mut self) {
         for (at, entry) in self.counts.iter_mut().enumerate() {
             if entry.take_if(|count| Arc::strong_count(&count.ticket.0) == 1).is_some() {
@@ -358,7 +360,7 @@ impl Census {
         });
     }
 
-    /// The keys that somebody still counts by.
+    /// The topology keys that a count still uses.
     pub(crate) fn used_keys(&mut self) -> BTreeSet<TopologyKey> {
         self.sweep();
         let mut used: BTreeSet<TopologyKey> = self.by_key.keys().copied().collect();
@@ -366,7 +368,7 @@ impl Census {
         used
     }
 
-    /// A pod has come to a node (1) or has gone (-1).
+    /// Records that a pod was added to a node (1) or removed (-1).
     pub(crate) fn pod_changed(&mut self, node: NodeId, pod: &PodInfo, more: i64) {
         let address =
             (Arc::as_ptr(&pod.template) as usize, Arc::as_ptr(&pod.group) as usize, pod.is_terminating());
@@ -423,7 +425,7 @@ impl Census {
         }
     }
 
-    /// `topology` knows of the change already.
+    /// `topology` must already reflect the change.
     pub(crate) fn node_changed(&mut self, id: NodeId, node: Option<&Node>, topology: &Topology) {
         for count in self.counts.iter_mut().flatten() {
             let place = count.question.place(id, node, topology);
@@ -431,7 +433,7 @@ impl Census {
         }
     }
 
-    /// The labels of a namespace, or that it is gone.
+    /// Sets the labels of a namespace, or removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         if self.namespaces.get(name) == labels.as_ref() {
             return;
@@ -442,7 +444,7 @@ impl Census {
             None => all.remove(name),
         };
         self.version += 1;
-        // Whoever goes by such labels is counted anew.
+        // Recompute the counts that select namespaces by label.
         for at in 0..self.counts.len() {
             let by_labels = |count: &Count| match &count.question.pods {
                 Pods::Selected(all) => all.iter().any(|one| !one.namespace_selector.is_nothing()),
@@ -490,7 +492,7 @@ mod tests {
         json!({"metadata": {"name": name, "labels": labels}})
     }
 
-    /// Pods by zone, the least of all zones, and how many zones there are, as things change.
+    /// Checks the pods per zone, their minimum and the number of zones after each change.
     #[test]
     fn counts_follow() {
         let mut trial = Trial::new(Vec::new());
@@ -516,12 +518,12 @@ mod tests {
         trial.place(pod("p6", "a", "web", true), "n3");
         trial.place(pod("p7", "a", "web", false), "n4");
         check(&trial, [1, 2], 1, 2);
-        // A namespace gets the label that is looked for.
+        // A namespace gets the selected label.
         trial.cluster.set_namespace("b", Some([("team".to_owned(), "x".to_owned())].into()));
         check(&trial, [1, 3], 1, 2);
         trial.cluster.set_namespace("b", None);
         check(&trial, [1, 2], 1, 2);
-        // A node moves, goes, and comes back.
+        // A node changes zone, is deleted, and returns.
         trial.set_node(&node("n3", Some("z1")));
         check(&trial, [2, 1], 1, 2);
         trial.cluster.remove_node("n1");
@@ -529,13 +531,13 @@ mod tests {
         check(&trial, [0, 1], 1, 1);
         trial.set_node(&node("n1", Some("z1")));
         check(&trial, [1, 1], 1, 2);
-        // What would be, if pods came or went.
+        // The minimum with hypothetical pods added or removed.
         let least = |changes: &[(u32, i64)]| {
             let changes: Vec<_> = changes.iter().map(|(domain, more)| (Domain(*domain), *more)).collect();
             trial.cluster.census().of(&counted).least(&changes)
         };
         assert_eq!((least(&[(0, -1)]), least(&[(0, 2)]), least(&[(0, 2), (1, 1)])), (0, 1, 2));
-        // A question that was asked before is the same one.
+        // An equal query reuses the existing count.
         let again = trial.cluster.count(question);
         assert!(Arc::ptr_eq(&again.0, &counted.0));
     }
@@ -551,7 +553,7 @@ mod tests {
             let name = format!("n{round}");
             trial.set_node(&node(&name, Some(name.as_str())));
             trial.place(pod(&format!("p{round}"), "a", "web", false), &name);
-            // The pods of the nodes that had the number before are still there, and do not count.
+            // The pods of nodes that had this domain number before still exist, but do not count.
             let count = trial.cluster.census().of(&counted);
             assert_eq!((count.in_domain.clone(), count.domains()), (vec![0, 1], 2));
             trial.cluster.remove_node(&name);
@@ -575,7 +577,7 @@ mod tests {
         assert_eq!(trial.cluster.census().version(), version + 2);
     }
 
-    /// Placed pods may have hundreds of terms each, and every one is a question.
+    /// Placed pods may have hundreds of terms each, and every term is a query.
     #[test]
     fn many_questions() {
         let mut trial = Trial::new(Vec::new());

@@ -1,5 +1,5 @@
-//! The scheduler's picture of the cluster: nodes with their pods, including those that it has just assigned and
-//! whose binding the API has not confirmed yet.
+//! The scheduler's cache of the cluster: nodes with their pods, including assumed pods whose binding the API
+//! server has not confirmed yet.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -13,10 +13,10 @@ use crate::topology::{Topology, TopologyKey};
 
 type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 
-/// What is known of nodes and the pods on them. Synchronous; the shell keeps it under a lock.
+/// The cached nodes and their pods. It is synchronous, and the scheduler keeps it under a lock.
 ///
-/// What plugins count over many nodes is a field here, and changes in the private functions `pod_added`, `pod_removed`
-/// and `node_changed`, which see every change once.
+/// State that plugins aggregate over many nodes is a field here. It is updated in the private functions
+/// `pod_added`, `pod_removed` and `node_changed`, which see every change exactly once.
 #[derive(Debug, Default)]
 pub struct Cluster {
     nodes: Vec<NodeInfo>,
@@ -29,7 +29,7 @@ pub struct Cluster {
     topology: Topology,
     census: Census,
     nominated: Nominated,
-    /// How often pods on nodes name a claim, by namespace and name.
+    /// The number of references to each claim from placed pods, by namespace and name.
     claims: Map<(Box<str>, Box<str>), usize>,
     /// By reference.
     images: Map<Box<str>, Image>,
@@ -39,7 +39,7 @@ pub struct Cluster {
 /// An image that nodes have.
 #[derive(Clone, Copy, Debug)]
 pub struct Image {
-    /// In bytes, as the first of the nodes that have it told.
+    /// In bytes, as reported by the first node that had the image.
     pub size: i64,
     pub nodes: usize,
 }
@@ -47,7 +47,7 @@ pub struct Image {
 #[derive(Clone, Copy, Debug)]
 struct Placed {
     node: NodeId,
-    /// Only the scheduler says so: the API has not confirmed it.
+    /// The scheduler has assumed this placement, and the API server has not confirmed it.
     assumed: bool,
 }
 
@@ -83,14 +83,15 @@ impl Cluster {
         &self.topology
     }
 
-    /// Forgets the keys that no count has, if there are many. Before plugins look at a pod: they hold no other keys then.
+    /// Drops unused topology keys, if there are many. Call it before a pod's cycle, when plugins hold no
+    /// other keys.
     pub(crate) fn forget_unused_keys(&mut self) {
         if self.topology.is_crowded() {
             self.topology.keep(&self.census.used_keys());
         }
     }
 
-    /// The key for a node label, which is kept up to date as long as something is counted by it.
+    /// The topology key for a node label. It is maintained while a count uses it.
     pub fn topology_key(&mut self, label: &str) -> TopologyKey {
         match self.topology.find(label) {
             Some(key) => key,
@@ -101,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Pods for which nodes are being made free.
+    /// The pods that are nominated for nodes.
     pub fn nominated(&self) -> &Nominated {
         &self.nominated
     }
@@ -110,22 +111,22 @@ impl Cluster {
         &mut self.nominated
     }
 
-    /// What is counted over all pods.
+    /// The pod counts per topology domain.
     pub fn census(&self) -> &Census {
         &self.census
     }
 
-    /// The answer to a question, which is kept up to date from now on.
+    /// Registers a query, whose count is kept up to date from now on.
     pub fn count(&mut self, question: Question) -> Counted {
         self.census.count(question, &self.nodes, &self.topology)
     }
 
-    /// The labels of a namespace; none when it is gone.
+    /// Sets the labels of a namespace. `None` removes it.
     pub fn set_namespace(&mut self, name: &str, labels: Option<BTreeMap<String, String>>) {
         self.census.set_namespace(name, labels);
     }
 
-    /// How often pods that have a node name this claim.
+    /// The number of references to this claim from placed pods.
     pub fn users_of_claim(&self, namespace: &str, name: &str) -> usize {
         if self.claims.is_empty() {
             return 0;
@@ -145,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// What is known of an image that some node has.
+    /// The size and spread of an image, if any node has it.
     pub fn image(&self, reference: &str) -> Option<Image> {
         self.images.get(reference).copied()
     }
@@ -162,7 +163,7 @@ impl Cluster {
         id
     }
 
-    /// The node is gone; pods that are still said to be on it are kept until they are gone too.
+    /// Removes a node. Pods that are still bound to it are kept until they are removed too.
     pub fn remove_node(&mut self, name: &str) {
         let Some(id) = self.by_name.get(name).copied().filter(|id| self.node(*id).exists) else { return };
         let info = &mut self.nodes[id.index()];
@@ -173,21 +174,20 @@ impl Cluster {
         self.release(id);
     }
 
-    /// Counts a pod on the node that was found for it, before the API knows.
+    /// Counts a pod on its chosen node before it is bound.
     pub fn assume(&mut self, pod: Arc<PodInfo>, node: NodeId) {
         self.remove_pod(pod.uid);
         self.put(pod, node, true);
     }
 
-    /// Counts a pod on a node known by its name: when the API says so, also if it was only `assumed` there before.
-    /// Counting again replaces what was there.
+    /// Counts a pod on the named node, replacing any earlier or assumed placement.
     pub fn place(&mut self, pod: Arc<PodInfo>, node: &str, assumed: bool) {
         let mut id = self.slot(node);
         if let Some(placed) = self.placed.get_mut(&pod.uid) {
             let same = self.nodes[id.index()].pods.iter_mut().find(|known| known.uid == pod.uid);
             if let Some(known) = same.filter(|known| known.weighs_as(&pod)) {
                 placed.assumed = assumed;
-                // Who has run for longer is spared when others make room.
+                // The start time matters, because preemption spares pods that have run longer.
                 let started = known.started != pod.started;
                 *known = pod;
                 if started {
@@ -196,7 +196,7 @@ impl Cluster {
                 return;
             }
             self.remove_pod(pod.uid);
-            // It may have been the last thing known of its node.
+            // Removing the pod may have freed its node's slot.
             id = self.slot(node);
         }
         self.put(pod, id, assumed);
@@ -208,7 +208,7 @@ impl Cluster {
         self.pod_added(node, &pod);
     }
 
-    /// The pod is gone, has ended, or could not be bound.
+    /// Removes a pod that was deleted, has terminated, or could not be bound.
     pub fn remove_pod(&mut self, uid: Uid) -> Option<Arc<PodInfo>> {
         let id = self.placed.remove(&uid)?.node;
         let pod = self.nodes[id.index()].remove_pod(uid)?;
@@ -280,12 +280,12 @@ impl Cluster {
         self.placed.get(&uid).is_some_and(|placed| placed.assumed)
     }
 
-    /// How many pods count somewhere.
+    /// The number of placed pods.
     pub fn pods(&self) -> usize {
         self.placed.len()
     }
 
-    /// Something has changed that may matter to any node: whoever remembers nodes looks at all of them again.
+    /// Invalidates all cached per-node results, after a change that may affect any node.
     pub fn forget(&mut self) {
         self.changes.forget();
     }
@@ -295,15 +295,15 @@ impl Cluster {
     }
 }
 
-/// The nodes that have lately changed, in order: who has looked at a node before need only look again at these.
+/// A log of recently changed nodes. A cache of per-node results needs to re-evaluate only these.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     nodes: std::collections::VecDeque<NodeId>,
-    /// How many have been forgotten at the front.
+    /// The number of entries dropped from the front.
     forgotten: u64,
 }
 
-/// Whoever is further behind than this looks at everything again.
+/// The log's capacity. A cache that is further behind re-evaluates all nodes.
 const REMEMBERED: usize = 1 << 14;
 
 impl Changes {
@@ -315,18 +315,18 @@ impl Changes {
         self.nodes.push_back(id);
     }
 
-    /// As if there had been too many changes to remember.
+    /// Clears the log as if it had overflowed.
     fn forget(&mut self) {
         self.forgotten = self.position() + 1;
         self.nodes.clear();
     }
 
-    /// How many changes there have been.
+    /// The total number of changes so far.
     pub(crate) fn position(&self) -> u64 {
         self.forgotten + self.nodes.len() as u64
     }
 
-    /// The nodes changed since there had been `position` changes; `None` when that is too long ago.
+    /// The nodes that changed since `position`. `None` if the log no longer reaches back that far.
     pub(crate) fn since(&self, position: u64) -> Option<impl Iterator<Item = NodeId>> {
         let skip = usize::try_from(position.checked_sub(self.forgotten)?).ok()?;
         Some(self.nodes.range(skip.min(self.nodes.len())..).copied())

@@ -1,4 +1,5 @@
-//! The decision for one pod: which nodes can take it, and which of them is best. Pure.
+//! The scheduling cycle for one pod: filters the nodes, scores them and picks the best (upstream's
+//! `schedulePod`). Pure.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,25 +13,25 @@ use crate::node::NodeId;
 use crate::pod::PodInfo;
 use crate::ranking::{Begun, Only, Ranking, Walk, pre_filter};
 
-/// A pod has a node.
+/// The node chosen for a pod.
 pub struct Decision {
     pub node: NodeId,
     pub state: CycleState,
 }
 
-/// A pod has none.
+/// Why no node was chosen.
 pub enum Failure {
-    /// No node takes it.
+    /// No node fits.
     Unfit(Box<Diagnosis>, CycleState),
-    /// It could not be decided.
+    /// A plugin returned an error.
     Error(Rejection),
 }
 
-/// Fewer nodes than this are always all looked at.
+/// In clusters with fewer nodes than this, all nodes are evaluated.
 const LEAST_NODES: usize = 100;
 
-/// How many nodes that fit are enough before the search ends (upstream's `numFeasibleNodesToFind`): with
-/// `percentage` 0 it falls from 50 % to 5 % as clusters grow.
+/// The number of feasible nodes at which the search stops (upstream's `numFeasibleNodesToFind`). With
+/// `percentage` 0, it falls from 50 % to 5 % as the cluster grows.
 pub fn enough(nodes: usize, percentage: usize) -> usize {
     if nodes < LEAST_NODES {
         return nodes;
@@ -40,34 +41,35 @@ pub fn enough(nodes: usize, percentage: usize) -> usize {
     (nodes * percentage / 100).max(LEAST_NODES)
 }
 
-/// Decides for the pods of one profile, and remembers what it has seen: a pod like an earlier one costs little.
+/// Schedules the pods of one profile. It caches results per pod template, so a pod like an earlier one is
+/// cheap.
 #[derive(Default)]
 pub struct Decider {
-    /// By the addresses of their templates, which they keep.
+    /// Keyed by template address. Each ranking keeps its template alive.
     rankings: BTreeMap<usize, Box<Ranking>>,
-    /// How many decisions there were.
+    /// The number of decisions so far.
     decisions: u64,
     /// Where the search begins, so that large clusters are not always filled from the same end.
     start: usize,
 }
 
-/// Templates whose nodes are remembered. When more of them come in turn, so many nodes change in between that it would be
-/// as much work to catch up as to begin anew.
+/// The maximum number of cached templates. With more templates in rotation, so many nodes change between two
+/// uses that catching up costs as much as starting over.
 const RANKINGS: usize = 256;
 
-/// The nodes that can take a pod; not all when [`enough`] were found.
+/// The nodes that fit a pod. The search stops once [`enough`] are found.
 pub struct Feasible {
     pub state: CycleState,
-    /// The nodes that were looked at and cannot.
+    /// The evaluated nodes that do not fit.
     pub refused: Diagnosis,
     nodes: Vec<NodeId>,
-    /// What is already known of their scores: the plugins that look at a node alone.
+    /// Their cached scores from the single-node plugins.
     known: Option<Vec<i64>>,
 }
 
-/// What was found for a pod.
+/// The result of filtering.
 enum Found {
-    /// The best node: nobody who looks beyond a node has anything to say.
+    /// The best node is already known, because no cluster-wide plugin scores this pod.
     Best(Decision),
     Feasible(Feasible),
 }
@@ -87,8 +89,8 @@ impl Decider {
         }
     }
 
-    /// The first half of [`Decider::schedule`], for when others have a say between Filter and Score;
-    /// [`Feasible::choose`] is the second.
+    /// The first half of [`Decider::schedule`], for when extenders run between Filter and Score.
+    /// [`Feasible::choose`] is the second half.
     pub fn feasible(
         &mut self,
         pod: &PodInfo,
@@ -101,7 +103,7 @@ impl Decider {
         }
     }
 
-    /// With `tie`, the best node may be taken from what is remembered.
+    /// With `tie`, the best node may come directly from the cache.
     fn find(
         &mut self,
         pod: &PodInfo,
@@ -125,7 +127,7 @@ impl Decider {
                 .map_err(|rejection| refused_at_all(rejection, cluster))?
             {
                 Begun::Ranking(ranking) => {
-                    // The next template begins with the nodes that this one is not going to look at.
+                    // The next template starts with the nodes that this one will not evaluate.
                     let wanted = enough(cluster.len(), profile.percentage_of_nodes_to_score);
                     *start = Walk::new(cluster.slots(), *start).node(wanted).index();
                     place.insert(ranking)
@@ -144,7 +146,7 @@ impl Decider {
         find_with(ranking, start, pod, cluster, profile, tie)
     }
 
-    /// The one that has not been used for longest goes when there are too many.
+    /// Evicts the least recently used ranking if there are too many.
     fn forget_oldest(&mut self) {
         if self.rankings.len() > RANKINGS {
             let oldest = self.rankings.iter().min_by_key(|(_, ranking)| ranking.used).map(|(at, _)| *at);
@@ -153,7 +155,7 @@ impl Decider {
     }
 }
 
-/// Looks at all nodes, with what is known of them for the pod's template.
+/// Filters the nodes, using the cached results for the pod's template.
 fn find_with(
     ranking: &mut Ranking,
     start: &mut usize,
@@ -203,7 +205,7 @@ fn find_with(
             true => profile.filter_within(Reach::Cluster, &state, pod, node, cluster),
             false => Ok(()),
         };
-        // Whoever is nominated for the node counts first: what is said is that there is no room beside them.
+        // Check with the nominated pods first, so that the reported reason takes them into account.
         let beside = profile.fits_beside_nominated(&state, pod, node, cluster);
         match (beside, verdict) {
             (Ok(()), Err(rejection)) => refused.add(id, rejection),
@@ -225,7 +227,7 @@ fn find_with(
     Ok(Found::Feasible(Feasible { state, refused, nodes, known }))
 }
 
-/// The node that was made free for the pod, if it can take it: that one comes before all others.
+/// The pod's nominated node, if it fits. It takes precedence over all others.
 fn nominated(state: &CycleState, pod: &PodInfo, cluster: &Cluster, profile: &Profile) -> Option<NodeId> {
     let node = cluster.find(&pod.nominated_node_name)?;
     profile.filter_crowded(state, pod, node, cluster).is_ok().then_some(node.id)
@@ -236,7 +238,7 @@ fn filter_failed(rejection: Rejection) -> Failure {
     Failure::Error(rejection.during(&format!("{plugin:?} filter plugin")))
 }
 
-/// A plugin refuses the pod before any node is looked at.
+/// The failure when a PreFilter plugin rejects the pod for all nodes.
 fn refused_at_all(rejection: Rejection, cluster: &Cluster) -> Failure {
     if rejection.code == Code::Error {
         return Failure::Error(rejection);
@@ -246,7 +248,7 @@ fn refused_at_all(rejection: Rejection, cluster: &Cluster) -> Failure {
     Failure::Unfit(Box::new(diagnosis), CycleState::default())
 }
 
-/// Looks at the only nodes that plugins have left in question.
+/// Filters only the nodes that PreFilter has selected.
 fn among(
     state: CycleState,
     only: &Only,
@@ -282,7 +284,7 @@ impl Feasible {
         &self.nodes
     }
 
-    /// Takes nodes out.
+    /// Keeps only the nodes that `keep` accepts.
     pub fn retain(&mut self, keep: impl FnMut(&NodeId) -> bool) {
         self.nodes.retain(keep);
         self.known = None;
@@ -330,7 +332,7 @@ fn add_scores(
     }
 }
 
-/// What a plugin gives these nodes, normalized; `None` when it does not rank them.
+/// A plugin's normalized scores for these nodes. `None` if it skips scoring.
 pub(crate) fn scores(
     plugin: &dyn Plugin,
     state: &mut CycleState,
@@ -541,8 +543,8 @@ mod tests {
         assert!(used > 150, "{used}");
     }
 
-    /// What is remembered of earlier decisions must not change one: a decider that remembers and one that starts anew
-    /// find the same best score, whatever happens in between.
+    /// The caches must not change a decision: a cached and a fresh decider find the same best score, whatever
+    /// happens in between.
     #[test]
     fn remembering_changes_nothing() {
         let mut random = 1u64;

@@ -1,22 +1,23 @@
-//! Which DeviceClass gives which extended resource: what a pod asks for by number may come from a device plugin or be
-//! allocated as devices (KEP-5004; upstream's `extendedresourcecache`).
+//! Maps extended resources to the DeviceClasses that provide them (KEP-5004, upstream's
+//! `extendedresourcecache`). A pod's request for such a resource is met either by a device plugin or by
+//! allocating devices.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use api::dynamic_resources::v1::DeviceClass;
 
-/// What every class is called as a resource, before its name.
+/// The prefix of the implicit resource name of every class.
 const PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 
-/// Resource → the name of its class. Cheap to clone; all clones are one.
+/// Maps a resource name to its class name. Clones are cheap and share the map.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceClasses {
     by_resource: Arc<RwLock<BTreeMap<Box<str>, Box<str>>>>,
 }
 
 impl DeviceClasses {
-    /// Takes in all classes that there are; true when some resource has another class than before.
+    /// Replaces all classes. Returns whether any resource's class has changed.
     pub fn set(&self, classes: &[Arc<DeviceClass>]) -> bool {
         let name = |class: &DeviceClass| class.metadata.name.clone().unwrap_or_default();
         let mut newest: BTreeMap<&str, &DeviceClass> = BTreeMap::new();
@@ -26,7 +27,7 @@ impl DeviceClasses {
             let Some(resource) = class.spec.extended_resource_name.as_deref() else { continue };
             let known = newest.entry(resource).or_insert(class);
             let age = |class: &DeviceClass| class.metadata.creation_timestamp.as_ref().map(|time| time.0);
-            // Of two that claim a resource the newer one has it, then the one whose name comes first.
+            // If two classes declare a resource, the newer wins, and then the one whose name sorts first.
             if (age(class), name(known)) > (age(known), name(class)) {
                 *known = class;
             }
@@ -38,12 +39,12 @@ impl DeviceClasses {
         changed
     }
 
-    /// The class that gives a resource.
+    /// The class that provides a resource.
     pub fn of(&self, resource: &str) -> Option<Box<str>> {
         self.by_resource.read().unwrap_or_else(PoisonError::into_inner).get(resource).cloned()
     }
 
-    /// Whether a class was made for a resource of this name, or would be by its own name.
+    /// Whether a class provides this resource, by `extendedResourceName` or by its implicit name.
     pub(crate) fn gives(class: &DeviceClass, resource: &str) -> bool {
         let own =
             resource.strip_prefix(PREFIX).is_some_and(|name| class.metadata.name.as_deref() == Some(name));

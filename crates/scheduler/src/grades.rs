@@ -1,12 +1,12 @@
-//! Nodes by their scores. Those with the same scores are one grade, so that to remember a node takes two bytes, and a
-//! highest score that changes costs as much as there are grades.
+//! Groups nodes by their scores. Nodes with equal scores form one *grade*. A cached node then takes two
+//! bytes, and renormalizing after the highest score changes costs time per grade, not per node.
 
 use crate::framework::scaled;
 
-/// There are never more grades: further ones count as the last.
+/// The maximum number of grades. Further ones are merged into the last.
 pub(crate) const MOST: usize = 1 << 15;
 
-/// In [`Grades::table`]: no grade.
+/// An empty slot in [`Grades::table`].
 const NONE: u16 = u16::MAX;
 
 /// A plugin whose scores are relative to the highest.
@@ -20,15 +20,16 @@ pub(crate) struct Grades {
     /// One row for each grade: the sum of the weighted scores that need no normalization, then a score for each column.
     scores: Vec<i64>,
     grades: Vec<Grade>,
-    /// The grades by a hash of their scores. As long as a power of two, and at most half full.
+    /// A hash table of the grades, by their scores. Its length is a power of two, and it is at most half
+    /// full.
     table: Vec<u16>,
     /// Best first, unless `stale`.
     order: Vec<u16>,
-    /// In `order`, there are no nodes before this place.
+    /// The grades before this position in `order` have no nodes.
     top: usize,
     /// The highest score of each column.
     highest: Vec<i64>,
-    /// There is a new grade, or perhaps another highest score.
+    /// A grade was added, or a highest score may have changed.
     stale: bool,
 }
 
@@ -36,7 +37,7 @@ pub(crate) struct Grades {
 struct Grade {
     total: i64,
     nodes: u32,
-    /// In [`Grades::order`].
+    /// The position in [`Grades::order`].
     place: u16,
 }
 
@@ -51,7 +52,7 @@ impl Grades {
         *self = Grades::new(std::mem::take(&mut self.columns));
     }
 
-    /// How many there are, also of those that have no nodes any more.
+    /// The number of grades, including those without nodes.
     pub fn len(&self) -> usize {
         self.grades.len()
     }
@@ -61,7 +62,7 @@ impl Grades {
         &self.scores[usize::from(grade) * width..][..width]
     }
 
-    /// The place in the table where a grade with these scores is or would be.
+    /// The slot in the table where the grade with these scores is, or would be inserted.
     fn find(&self, scores: &[i64]) -> usize {
         // The fractional part of the golden ratio.
         let mix = |hash: u64, score: &i64| {
@@ -76,7 +77,7 @@ impl Grades {
         at
     }
 
-    /// Counts a node with these scores: a row as in [`Grades::scores`]. Answers its grade.
+    /// Adds a node with these scores, a row as in [`Grades::scores`]. Returns its grade.
     pub fn add(&mut self, scores: &[i64]) -> u16 {
         if self.table.len() <= 2 * self.grades.len() {
             self.table = vec![NONE; (4 * self.grades.len()).next_power_of_two().max(16)];
@@ -105,7 +106,7 @@ impl Grades {
         grade
     }
 
-    /// One node less.
+    /// Removes one node from a grade.
     pub fn remove(&mut self, grade: u16) {
         let known = &mut self.grades[usize::from(grade)];
         known.nodes -= 1;
@@ -172,7 +173,7 @@ impl Grades {
 mod tests {
     use super::*;
 
-    /// Against all nodes in a list: the best total, and how many grades have nodes.
+    /// Compares the best total and the number of non-empty grades with a plain list of nodes.
     #[test]
     fn the_best_are_the_best() {
         let columns = || vec![Column { weight: 3, reverse: true }, Column { weight: 2, reverse: false }];

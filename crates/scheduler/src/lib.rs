@@ -1,9 +1,21 @@
-//! The scheduler: finds a node for every pod that has none, and says why when there is none.
+//! The scheduler (kube-scheduler). It assigns a node to every pending pod, and reports why if there is none.
 //!
-//! Start at [`cycle::Decider::schedule`], the decision for one pod: filter, then score. [`cluster`] is what is known of
-//! nodes and pods, [`framework::Plugin`] what a plugin may take part in, and [`plugins`] has one file for each.
-//! [`ranking`] is why a pod like the one before costs little. [`queue`] and [`cluster`] are synchronous; [`Scheduler`]
-//! is the thin shell that feeds them from informers and binds.
+//! Start at [`cycle::Decider::schedule`], which filters and scores the nodes for one pod. [`cluster`] caches
+//! nodes and pods in dense arrays, [`framework::Plugin`] defines the extension points, and [`plugins`] has
+//! one file per plugin. [`queue`] and [`cluster`] are synchronous. [`Scheduler`] is the thin asynchronous
+//! shell that feeds them from informers and binds pods. [`advice`] implements `corten explain-pod`.
+//!
+//! # Caches
+//!
+//! A decision costs only what has changed since the last similar one.
+//!
+//! - Each plugin declares what it reads ([`framework::Reach`]). [`ranking`] caches the results of single-node
+//!   plugins per pod template, in two bytes per node, and recomputes them only for changed nodes.
+//! - `census` counts pods per topology domain incrementally.
+//! - For devices, the DynamicResources plugin's `pools` caches what a node can reach, and `ledger` what is in
+//!   use.
+//!
+//! **Invariant:** the caches change no decision. A fresh scheduler finds an equally good node.
 
 pub mod advice;
 pub mod census;

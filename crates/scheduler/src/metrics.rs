@@ -1,4 +1,4 @@
-//! What the scheduler counts, under upstream's names.
+//! The scheduler's metrics, under upstream's names.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::queue::Queue;
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
-/// `count` buckets from `first` by twos, as most of upstream's are.
+/// `count` buckets that double from `first`, like most of upstream's.
 fn doubling(first: f64, count: i32) -> Histogram {
     Histogram::new((0..count).map(|step| first * 2f64.powi(step)))
 }
@@ -31,7 +31,7 @@ fn step_times() -> Histogram {
     doubling(0.0001, 12)
 }
 
-/// How an attempt to find a node ended.
+/// The result of a scheduling attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Scheduled,
@@ -68,9 +68,9 @@ pub(crate) struct Metrics {
 /// A pod that has been bound.
 pub(crate) struct Scheduled {
     pub attempts: u32,
-    /// Since it was first ready to be tried.
+    /// The time since it first entered the active queue.
     pub waited: Duration,
-    /// It was last tried only because it had waited so long.
+    /// Whether its last attempt was caused only by the unschedulable timeout.
     pub flushed: bool,
 }
 
@@ -99,58 +99,58 @@ impl Metrics {
         let registry = registry.sub_registry_with_prefix("scheduler");
         registry.register(
             "schedule_attempts",
-            "Tries to place a pod, by how they ended",
+            "Number of attempts to schedule pods, by result",
             self.attempts.clone(),
         );
         registry.register(
             "scheduling_attempt_duration_seconds",
-            "How long a try took, with its binding",
+            "Duration of a scheduling attempt, including binding",
             self.durations.clone(),
         );
         registry.register(
             "scheduling_algorithm_duration_seconds",
-            "How long choosing a node took",
+            "Duration of the scheduling algorithm",
             self.algorithm.clone(),
         );
         registry.register(
             "pod_scheduling_attempts",
-            "How many tries a pod needed",
+            "Number of attempts needed to schedule a pod",
             self.attempts_per_pod.clone(),
         );
         registry.register(
             "pod_scheduling_sli_duration_seconds",
-            "From a pod's first place in the queue until it is bound",
+            "Time from a pod first entering the queue until it is bound",
             self.sli.clone(),
         );
         registry.register(
             "pod_scheduled_after_flush",
-            "Number of pods scheduled after they were tried again only because of the time that they had waited",
+            "Number of pods scheduled after being retried only because of the unschedulable timeout",
             self.after_flush.clone(),
         );
         registry.register(
             "framework_extension_point_duration_seconds",
-            "How long the plugins of an extension point took together",
+            "Duration of all plugins at an extension point",
             self.points.clone(),
         );
         registry.register(
             "event_handling_duration_seconds",
-            "How long taking in an event took",
+            "Duration of handling a cluster event",
             self.events.clone(),
         );
         registry.register(
             "permit_wait_duration_seconds",
-            "How long pods waited for a permit",
+            "Time that pods waited at Permit",
             self.permit_waits.clone(),
         );
         registry.register(
             "queue_incoming_pods",
-            "Pods that came into a queue, and why",
+            "Number of pods added to the scheduling queues, by queue and event",
             self.arrivals.clone(),
         );
-        registry.register("pending_pods", "Pods in each queue", self.pending.clone());
+        registry.register("pending_pods", "Number of pending pods, by queue", self.pending.clone());
         registry.register(
             "unschedulable_pods",
-            "Pods without a node, once for every plugin that refused them",
+            "Number of unschedulable pods, counted once for each plugin that rejected them",
             self.unschedulable.clone(),
         );
         registry.register(
@@ -160,7 +160,7 @@ impl Metrics {
         );
     }
 
-    /// An attempt is over.
+    /// Records a finished scheduling attempt.
     pub(crate) fn attempted(&self, profile: &str, outcome: Outcome, took: Duration) {
         let labels = vec![("profile", profile.to_owned()), ("result", outcome.name().to_owned())];
         self.attempts.get_or_create(&labels).inc();
@@ -176,12 +176,12 @@ impl Metrics {
         }
     }
 
-    /// A decision was made.
+    /// Records the duration of the scheduling algorithm.
     pub(crate) fn decided(&self, took: Duration) {
         self.algorithm.observe(took.as_secs_f64());
     }
 
-    /// All plugins of a point have run.
+    /// Records the duration of all plugins at an extension point.
     pub(crate) fn point(&self, point: Point, result: Result<(), &Rejection>, profile: &str, took: Duration) {
         let status =
             result.err().map_or_else(|| "Success".to_owned(), |rejection| rejection.code.to_string());
@@ -203,7 +203,7 @@ impl Metrics {
         self.events.get_or_create(&vec![("event", event)]).observe(took.as_secs_f64());
     }
 
-    /// Brings up to date what the queue and the cluster know themselves.
+    /// Updates the metrics that are read from the queue and the cluster.
     pub(crate) fn state(&self, queue: &mut Queue, nodes: usize, pods: usize) {
         let set = |family: &Family<Labels, Gauge>, labels: Labels, count: usize| {
             family.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));

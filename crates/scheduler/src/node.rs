@@ -1,4 +1,4 @@
-//! Nodes as the scheduler keeps them.
+//! The scheduler's compact representation of nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use serde::Deserialize;
 use crate::pod::{HostPort, PodInfo, Uid};
 use crate::resources::Resources;
 
-/// The place of a node in the [`crate::cluster::Cluster`]: small numbers, used again when a node is gone.
+/// A node's index in the [`crate::cluster::Cluster`]. Indexes are small, and are reused after a node is
+/// deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -24,7 +25,7 @@ impl NodeId {
     }
 }
 
-/// A Node, as far as scheduling looks at it. Reads from a node's JSON.
+/// The fields of a Node that scheduling needs, deserialized from its JSON.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "Wire")]
 pub struct Node {
@@ -55,7 +56,7 @@ impl Node {
         self.labels()?.get(key).map(String::as_str)
     }
 
-    /// Whether only what nobody ranks or refuses nodes by is different.
+    /// Whether both nodes are equal in everything that affects filtering and scoring.
     pub(crate) fn weighs_as(&self, other: &Node) -> bool {
         let parts = |node: &Node| (node.unschedulable, node.allowed_pods);
         parts(self) == parts(other)
@@ -145,14 +146,14 @@ impl From<Wire> for Node {
     }
 }
 
-/// A node with the pods on it. Cheap enough to clone for trying out what other pods would make of it.
+/// A node with its pods. It is cheap enough to clone for simulating other pods on it.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub id: NodeId,
     pub name: Arc<str>,
-    /// An empty one while only pods tell of the node: see [`NodeInfo::exists`].
+    /// An empty placeholder while the node is known only from its pods. See [`NodeInfo::exists`].
     pub node: Arc<Node>,
-    /// What the pods on it have requested, and the same for ranking.
+    /// The sum of its pods' requests, and the same with defaults for scoring.
     pub requested: Resources,
     pub ranked: Resources,
     pub pods: Vec<Arc<PodInfo>>,
@@ -174,7 +175,7 @@ impl NodeInfo {
         }
     }
 
-    /// False while pods are known to be on a node that is not (yet, or any more) known itself.
+    /// False if pods refer to this node but the Node object is not (or no longer) known.
     pub fn exists(&self) -> bool {
         self.exists
     }
@@ -190,7 +191,7 @@ impl NodeInfo {
         let at = self.pods.iter().position(|pod| pod.uid == uid)?;
         let pod = self.pods.swap_remove(at);
         if self.requested.is_saturated() || self.ranked.is_saturated() {
-            // Such a sum does not tell what is left.
+            // A saturated sum cannot be subtracted from, so recompute it.
             (self.requested, self.ranked) = (Resources::default(), Resources::default());
             for other in &self.pods {
                 self.requested.add(other.requests());

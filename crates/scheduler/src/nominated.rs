@@ -1,11 +1,12 @@
-//! Pods that wait for a node to be made free for them: others of less importance must leave them their place.
+//! Nominated pods, which wait for preemption to free a node. Less important pods must leave space for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::pod::{PodInfo, Uid};
 
-/// The nominated pods of all nodes. Decisions go by this alone: a status is written later, or never.
+/// The nominated pods of all nodes. Decisions use only this, because a pod's status is written later or
+/// never.
 #[derive(Debug, Default)]
 pub struct Nominated {
     by_node: BTreeMap<Box<str>, Vec<Arc<PodInfo>>>,
@@ -13,7 +14,7 @@ pub struct Nominated {
 }
 
 impl Nominated {
-    /// The pod waits for this node; for none, if the name is empty.
+    /// Nominates the pod for a node. An empty name clears the nomination.
     pub fn set(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.remove(pod.uid);
         if !node.is_empty() {
@@ -22,7 +23,7 @@ impl Nominated {
         }
     }
 
-    /// Answers with the node that it has waited for.
+    /// Removes a pod's nomination, and returns its node.
     pub fn remove(&mut self, uid: Uid) -> Option<Box<str>> {
         let node = self.nodes.remove(&uid)?;
         if let Some(pods) = self.by_node.get_mut(&node) {
@@ -34,7 +35,7 @@ impl Nominated {
         Some(node)
     }
 
-    /// The node that a pod waits for, though its status may not say so yet.
+    /// The pod's nominated node, which its status may not show yet.
     pub fn node_of(&self, uid: Uid) -> Option<&str> {
         self.nodes.get(&uid).map(|node| &**node)
     }
@@ -46,14 +47,14 @@ impl Nominated {
         self.by_node.get(node).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Those that `pod` must leave their place on the node.
+    /// The nominated pods that `pod` must leave space for on the node.
     pub fn before<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
         let goes_first =
             |other: &&Arc<PodInfo>| other.template.priority >= pod.template.priority && other.uid != pod.uid;
         self.on(node).iter().filter(goes_first)
     }
 
-    /// Those that lose their place on the node if room is made there for `pod`.
+    /// The pods that lose their nomination if `pod` preempts on the node.
     pub fn behind(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         self.on(node)
             .iter()

@@ -1,4 +1,5 @@
-//! Who makes pods, as the scheduler keeps them: a name and a selector. Their templates are most of them, and of no use here.
+//! Compact forms of the workload kinds that own pods, with only a name and a selector. Their templates are
+//! most of their size, and the scheduler does not need them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 
 macro_rules! owner {
     ($group:ident::$name:ident, $selector:ty) => {
-        /// Reads from the JSON of the kind of this name.
+        /// Deserializes from the JSON of the kind with this name.
         #[derive(Clone, Debug, Default, Deserialize)]
         #[serde(default)]
         pub struct $name {

@@ -1,7 +1,7 @@
-//! What is known about the nodes for the pods of one template, so that a pod like the one before costs little.
+//! The per-template cache of node results, which makes a pod like an earlier one cheap to schedule.
 //!
-//! Holds the answers of the plugins that look at a node alone ([`Reach::Node`]), in two bytes for each node: many
-//! templates are remembered. A node is looked at again only when it has changed.
+//! It holds the results of the single-node plugins ([`Reach::Node`]) in two bytes per node, because many
+//! templates are cached. A node is evaluated again only after it has changed.
 
 use std::sync::Arc;
 
@@ -11,32 +11,32 @@ use crate::grades::{self, Column, Grades};
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::{PodInfo, Template};
 
-/// What is known of a node.
+/// The encoding of a node's cached result. This value means not evaluated yet.
 const UNSEEN: u16 = 0;
 const ABSENT: u16 = 1;
-/// From here on, the place of a rejection.
+/// Values from here on are indexes of rejections.
 const REFUSED: u16 = 2;
-/// From here on it fits, and this is its grade.
+/// Values from here on mean that the node fits, and give its grade.
 const FITS: u16 = 1 << 15;
 
-/// There are never more rejections: further ones count as the last.
+/// The maximum number of rejections. Further ones are merged into the last.
 const REJECTIONS: usize = (FITS - REFUSED) as usize;
 
 pub(crate) struct Ranking {
-    /// By whose address it is found: it must not be another's meanwhile.
+    /// Keeps the template alive, because its address is the cache key and must not be reused.
     _template: Arc<Template>,
     pub(crate) state: Arc<CycleState>,
-    /// The plugins that look at a node alone and have something to say.
+    /// The single-node filter plugins that did not skip this template.
     filters: Vec<Arc<dyn Plugin>>,
     scorers: Vec<Scorer>,
     /// The number of the last decision that it served.
     pub(crate) used: u64,
-    /// How far it has followed the cluster's changes.
+    /// The position in the cluster's change log that it is up to date with.
     position: u64,
     verdicts: Vec<u16>,
     rejections: Vec<Rejection>,
     grades: Grades,
-    /// For the scores of a node that is looked at.
+    /// A buffer for the scores of the node being evaluated.
     row: Vec<i64>,
     fitting: usize,
     walk: Walk,
@@ -45,13 +45,13 @@ pub(crate) struct Ranking {
 
 struct Scorer {
     plugin: Arc<dyn Plugin>,
-    /// 1 when its scores are relative to the highest: the column weighs them.
+    /// 1 if its scores are relative to the highest, because the column then applies the weight.
     weight: i64,
     /// Where its scores go in a row of [`Grades`].
     column: usize,
 }
 
-/// Goes through all numbers below `len` once, in large steps: nodes that were added one after another are often alike.
+/// Visits every number below `len` once, in large strides, because consecutively added nodes are often alike.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Walk {
     len: usize,
@@ -74,14 +74,14 @@ impl Walk {
     }
 }
 
-/// What the plugins that look at a node alone say before they see any.
+/// The result of running PreFilter for the single-node plugins.
 pub(crate) enum Begun {
     Ranking(Box<Ranking>),
-    /// Not all nodes come into question; the state goes on from here.
+    /// Only some nodes are candidates. The cycle continues with this state.
     Only(CycleState, Only),
 }
 
-/// The nodes that PreFilter has left in question, and the plugins that said so.
+/// The candidate nodes that PreFilter has left, and the plugins that narrowed them.
 pub(crate) struct Only {
     pub nodes: Vec<NodeId>,
     pub plugins: Vec<&'static str>,
@@ -167,15 +167,15 @@ impl Ranking {
         self.verdicts.resize(slots, UNSEEN);
     }
 
-    /// Looks again at the nodes that have changed since the last time, or begins anew if that is less work: where
-    /// `wanted` nodes that fit are enough.
+    /// Re-evaluates the nodes that have changed since the last call. It starts over if that is cheaper, given
+    /// that `wanted` feasible nodes are enough.
     pub(crate) fn catch_up(&mut self, wanted: usize, pod: &PodInfo, cluster: &Cluster) {
         if self.verdicts.len() != cluster.slots() {
             self.resize(cluster);
         }
         let changes = cluster.changes();
         let many = self.fitting > 0 && changes.position() - self.position > wanted as u64;
-        // Grades stay when their last node has left them.
+        // Empty grades are not removed, so they accumulate.
         let crowded = self.grades.len() > (2 * cluster.slots() + 1_000).min(grades::MOST - 1);
         let Some(changed) = changes.since(self.position).filter(|_| !many && !crowded) else {
             return self.forget(cluster);
@@ -188,9 +188,9 @@ impl Ranking {
         self.position = changes.position();
     }
 
-    /// Looks at nodes not seen yet, until `wanted` fit, and in any case at some.
+    /// Evaluates new nodes until `wanted` fit, and always at least a few.
     pub(crate) fn grow(&mut self, wanted: usize, pod: &PodInfo, cluster: &Cluster) {
-        /// So that all nodes come into play when many pods of a template arrive, and few are looked at for one.
+        /// Many pods of one template eventually cover all nodes, while a single pod evaluates only a few.
         const AT_LEAST: usize = 32;
         let mut seen = 0;
         while self.walked < self.walk.len && (self.fitting < wanted || seen < AT_LEAST) {
@@ -233,7 +233,7 @@ impl Ranking {
         FITS + self.grades.add(&self.row)
     }
 
-    /// The nodes that fit by what is known, best first; equally good ones begin at a place that `tie` picks.
+    /// The cached feasible nodes, best first. Among equal nodes, `tie` picks the starting point.
     pub(crate) fn best(&mut self, tie: u64) -> impl Iterator<Item = NodeId> {
         let from = (tie % self.verdicts.len().max(1) as u64) as usize;
         let (before, after) = self.verdicts.split_at(from);
@@ -244,7 +244,7 @@ impl Ranking {
         })
     }
 
-    /// What the plugins that look at a node alone say about a node; `None` when it does not exist.
+    /// The single-node plugins' result for a node. `None` if the node does not exist.
     pub(crate) fn verdict(
         &mut self,
         id: NodeId,
@@ -261,15 +261,15 @@ impl Ranking {
         }
     }
 
-    /// The sums of the scores of plugins that look at a node alone, among these nodes, which all fit.
+    /// The single-node plugins' total scores, normalized over these nodes, which must all fit.
     pub(crate) fn totals(&self, nodes: &[NodeId]) -> Vec<i64> {
         self.grades.totals(nodes.iter().map(|id| self.verdicts[id.index()] - FITS))
     }
 }
 
-/// Where one of the wanted verdicts stands.
+/// The indexes at which one of the wanted verdicts occurs.
 fn places(verdicts: &[u16], wanted: Arc<[u16]>) -> impl Iterator<Item = usize> {
-    /// So many are compared at once, without a branch for each.
+    /// The number of entries that are compared at once, without a branch for each.
     const BLOCK: usize = 64;
     let holds = |block: &[u16], wanted: u16| block.iter().fold(false, |any, it| any | (*it == wanted));
     verdicts.chunks(BLOCK).enumerate().flat_map(move |(number, block)| {
@@ -280,7 +280,7 @@ fn places(verdicts: &[u16], wanted: Arc<[u16]>) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Runs PreFilter of the plugins of one reach: which nodes are left, if not all.
+/// Runs PreFilter for the plugins of one reach. Returns the remaining nodes, if they were narrowed.
 pub(crate) fn pre_filter(
     reach: Reach,
     state: &mut CycleState,

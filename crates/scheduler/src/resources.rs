@@ -41,7 +41,7 @@ impl Resources {
         }
     }
 
-    /// Whether it is more than the other in any resource.
+    /// Whether any amount is greater than the other's.
     pub fn exceeds(&self, other: &Resources) -> bool {
         self.milli_cpu > other.milli_cpu
             || self.memory > other.memory
@@ -49,7 +49,7 @@ impl Resources {
             || self.scalar.iter().any(|(name, amount)| *amount > other.get(name))
     }
 
-    /// Whether an amount is the most that can be counted, and so may stand for more.
+    /// Whether an amount is at the maximum value, and so may have been capped.
     pub fn is_saturated(&self) -> bool {
         [self.milli_cpu, self.memory, self.ephemeral_storage].contains(&i64::MAX)
             || self.scalar.iter().any(|(_, amount)| *amount == i64::MAX)

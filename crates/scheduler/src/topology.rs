@@ -1,17 +1,17 @@
-//! Which nodes belong together: the values of node labels as small numbers.
+//! Topology domains: maps node labels and their values to small integers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use crate::node::{Node, NodeId};
 
-/// A topology key that somebody has asked for, such as `topology.kubernetes.io/zone`.
+/// An interned topology key, such as `topology.kubernetes.io/zone`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopologyKey(u32);
 
-/// A value that nodes have for a topology key. Numbers are counted from 0 for each key, so that a vector of
-/// [`Topology::domains`] entries has a place for each. They stay what they are while a node has the value, and are then
-/// given out again: host names come and go for ever.
+/// An interned value of a topology key. Numbers start at 0 for each key, so they index a vector of
+/// [`Topology::domains`] entries. A number is stable while a node has the value, and is reused afterwards,
+/// because host names keep changing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Domain(pub u32);
 
@@ -21,17 +21,17 @@ impl Domain {
     }
 }
 
-/// So many keys are kept whether they are used or not.
+/// Up to this many keys are kept, whether they are used or not.
 const FEW: usize = 1024;
 
-/// The domains of all nodes, for the keys that were asked for.
+/// The domains of all nodes, for the requested keys.
 #[derive(Debug, Default)]
 pub struct Topology {
     keys: Vec<Key>,
     by_label: BTreeMap<Box<str>, TopologyKey>,
     /// Entries of `keys` that are not in use.
     free: Vec<TopologyKey>,
-    /// How many keys were left when some were last forgotten.
+    /// The number of keys after the last clean-up.
     kept: usize,
 }
 
@@ -103,12 +103,12 @@ impl Topology {
         key
     }
 
-    /// Whether it is time to look for keys that nobody uses: any pod can make some up.
+    /// Whether it is time to drop unused keys. Any pod can introduce new ones.
     pub(crate) fn is_crowded(&self) -> bool {
         self.by_label.len() > FEW.max(2 * self.kept)
     }
 
-    /// Forgets all other keys. Their numbers are given out again.
+    /// Drops all other keys. Their numbers are reused.
     pub(crate) fn keep(&mut self, used: &BTreeSet<TopologyKey>) {
         self.by_label.retain(|_, key| {
             let is_used = used.contains(&*key);

@@ -1,4 +1,4 @@
-//! Decisions without a server: for tests of plugins, for benchmarks, and for asking where a pod would go.
+//! Scheduling without an API server, for plugin tests, benchmarks, and checking where a pod would go.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::framework::{Enabled, Handle, Point, Profile, WaitingPods};
 use crate::node::NodeId;
 use crate::pod::{Interner, PodInfo};
 
-/// A cluster and a profile, filled by hand.
+/// A cluster that the caller populates, and a profile.
 pub struct Trial {
     pub cluster: Cluster,
     pub profile: Profile,
@@ -25,7 +25,7 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// An empty cluster whose pods these plugins decide about.
+    /// An empty cluster that is scheduled with these plugins.
     pub fn new(plugins: Vec<Enabled>) -> Trial {
         Trial {
             cluster: Cluster::default(),
@@ -35,10 +35,10 @@ impl Trial {
         }
     }
 
-    /// An empty cluster whose pods are decided about as the first profile of a configuration says.
+    /// An empty cluster that is scheduled with the first profile of a configuration.
     ///
     /// # Errors
-    /// When the profile names plugins that there are not, or gives one what it cannot read.
+    /// The profile names an unknown plugin, or gives a plugin invalid arguments.
     pub fn configured(config: &Config, handle: &Handle) -> Result<Trial, Unbuildable> {
         let mut trial = Trial::new(Vec::new());
         if let Some(profile) = config.completed().first() {
@@ -47,7 +47,7 @@ impl Trial {
         Ok(trial)
     }
 
-    /// A pod from its JSON, sharing what it can with earlier ones. Without a uid its name stands for one.
+    /// Parses and interns a pod. Its UID defaults to its name.
     pub fn pod(&self, mut object: Value) -> Arc<PodInfo> {
         let meta = &mut object["metadata"];
         if meta["uid"].is_null() {
@@ -79,13 +79,13 @@ impl Trial {
         }
     }
 
-    /// How much the scores of a plugin count.
+    /// A plugin's score weight.
     pub fn weight(&self, plugin: &str) -> i64 {
         let mut ranking = self.profile.slots(Point::Score);
         ranking.find(|(_, enabled)| enabled.plugin.name() == plugin).map_or(0, |(_, enabled)| enabled.weight)
     }
 
-    /// What every plugin that ranks gives each of these nodes, normalized and not yet weighted.
+    /// Each scoring plugin's scores for these nodes, normalized but not weighted.
     pub fn scores(&mut self, pod: &PodInfo, nodes: &[&str]) -> BTreeMap<&'static str, Vec<i64>> {
         let ids: Vec<NodeId> = nodes.iter().filter_map(|name| Some(self.cluster.find(name)?.id)).collect();
         let mut state = Default::default();
@@ -99,7 +99,7 @@ impl Trial {
     }
 }
 
-/// A handle to no server. Plugins see the objects that are put into the stores of its informers.
+/// A handle without a server. Plugins see the objects that are put into its informers' stores.
 pub fn handle() -> Handle {
     let client = Client::new(Arc::new(Nowhere), "trial");
     let clock: Arc<dyn Clock> = Arc::new(Start);
@@ -133,7 +133,7 @@ impl Transport for Nowhere {
     }
 }
 
-/// It is always 1970, and nothing is random.
+/// A stub clock and entropy source: the time is always 1970, and nothing is random.
 struct Start;
 
 impl Clock for Start {

@@ -1,4 +1,4 @@
-//! The arguments of plugins: what upstream's version of them has, and what it refuses.
+//! Plugin arguments: upstream's fields and their validation.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use tree::Value;
 
 use super::VERSION;
 
-/// Without version and kind, and without fields that say nothing.
+/// The arguments without `apiVersion`, `kind` and empty fields.
 pub(super) fn stripped(args: &Value) -> Value {
     match args {
         Value::Object(fields) => {
@@ -26,7 +26,7 @@ pub(super) fn stripped(args: &Value) -> Value {
     }
 }
 
-/// The same for what is inside, where `kind` is a field like others.
+/// Strips nested values, where `kind` is an ordinary field.
 fn within(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -130,7 +130,7 @@ struct DynamicResources {
     binding_timeout: Option<String>,
 }
 
-/// Finds what is wrong with the arguments of a plugin. Of plugins that take none, nobody looks at them.
+/// Validates the arguments of a plugin. They are ignored for plugins that take none.
 pub(super) fn validate(plugin: &str, args: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let head = |field: &str, wanted: &str| args.get(field).is_none_or(|given| given == wanted);
     let validate: fn(&Value, &Path<'_>, &mut ErrorList) -> Result<(), serde_json::Error> = match plugin {

@@ -1,10 +1,10 @@
-//! From what a profile says of its plugins to the plugins themselves, in their order at each point.
+//! Instantiates a profile's plugins and orders them at each extension point.
 
 use super::{Plugin, Plugins, Profile};
 use crate::framework::{self, Enabled, Handle, Point};
 use crate::plugins::{Build, DEFAULT};
 
-/// Why a profile has not got its plugins. The texts are upstream's.
+/// Why a profile's plugins cannot be instantiated. The messages are upstream's.
 #[derive(Debug, thiserror::Error)]
 pub enum Unbuildable {
     #[error("{point}Plugin {name:?} does not exist")]
@@ -23,7 +23,7 @@ pub enum Unbuildable {
     Bind { profile: String },
 }
 
-/// All plugins that are asked for, each made once.
+/// The requested plugins, each instantiated once.
 struct Made<'a> {
     profile: &'a Profile,
     handle: &'a Handle,
@@ -49,7 +49,7 @@ impl Made<'_> {
     }
 }
 
-/// Upstream's `NewFramework`, as far as it is about plugins.
+/// The plugin part of upstream's `NewFramework`.
 pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::Profile, Unbuildable> {
     let says = profile.plugins.clone().unwrap_or_default();
     let defaults = DEFAULT
@@ -91,7 +91,7 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
     Ok(arranged)
 }
 
-/// The plugins that are named for a point.
+/// The plugins that are enabled explicitly at an extension point.
 fn here(point: Point, says: &Plugins, made: &mut Made<'_>) -> Result<Vec<usize>, Unbuildable> {
     let mut all = Vec::new();
     for plugin in says.at(point).enabled() {
@@ -107,8 +107,9 @@ fn here(point: Point, says: &Plugins, made: &mut Made<'_>) -> Result<Vec<usize>,
     Ok(all)
 }
 
-/// With those that are on everywhere (upstream's `expandMultiPointPlugins`): first the ones that are named in both
-/// places, in the order that the point gives them; then the rest of those everywhere, then the rest of the point's.
+/// Merges in the `multiPoint` plugins (upstream's `expandMultiPointPlugins`). Plugins that are in both lists
+/// come first, in the extension point's order. The remaining `multiPoint` plugins follow, and then the rest
+/// of the point's own.
 fn expand(
     point: Point,
     here: Vec<usize>,

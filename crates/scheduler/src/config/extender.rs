@@ -1,4 +1,4 @@
-//! Extenders: other processes that have a say in where pods go, over HTTP.
+//! The configuration of extenders: external HTTP services that take part in scheduling.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use apimachinery::time::parse_duration;
 use kinds::core::resources::is_extended;
 use serde::{Deserialize, Deserializer};
 
-/// An extender; a verb that is empty is none of its business.
+/// An extender. An empty verb means that it does not implement that call.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Extender {
@@ -19,20 +19,20 @@ pub struct Extender {
     pub filter_verb: String,
     pub preempt_verb: String,
     pub prioritize_verb: String,
-    /// How much its scores count.
+    /// The weight of its scores.
     pub weight: i64,
     pub bind_verb: String,
     #[serde(rename = "enableHTTPS")]
     pub enable_https: bool,
     pub tls_config: Option<ExtenderTlsConfig>,
-    /// How long an answer may take; zero is 5 s.
+    /// The request timeout. Zero means 5 s.
     #[serde(deserialize_with = "duration")]
     pub http_timeout: Duration,
-    /// It knows the nodes: names are enough.
+    /// The extender caches nodes, so it is sent only their names.
     pub node_cache_capable: bool,
-    /// If there are any, it is asked only about pods that want one of these.
+    /// If this is not empty, the extender is called only for pods that request one of these resources.
     pub managed_resources: Vec<ExtenderManagedResource>,
-    /// Pods are scheduled even when it does not answer.
+    /// Pods are scheduled even if the extender fails.
     pub ignorable: bool,
 }
 
@@ -44,7 +44,8 @@ pub struct ExtenderManagedResource {
     pub ignored_by_scheduler: bool,
 }
 
-/// How the server proves itself, and the client. Data come before files.
+/// TLS settings for verifying the server and authenticating the client. Inline data takes precedence over
+/// files.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ExtenderTlsConfig {

@@ -1,4 +1,4 @@
-//! What a scheduler can be told: `KubeSchedulerConfiguration` without what is about leaders and clients.
+//! The scheduler's configuration: `KubeSchedulerConfiguration` without leader election and client settings.
 
 mod args;
 mod arrange;
@@ -23,10 +23,10 @@ pub(crate) use arrange::arrange;
 /// Defaults are upstream's.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// One for each scheduler name; none is the same as one that says nothing.
+    /// One profile per scheduler name. An empty list means one default profile.
     pub profiles: Vec<Profile>,
     pub extenders: Vec<Extender>,
-    /// For profiles that do not say it; 0 adapts to the size of the cluster.
+    /// The default for profiles that do not set it. 0 adapts to the size of the cluster.
     pub percentage_of_nodes_to_score: i32,
     pub pod_initial_backoff: Duration,
     pub pod_max_backoff: Duration,
@@ -44,7 +44,7 @@ impl Default for Config {
     }
 }
 
-/// How pods that ask for one scheduler name are scheduled.
+/// The scheduling configuration for pods with one scheduler name.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Profile {
@@ -64,10 +64,10 @@ pub struct PluginConfig {
     pub args: Value,
 }
 
-/// Plugins of earlier versions, which nobody can ask for any more.
+/// Plugins of earlier versions that can no longer be enabled.
 const REMOVED: [&str; 4] = ["AzureDiskLimits", "CinderLimits", "EBSLimits", "GCEPDLimits"];
 
-/// The plugin that extenders take work from.
+/// The plugin that ignores resources managed by extenders.
 const FIT: &str = "NodeResourcesFit";
 
 const VERSION: &str = "kubescheduler.config.k8s.io/v1";
@@ -127,7 +127,7 @@ fn validate_percentage(percentage: i32, path: &Path<'_>, errors: &mut ErrorList)
 }
 
 impl Config {
-    /// The profiles with all that they leave to others.
+    /// The profiles with defaults and extender settings filled in.
     pub(crate) fn completed(&self) -> Vec<Profile> {
         let mut profiles = self.profiles.clone();
         if profiles.is_empty() {
@@ -136,7 +136,7 @@ impl Config {
         if let [only] = profiles.as_mut_slice() {
             only.scheduler_name.get_or_insert_with(|| "default-scheduler".to_owned());
         }
-        // Resources that an extender looks after are not looked at here.
+        // The scheduler skips the extender-managed resources that are marked `ignoredByScheduler`.
         let managed = self.extenders.iter().flat_map(|extender| &extender.managed_resources);
         let ignored: Vec<&str> = managed
             .filter(|resource| resource.ignored_by_scheduler)
@@ -158,7 +158,7 @@ impl Config {
         profiles
     }
 
-    /// What upstream finds wrong with it.
+    /// Validates the configuration as upstream does.
     pub fn validate(&self) -> ErrorList {
         let mut errors = ErrorList::new();
         let profiles = self.completed();
@@ -173,7 +173,7 @@ impl Config {
                 let earlier = Path::new("profiles").index(earlier).child("schedulerName").text();
                 errors.push(Error::duplicate(&path.child("schedulerName"), earlier));
             }
-            // There is one queue for all.
+            // All profiles share one queue.
             if sorting(profile) != sorting(&profiles[0]) {
                 let path = path.child("plugins.queueSort");
                 errors.push(Error::invalid(&path, name, "must be the same for all profiles"));

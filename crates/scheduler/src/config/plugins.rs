@@ -1,10 +1,10 @@
-//! Which plugins a profile has at which point, as the configuration file says it.
+//! The `plugins` section of a profile: which plugins are enabled at each extension point.
 
 use serde::Deserialize;
 
 use crate::framework::Point;
 
-/// What a profile says of its plugins; where it says nothing, the default ones are on.
+/// A profile's plugin settings. The default plugins apply wherever it sets nothing.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Plugins {
@@ -20,9 +20,9 @@ pub struct Plugins {
     pub pre_bind: PluginSet,
     pub bind: PluginSet,
     pub post_bind: PluginSet,
-    /// For every point at which a plugin takes part.
+    /// Applies to every extension point that a plugin implements.
     pub multi_point: PluginSet,
-    /// For groups of pods, which are not built: a plugin here does not exist.
+    /// For pod groups, which are not supported. Any plugin named here is reported as not existing.
     pub placement_generate: PluginSet,
     pub placement_score: PluginSet,
 }
@@ -38,7 +38,7 @@ pub struct PluginSet {
 #[serde(deny_unknown_fields)]
 pub struct Plugin {
     pub name: String,
-    /// For scores; none is the same as 1.
+    /// The score weight, which defaults to 1.
     #[serde(default)]
     pub weight: Option<i32>,
 }
@@ -48,18 +48,18 @@ impl PluginSet {
         self.enabled.as_deref().unwrap_or_default()
     }
 
-    /// Whether a plugin that is on by default, or at every point, is off here.
+    /// Whether a default or `multiPoint` plugin is disabled here.
     pub fn disables(&self, name: &str) -> bool {
         self.disabled.iter().flatten().any(|plugin| plugin.name == name || plugin.name == "*")
     }
 
-    /// The default plugins with these changes: those that are named again keep their place and get a new weight, others
-    /// come after them (upstream's `mergePluginSet`).
+    /// Applies these changes to the default plugins (upstream's `mergePluginSet`). A default plugin that is
+    /// named again keeps its position and gets the new weight. Others are appended.
     pub(super) fn merged_into(&self, defaults: Vec<Plugin>) -> Vec<Plugin> {
         let mut rest: Vec<Option<&Plugin>> = self.enabled().iter().map(Some).collect();
         let mut all: Vec<Plugin> = Vec::new();
         for plugin in defaults.into_iter().filter(|plugin| !self.disables(&plugin.name)) {
-            // The last one of a name; others are left over, and found to be there twice.
+            // Take the last entry with this name. Any others remain, and are later reported as duplicates.
             let again = rest.iter_mut().rev().find(|other| other.is_some_and(|it| it.name == plugin.name));
             all.push(again.and_then(Option::take).cloned().unwrap_or(plugin));
         }
@@ -69,7 +69,7 @@ impl PluginSet {
 }
 
 impl Plugins {
-    /// What is said of each point, with the field's name, in the order of [`Point`].
+    /// Each extension point's field name and settings, in the order of [`Point`].
     pub(super) fn points(&self) -> [(&'static str, &PluginSet); 12] {
         [
             ("preEnqueue", &self.pre_enqueue),

@@ -8,7 +8,7 @@ fn profile(plugins: &Value) -> Profile {
     tree::from_value(json!({"schedulerName": "s", "plugins": plugins})).unwrap()
 }
 
-/// The plugins at a point, with their weights where they score; or why there is no profile.
+/// The plugins at an extension point, with their score weights, or else the profile's error.
 fn arranged(plugins: &Value, point: Point) -> String {
     let profile: framework::Profile = match arrange(&profile(plugins), &handle()) {
         Ok(profile) => profile,
@@ -34,14 +34,14 @@ fn plugins_of_a_profile() {
     check(json!({}), Point::Score, scores);
     check(json!({"score": off(&["*"])}), Point::Score, "");
     check(json!({"score": off(&["*"])}), Point::Bind, "DefaultBinder");
-    // Another weight leaves the order; what is named for the point comes first.
+    // Changing a weight keeps the order. Plugins named for the extension point come first.
     let weight = |weight: i32| json!({"enabled": [{"name": "ImageLocality", "weight": weight}]});
     check(json!({"multiPoint": weight(7)}), Point::Score, &scores.replace("Locality:1", "Locality:7"));
     let first = format!("ImageLocality:7 {}", scores.trim_end_matches(" ImageLocality:1"));
     check(json!({"score": weight(7)}), Point::Score, &first);
     let both = json!({"score": weight(7), "multiPoint": weight(5)});
     check(both, Point::Score, &first);
-    // Everything off, and some of it on again.
+    // Disable everything, then enable some plugins again.
     let few = |more: Value| {
         let mut plugins = json!({"multiPoint": {"disabled": named(&["*"]),
             "enabled": named(&["PrioritySort", "NodeName", "NodePorts", "DefaultBinder"])}});
@@ -57,7 +57,7 @@ fn plugins_of_a_profile() {
     );
     let alone = json!({"enabled": named(&["NodeUnschedulable"]), "disabled": named(&["*"])});
     check(few(json!({"filter": alone})), Point::Filter, "NodeUnschedulable");
-    // What cannot be.
+    // Invalid configurations.
     check(json!({"filter": on(&["Foo"])}), Point::Filter, "FilterPlugin \"Foo\" does not exist");
     check(json!({"multiPoint": on(&["Foo"])}), Point::Filter, "PreFilterPlugin \"Foo\" does not exist");
     check(
@@ -208,7 +208,7 @@ fn arguments() {
     check("NodeAffinity", added("Is"), &["Unsupported value: \"Is\""]);
 }
 
-/// Arguments reach their plugin, and resources of extenders are not its business.
+/// Arguments reach their plugin, which ignores extender-managed resources.
 #[test]
 fn completion() {
     let gpu = json!({"name": "example.com/gpu", "ignoredByScheduler": true});

@@ -1,4 +1,4 @@
-//! Extenders at work: what they are asked, and what their answers mean (upstream's `HTTPExtender`).
+//! The HTTP client for scheduler extenders (upstream's `HTTPExtender`).
 
 mod preempt;
 #[cfg(test)]
@@ -20,13 +20,13 @@ use crate::config::{self, ExtenderTlsConfig};
 use crate::framework::Rejection;
 use crate::pod::PodInfo;
 
-/// What refusals by extenders are filed under, in place of a plugin's name.
+/// The name that stands in for a plugin's name in rejections by extenders.
 pub(crate) const NAME: &str = "Extender";
 
-/// Scores of extenders go up to this.
+/// The maximum score of an extender.
 const MAX_PRIORITY: i64 = 10;
 
-/// All of them, those last that may be ignored. Cheap to clone.
+/// All extenders, with the ignorable ones last. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Extenders {
     all: Arc<[Extender]>,
@@ -35,19 +35,19 @@ pub struct Extenders {
 struct Extender {
     config: config::Extender,
     client: Client,
-    /// The API server's, for whole objects.
+    /// The API server client, for reading complete objects.
     api: Client,
-    /// For those that do not know the nodes.
+    /// Complete Node objects, for extenders that do not cache nodes.
     nodes: Option<Informer<Node>>,
 }
 
-/// The nodes that extenders have left over.
+/// The nodes that passed the extenders' filters.
 pub(crate) struct Filtered {
     pub nodes: Vec<Arc<str>>,
     pub refused: Vec<(Arc<str>, Rejection)>,
 }
 
-/// A field of an answer. Upstream's types have no names for their fields, and Go does not look at the case.
+/// Looks up a response field, ignoring case as Go does. Upstream's types have no JSON tags.
 fn field<'a>(answer: &'a Value, name: &str) -> &'a Value {
     let mut fields = answer.as_object().into_iter().flatten();
     fields.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)
@@ -117,10 +117,11 @@ impl Extender {
             serde_json::from_slice(&body.to_bytes()).map_err(|error| error.to_string())
         };
         let answer = tokio::time::timeout(longest.unwrap_or(Duration::from_secs(5)), answer).await;
-        answer.unwrap_or_else(|_| Err(format!("no answer from {} in time", self.config.url_prefix)))
+        answer
+            .unwrap_or_else(|_| Err(format!("the request to extender {} timed out", self.config.url_prefix)))
     }
 
-    /// Pod and nodes as filter and prioritize get them.
+    /// The request body for the filter and prioritize calls.
     fn args(&self, pod: &Pod, names: &[Arc<str>]) -> Value {
         match &self.nodes {
             None => {
@@ -159,7 +160,7 @@ impl Extender {
         for (name, why) in failed("FailedNodes") {
             refused.insert(name, Rejection::unschedulable(NAME, why.as_str().unwrap_or_default().to_owned()));
         }
-        // A node may be in both.
+        // A node may be in both lists.
         for (name, why) in failed("FailedAndUnresolvableNodes") {
             refused.insert(name, Rejection::unresolvable(NAME, why.as_str().unwrap_or_default().to_owned()));
         }
@@ -167,7 +168,7 @@ impl Extender {
         Ok(Filtered { nodes: nodes?, refused })
     }
 
-    /// Weighted scores by the names of nodes.
+    /// Weighted scores by node name.
     async fn prioritize(&self, pod: &Pod, names: &[Arc<str>]) -> Result<BTreeMap<String, i64>, String> {
         let answer = self.send(&self.config.prioritize_verb, &self.args(pod, names)).await?;
         let factor = self.config.weight * (crate::framework::MAX_NODE_SCORE / MAX_PRIORITY);
@@ -181,7 +182,7 @@ impl Extender {
 
 impl Extenders {
     /// # Errors
-    /// When a URL or a certificate does not read.
+    /// A URL or a certificate is invalid.
     pub(crate) fn new(
         configs: &[config::Extender],
         informers: &SharedInformers,
@@ -208,7 +209,7 @@ impl Extenders {
         self.all.iter().filter(has_verb).filter(move |extender| extender.is_interested(pod))
     }
 
-    /// Whether the pod's node is not for the scheduler alone to find.
+    /// Whether an extender takes part in choosing the pod's node.
     pub(crate) fn decide_about(&self, pod: &PodInfo) -> bool {
         !self.all.is_empty()
             && (self.interested(pod, |config| &config.filter_verb).next().is_some()
@@ -216,10 +217,10 @@ impl Extenders {
                 || self.interested(pod, |config| &config.preempt_verb).next().is_some())
     }
 
-    /// The pod with all its fields.
+    /// Reads the complete pod from the API server.
     ///
     /// # Errors
-    /// When the API does not have it.
+    /// The pod cannot be read.
     pub(crate) async fn whole(&self, pod: &PodInfo) -> Result<Pod, Rejection> {
         let gone = || Rejection::error("", "there are no extenders");
         let api = &self.all.first().ok_or_else(gone)?.api;
@@ -227,10 +228,10 @@ impl Extenders {
         pod.map_err(|error| Rejection::error("", error.to_string()))
     }
 
-    /// One after another takes nodes out.
+    /// Runs each extender's filter in turn.
     ///
     /// # Errors
-    /// When one fails that may not be ignored.
+    /// An extender that is not ignorable fails.
     pub(crate) async fn filter(
         &self,
         pod: &PodInfo,
@@ -248,7 +249,10 @@ impl Extenders {
                     left.refused.extend(filtered.refused);
                 }
                 Err(error) if extender.config.ignorable => {
-                    tracing::info!(extender = extender.config.url_prefix, "going on without it: {error}");
+                    tracing::info!(
+                        extender = extender.config.url_prefix,
+                        "skipping an ignorable extender that failed: {error}"
+                    );
                 }
                 Err(error) => return Err(Rejection::error("", error)),
             }
@@ -256,7 +260,7 @@ impl Extenders {
         Ok(left)
     }
 
-    /// What all of them together give each node; who fails gives nothing.
+    /// The sum of the extenders' scores for each node. An extender that fails contributes nothing.
     pub(crate) async fn prioritize(&self, pod: &PodInfo, whole: &Pod, nodes: &[Arc<str>]) -> Vec<i64> {
         let asked = self.interested(pod, |config| &config.prioritize_verb);
         let answers =
@@ -268,13 +272,13 @@ impl Extenders {
                     let given = nodes.iter().map(|node| given.get(&**node).copied().unwrap_or(0));
                     scores.iter_mut().zip(given).for_each(|(score, given)| *score += given);
                 }
-                Err(error) => tracing::debug!("an extender gives no scores: {error}"),
+                Err(error) => tracing::debug!("an extender failed to score nodes: {error}"),
             }
         }
         scores
     }
 
-    /// Has an extender bind the pod; `None` when none does that.
+    /// Binds the pod through an extender. `None` if no extender binds it.
     pub(crate) async fn bind(&self, pod: &PodInfo, node: &str) -> Option<Result<(), Rejection>> {
         for extender in self.interested(pod, |config| &config.bind_verb) {
             let args = json!({"PodName": pod.name(), "PodNamespace": pod.namespace(),
@@ -286,7 +290,10 @@ impl Extenders {
             });
             match bound {
                 Err(error) if extender.config.ignorable => {
-                    tracing::info!(extender = extender.config.url_prefix, "going on without it: {error}");
+                    tracing::info!(
+                        extender = extender.config.url_prefix,
+                        "skipping an ignorable extender that failed: {error}"
+                    );
                 }
                 bound => return Some(bound.map_err(|error| Rejection::error("", error))),
             }

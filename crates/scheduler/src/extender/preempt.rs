@@ -1,4 +1,4 @@
-//! Extenders and preemption: they see whom a pod would push aside, and may spare some.
+//! The extenders' part in preemption: they see the proposed victims, and may spare some.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,21 +10,22 @@ use tree::{Value, json};
 use super::{Extender, Extenders, field};
 use crate::pod::PodInfo;
 
-/// A node where others could make room.
+/// A node where preemption could make the pod fit.
 #[derive(Clone)]
 pub(crate) struct Candidate {
     pub node: Arc<str>,
-    /// All pods there.
+    /// All pods on the node.
     pub pods: Vec<Arc<PodInfo>>,
     pub victims: Vec<Arc<PodInfo>>,
     /// How many of the victims a disruption budget protects.
     pub violations: usize,
-    /// Less important pods that this node is being made free for.
+    /// Lower-priority pods that are nominated for this node.
     pub waiting: Vec<Arc<PodInfo>>,
 }
 
 impl Extender {
-    /// What it is asked. A failure is the API server's, and no reason to go on without the extender.
+    /// Builds the request body. An error here comes from the API server, so it is no reason to skip the
+    /// extender.
     pub(super) async fn preemption_args(
         &self,
         whole: &Pod,
@@ -34,7 +35,7 @@ impl Extender {
             let (client, pod) = (self.api.clone(), pod.clone());
             async move {
                 match client.get::<Pod>(pod.namespace(), pod.name()).await {
-                    // It has just ended, and still counts until the cache knows.
+                    // The pod was just deleted, and still counts until the cache sees that.
                     Err(error) if error.is_not_found() => Ok(
                         json!({"metadata": {"namespace": pod.namespace(), "name": pod.name(), "uid": pod.meta.uid}}),
                     ),
@@ -95,15 +96,15 @@ impl Extender {
 }
 
 impl Extenders {
-    /// Whether one wants to see whom the pod would push aside.
+    /// Whether an extender takes part in preemption for this pod.
     pub(crate) fn preempt_for(&self, pod: &PodInfo) -> bool {
         self.interested(pod, |config| &config.preempt_verb).next().is_some()
     }
 
-    /// The candidates that they leave.
+    /// The candidates that the extenders accept.
     ///
     /// # Errors
-    /// When one fails that may not be ignored.
+    /// An extender that is not ignorable fails.
     pub(crate) async fn preempt(
         &self,
         pod: &PodInfo,
@@ -118,7 +119,10 @@ impl Extenders {
             match extender.preempt(&args, &candidates).await {
                 Ok(left) => candidates = left,
                 Err(error) if extender.config.ignorable => {
-                    tracing::info!(extender = extender.config.url_prefix, "going on without it: {error}");
+                    tracing::info!(
+                        extender = extender.config.url_prefix,
+                        "skipping an ignorable extender that failed: {error}"
+                    );
                 }
                 Err(error) => return Err(error),
             }

@@ -7,7 +7,7 @@ use super::*;
 use crate::framework::Handle;
 use crate::trial::{Trial, handle};
 
-/// Answers every request the same, and keeps what it is sent.
+/// Returns the same response to every request, and records the requests.
 pub(crate) struct Answers {
     answer: Value,
     code: u16,
@@ -27,7 +27,7 @@ impl Transport for Answers {
     }
 }
 
-/// Extenders with all verbs that answer so, and what they are asked.
+/// Extenders with all verbs and these responses, and their recorded requests.
 pub(crate) fn extenders(handle: &Handle, each: &[(Value, Value)]) -> (Extenders, Vec<Arc<Answers>>) {
     for name in ["a", "b", "c"] {
         let node = json!({"metadata": {"name": name, "labels": {"whole": "yes"}}});
@@ -79,19 +79,19 @@ async fn filtering() {
     let strange =
         "extender \"http://x\" claims a filtered node \"d\" which is not found in the input node list";
     check(&[(none(), names(&["d"]))], strange).await;
-    // Go does not look at the case of fields.
+    // Go ignores the case of field names.
     let refused = json!({"nodenames": ["a"], "failedNodes": {"b": "full", "c": "full"},
                          "failedAndUnresolvableNodes": {"c": "no disk"}});
     check(&[(none(), refused)], "a, b: Unschedulable full, c: Unresolvable no disk").await;
-    // Nodes that are not known by name come whole.
+    // Without a node cache, complete Node objects are exchanged.
     let whole = json!({"Nodes": {"items": [{"metadata": {"name": "b"}}]}});
     check(&[(json!({"nodeCacheCapable": false}), whole)], "b").await;
-    // Errors count unless they may be ignored.
+    // Errors count unless the extender is ignorable.
     check(&[(none(), json!({"Error": "broken"}))], "broken").await;
     check(&[(json!({"ignorable": true}), json!({"Error": "broken"}))], "a b c").await;
     let code = "failed filter with extender at URL http://x/filter, code 500";
     check(&[(none(), json!({"code": 500}))], code).await;
-    // Only pods that want what it manages.
+    // It is called only for pods that request a resource that it manages.
     let managed = |name: &str| json!({"managedResources": [{"name": name}]});
     check(&[(managed("example.com/gpu"), names(&["a"]))], "a").await;
     check(&[(managed("example.com/fpga"), names(&["a"]))], "a b c").await;
@@ -186,9 +186,9 @@ async fn preemption() {
     let unknown =
         "extender: http://x claims to preempt pod (UID: x) on node: a, but the pod is not found on that node";
     check(json!({}), json!({"a": one("x")}), Err(unknown)).await;
-    let nobody = json!({"a": {"Pods": []}, "b": one("w")});
-    check(json!({}), nobody.clone(), Err("expected at least one victim pod on node \"a\"")).await;
-    check(json!({"ignorable": true}), nobody, Ok("b:w:0")).await;
+    let no_victims = json!({"a": {"Pods": []}, "b": one("w")});
+    check(json!({}), no_victims.clone(), Err("expected at least one victim pod on node \"a\"")).await;
+    check(json!({"ignorable": true}), no_victims, Ok("b:w:0")).await;
 
     // A victim that has gone meanwhile is no failure.
     for (code, reason, expect) in [(404, "NotFound", Some(json!("v"))), (403, "Forbidden", None)] {

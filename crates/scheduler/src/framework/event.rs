@@ -1,4 +1,4 @@
-//! What happens in the cluster, as far as pods that did not fit may care.
+//! Cluster events that may make unschedulable pods schedulable.
 
 use std::any::Any;
 use std::ops::BitOr;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use crate::pod::PodInfo;
 
-/// What an event is about.
+/// The resource that an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Resource {
-    /// Any pod; what plugins ask for.
+    /// Any pod. Plugins register for this.
     Pod,
-    /// A pod that has a node; only what happens.
+    /// A pod that has a node. Used only in emitted events.
     AssignedPod,
-    /// A pod that has none; only what happens.
+    /// A pod that has no node. Used only in emitted events.
     UnscheduledPod,
     Node,
     PersistentVolume,
@@ -30,7 +30,7 @@ pub enum Resource {
     Any,
 }
 
-/// What was done to it. Several can be joined with `|`.
+/// The kind of change. Several can be combined with `|`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Action(u32);
 
@@ -39,7 +39,7 @@ impl Action {
     pub const DELETE: Action = Action(1 << 1);
     pub const UPDATE_NODE_ALLOCATABLE: Action = Action(1 << 2);
     pub const UPDATE_NODE_LABEL: Action = Action(1 << 3);
-    /// Also when a node is not cordoned any more.
+    /// Also emitted when a node is uncordoned.
     pub const UPDATE_NODE_TAINT: Action = Action(1 << 4);
     pub const UPDATE_NODE_CONDITION: Action = Action(1 << 5);
     pub const UPDATE_NODE_ANNOTATION: Action = Action(1 << 6);
@@ -96,7 +96,7 @@ impl ClusterEvent {
         ClusterEvent { resource, action }
     }
 
-    /// As metrics name it.
+    /// The event's metric label.
     pub fn label(self) -> String {
         let resource = match self.resource {
             Resource::UnscheduledPod => "UnschedulablePod".to_owned(),
@@ -116,7 +116,7 @@ impl ClusterEvent {
         format!("{resource}{}", known.map(|(_, name)| *name).unwrap_or_default())
     }
 
-    /// Whether somebody who asked for `self` is to hear of `incoming` (upstream's `MatchClusterEvents`).
+    /// Whether a registration for `self` matches `incoming` (upstream's `MatchClusterEvents`).
     pub fn covers(self, incoming: ClusterEvent) -> bool {
         let pod = matches!(incoming.resource, Resource::AssignedPod | Resource::UnscheduledPod);
         self == ClusterEvent::ANY

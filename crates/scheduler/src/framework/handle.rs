@@ -1,4 +1,5 @@
-//! What plugins get to do their work with.
+//! The handle through which plugins reach the client, informers and shared state (upstream's
+//! `framework.Handle`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,31 +16,31 @@ use crate::extender::Extenders;
 use crate::plugins::dynamic_resources::{Claims, Offered};
 use crate::pod::{PodInfo, Uid};
 
-/// Given to every plugin when it is made. Cheap to clone.
+/// Passed to every plugin when it is created. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub client: Client,
-    /// For kinds other than pods and nodes: a plugin asks for them when it is made, and they are synced before the first
-    /// pod is decided about.
+    /// Informers for kinds other than pods and nodes. A plugin requests them when it is created, and they are
+    /// synced before the first pod is scheduled.
     pub informers: SharedInformers,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub recorder: Recorder,
     pub waiting: WaitingPods,
     pub extenders: Extenders,
-    /// Kept up to date as long as some plugin wants to hear of DeviceClasses.
+    /// Kept up to date only if some plugin registers for DeviceClass events.
     pub device_classes: DeviceClasses,
-    /// Which devices are in use or promised, once a plugin has asked.
+    /// The allocated and assumed devices. Initialized on first use.
     pub(crate) claims: Arc<OnceLock<Arc<Claims>>>,
-    /// Which devices there are, likewise.
+    /// The published devices. Initialized on first use.
     pub(crate) offered: Arc<OnceLock<Arc<Offered>>>,
 }
 
-/// How long to wait before asking again a server that does not answer.
+/// The delay before retrying a request that got no response.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether a request may have done what it asked for all the same: it has no answer, or one that the server gives when
-/// it does not know.
+/// Whether a failed request may still have taken effect: there was no response, or the server itself does not
+/// know.
 pub(crate) fn is_open(error: &client::Error) -> bool {
     matches!(error.code(), 0 | 500..)
 }
@@ -50,7 +51,8 @@ pub(crate) fn may_pass(error: &client::Error) -> bool {
 }
 
 impl Handle {
-    /// Reads an object, and tries again as long as there is no answer: for whoever must know how a write has ended.
+    /// Reads an object, retrying until the server responds. For callers that must know the outcome of a
+    /// write.
     pub(crate) async fn read<K: Kind>(&self, key: &Key) -> client::Result<K> {
         loop {
             let read = self.client.get(&key.namespace, &key.name).await;
@@ -62,7 +64,7 @@ impl Handle {
     }
 }
 
-/// Pods that have a node, and whose binding waits for plugins to allow it or to prepare it. Cheap to clone.
+/// Pods that have a node but wait at Permit or PreBind. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct WaitingPods {
     pods: Arc<Mutex<BTreeMap<Uid, Waiting>>>,
@@ -84,7 +86,7 @@ impl WaitingPods {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The pod waits until all these plugins allow it or one refuses.
+    /// Makes the pod wait until all these plugins allow it or one rejects it.
     pub(crate) fn add(
         &self,
         pod: Arc<PodInfo>,
@@ -99,7 +101,7 @@ impl WaitingPods {
         receiver
     }
 
-    /// The scheduler ends: nothing waits any more.
+    /// Ends all waits, because the scheduler is stopping.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         for pod in self.list() {
@@ -116,7 +118,7 @@ impl WaitingPods {
         self.pods().get(&pod).is_some_and(|waiting| waiting.plugins.contains(plugin))
     }
 
-    /// The plugin has nothing against it any more.
+    /// Records that this plugin allows the pod.
     pub fn allow(&self, pod: Uid, plugin: &'static str) {
         let mut pods = self.pods();
         let Some(waiting) = pods.get_mut(&pod) else { return };
@@ -124,12 +126,12 @@ impl WaitingPods {
         if waiting.plugins.is_empty()
             && let Some(waiting) = pods.remove(&pod)
         {
-            // Nobody listens when the pod has just given up.
+            // The receiver is gone if the pod has just given up.
             drop(waiting.answer.send(Ok(())));
         }
     }
 
-    /// The pod loses its node. False when it does not wait.
+    /// Rejects a waiting pod, which loses its node. Returns false if it is not waiting.
     pub fn reject(&self, pod: Uid, rejection: Rejection) -> bool {
         let waiting = self.pods().remove(&pod);
         waiting.is_some_and(|waiting| waiting.answer.send(Err(rejection)).is_ok())

@@ -1,6 +1,6 @@
-//! The framework: the points at which plugins take part (KEP-624), and what they are given there.
+//! The scheduling framework (KEP-624): the extension points, and the types that plugins use there.
 //!
-//! Everything up to Permit is synchronous and sees the cluster as it is at that moment; binding is asynchronous.
+//! Everything up to Permit is synchronous and sees the current state of the cluster. Binding is asynchronous.
 
 mod event;
 mod handle;
@@ -45,7 +45,7 @@ pub enum Point {
 }
 
 impl Point {
-    /// In order.
+    /// All extension points, in order.
     pub const ALL: [Point; 12] = [
         Point::PreEnqueue,
         Point::QueueSort,
@@ -62,13 +62,13 @@ impl Point {
     ];
 }
 
-/// What a plugin looks at when it judges a node for a pod: this decides how long its answers hold.
+/// What a plugin reads when it filters or scores a node. This determines how long its results can be cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Of the pod only its [`crate::pod::Template`], of the cluster only the node with its pods. Answers are kept for
-    /// all pods of the template until the node changes, so that most are never asked for again.
+    /// Only the pod's [`crate::pod::Template`], and the node with its pods. Results are cached for all pods
+    /// of the template until the node changes, so most are never recomputed.
     Node,
-    /// Anything. Such a plugin is asked for every pod anew, unless it answers [`PreFilter::Skip`] and is not
+    /// Anything. The plugin runs again for every pod, unless it returns [`PreFilter::Skip`] and is not
     /// [`Plugin::interested`].
     Cluster,
 }
@@ -76,20 +76,20 @@ pub enum Reach {
 /// The outcome of PreFilter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreFilter {
-    /// The plugin has nothing against any node; its Filter is not called for this pod.
+    /// The plugin accepts every node, so its Filter is not called for this pod.
     Skip,
-    /// Any node may do.
+    /// Filter runs on all nodes.
     All,
-    /// Only these come into question.
+    /// Only these nodes are candidates.
     Only(Vec<NodeId>),
 }
 
-/// How the scores of all nodes are brought to 0..=[`MAX_NODE_SCORE`].
+/// How the scores of all nodes are normalized to 0..=[`MAX_NODE_SCORE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Normalization {
-    /// They are already.
+    /// The scores are already in range.
     None,
-    /// The highest becomes the best, the others in proportion; reversed, the lowest is best (upstream's
+    /// Scores are scaled relative to the highest. With `reverse`, the lowest is best (upstream's
     /// `helper.DefaultNormalizeScore`).
     Highest { reverse: bool },
     /// [`Plugin::normalize`] does it.
@@ -100,51 +100,52 @@ pub enum Normalization {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permit {
     Allow,
-    /// Until [`WaitingPods`] is told, at most for so long.
+    /// Wait until [`WaitingPods`] allows or rejects the pod, with this timeout.
     Wait(Duration),
 }
 
 /// A step of binding.
 pub type Step = BoxFuture<'static, Result<(), Rejection>>;
 
-/// What remains to be done with the API when a pod does not go to its node.
+/// The API calls that undo a reservation when a pod is not bound.
 pub type Undo = BoxFuture<'static, ()>;
 
-/// What PostFilter finds: a pod that no node takes.
+/// The input of PostFilter: a pod that fits no node.
 pub struct Unfit<'a> {
     pub state: &'a CycleState,
     pub pod: &'a Arc<PodInfo>,
     pub cluster: &'a Cluster,
-    /// Which node refused it, and why.
+    /// Which nodes rejected it, and why.
     pub diagnosis: &'a Diagnosis,
-    /// To try nodes out: [`Profile::filter`].
+    /// For simulating changes to nodes with [`Profile::filter`].
     pub profile: &'a Profile,
 }
 
-/// What PostFilter did about it.
+/// The result of PostFilter.
 #[derive(Default)]
 pub struct PostFilter {
-    /// The node that is being made free for the pod; an empty name takes an earlier nomination back.
+    /// The node that is nominated for the pod. An empty name clears an earlier nomination.
     pub nominated: Option<Box<str>>,
-    /// Goes to the end of the pod's message.
+    /// Appended to the pod's scheduling message.
     pub message: String,
-    /// What remains to be done with the API; it runs by itself. When it answers false, the pod is tried again at once.
+    /// The remaining API calls, which run in the background. If they return false, the pod is tried again
+    /// without waiting for an event.
     pub work: Option<BoxFuture<'static, bool>>,
-    /// The answer, when others must be asked for it first: it then counts instead of this one. Only for pods that
-    /// extenders have a say in.
+    /// A deferred result that replaces this one, if extenders must be called first. Only for pods that
+    /// extenders handle.
     pub later: Option<BoxFuture<'static, PostFilter>>,
-    /// Something went wrong: no other plugin is asked.
+    /// An error occurred, so no further plugin runs.
     pub last: bool,
 }
 
 impl PostFilter {
-    /// Whether a node is being made free.
+    /// Whether a node was nominated.
     pub(crate) fn has_nominated(&self) -> bool {
         self.nominated.as_ref().is_some_and(|node| !node.is_empty())
     }
 
-    /// With what the next one did: its nomination counts, and the work of both. Why others could not help is said only
-    /// when nobody could.
+    /// Merges the next plugin's result: its nomination wins, and the work of both runs. Earlier plugins'
+    /// messages are kept only if no plugin could help.
     pub(crate) fn then(self, next: PostFilter) -> PostFilter {
         let alone = self.message.is_empty() || next.has_nominated() || next.last;
         let message = match (alone, next.message.is_empty()) {
@@ -163,22 +164,22 @@ impl PostFilter {
     }
 }
 
-/// A plugin of the scheduling framework. It is called at the points that it names, and every method has the answer of
-/// a plugin that does not care.
+/// A plugin of the scheduling framework. It is called at the extension points that it names, and every method
+/// defaults to doing nothing.
 ///
-/// Plugins are shared by the pods that are in work at the same time; what one pod's cycle needs later goes into its
-/// [`CycleState`], what all need into a field of [`Cluster`].
+/// All pods that are being scheduled share the same plugin instances. State for one pod's cycle goes into its
+/// [`CycleState`], and state for all pods into a field of [`Cluster`].
 pub trait Plugin: Send + Sync {
     fn name(&self) -> &'static str;
 
-    /// The extension points at which it takes part.
+    /// The extension points that it implements.
     fn points(&self) -> &'static [Point];
 
     fn reach(&self) -> Reach {
         Reach::Cluster
     }
 
-    /// The events that can make a pod schedulable which this plugin has refused.
+    /// The events that can make a pod schedulable after this plugin has rejected it.
     fn events(&self) -> Vec<ClusterEvent> {
         vec![ClusterEvent::ANY]
     }
@@ -193,12 +194,13 @@ pub trait Plugin: Send + Sync {
         Ok(())
     }
 
-    /// Pods with the least key come first; `queued` is when the pod came into the queue.
+    /// Pods with the smallest key come first. `queued` is when the pod entered the queue.
     fn sort_key(&self, _pod: &PodInfo, queued: Duration) -> (i64, Duration) {
         (0, queued)
     }
 
-    /// Looks at the pod once before the nodes. What it counts over many nodes, the cluster can begin to keep here.
+    /// Runs once per pod, before Filter. The plugin can register counts over many nodes with the cluster
+    /// here.
     fn pre_filter(
         &self,
         _state: &mut CycleState,
@@ -208,13 +210,15 @@ pub trait Plugin: Send + Sync {
         Ok(PreFilter::All)
     }
 
-    /// The state as if `other` were on the node too (PreFilter's extension AddPod). `node` has it already.
+    /// Updates the state as if `other` were on the node too (PreFilter's extension AddPod). `node` already
+    /// includes it.
     fn add_pod(&self, _state: &mut CycleState, _pod: &PodInfo, _other: &PodInfo, _node: &NodeInfo) {}
 
-    /// The state as if `other` had gone from the node (PreFilter's extension RemovePod). `node` is without it already.
+    /// Updates the state as if `other` had left the node (PreFilter's extension RemovePod). `node` already
+    /// excludes it.
     fn remove_pod(&self, _state: &mut CycleState, _pod: &PodInfo, _other: &PodInfo, _node: &NodeInfo) {}
 
-    /// Whether the node can take the pod. `node` may be a changed copy of what the cluster has under its id.
+    /// Whether the pod fits the node. `node` may be a modified copy of the cluster's node with that ID.
     fn filter(
         &self,
         _state: &CycleState,
@@ -225,19 +229,19 @@ pub trait Plugin: Send + Sync {
         Ok(())
     }
 
-    /// Looks for a way to make room for a pod that no node takes. The first plugin that nominates a node is the last to
-    /// be asked.
+    /// Tries to make a pod schedulable that fits no node. No further plugin runs after one has nominated a
+    /// node.
     fn post_filter(&self, _unfit: &Unfit<'_>) -> PostFilter {
         PostFilter::default()
     }
 
-    /// Whether the plugin will rank nodes for this pod. For plugins that look at the whole cluster: when none is
-    /// interested, the best node is known without going through all.
+    /// Whether a cluster-wide plugin will score nodes for this pod. If none will, the best node comes from
+    /// the cache without visiting all nodes.
     fn interested(&self, _pod: &PodInfo, _cluster: &mut Cluster) -> bool {
         true
     }
 
-    /// Looks at the nodes that can take the pod, before they are ranked; false when the plugin does not rank them.
+    /// Runs once on the feasible nodes, before Score. Returns false to skip scoring.
     fn pre_score(
         &self,
         _state: &mut CycleState,
@@ -248,13 +252,13 @@ pub trait Plugin: Send + Sync {
         true
     }
 
-    /// How good the node is for the pod.
+    /// Scores the node for the pod.
     fn score(&self, _state: &CycleState, _pod: &PodInfo, _node: &NodeInfo, _cluster: &Cluster) -> i64 {
         0
     }
 
-    /// For a plugin of [`Reach::Node`] whose scores go by something beyond the node after all: whether that may have
-    /// changed since PreScore. What is kept for the pod's template is then given up.
+    /// For a [`Reach::Node`] plugin whose scores also depend on something beyond the node: whether that may
+    /// have changed since PreScore. If so, the cached results for the pod's template are dropped.
     fn is_outdated(&self, _state: &CycleState, _pod: &PodInfo, _cluster: &Cluster) -> bool {
         false
     }
@@ -263,16 +267,17 @@ pub trait Plugin: Send + Sync {
         Normalization::None
     }
 
-    /// Brings `scores`, which belong to `nodes`, to 0..=[`MAX_NODE_SCORE`]. For [`Normalization::Own`].
+    /// Normalizes `scores`, which correspond to `nodes`, to 0..=[`MAX_NODE_SCORE`]. Used with
+    /// [`Normalization::Own`].
     fn normalize(&self, _state: &CycleState, _pod: &PodInfo, _nodes: &[NodeId], _scores: &mut [i64]) {}
 
-    /// The pod will go to this node: time to take what others must not take as well.
+    /// Reserves resources for the pod on its chosen node, so that other pods cannot take them.
     fn reserve(&self, _state: &mut CycleState, _pod: &PodInfo, _node: &NodeInfo) -> Result<(), Rejection> {
         Ok(())
     }
 
-    /// The pod does not go there after all. Called for every plugin, also for those that reserved nothing. The answer is
-    /// done before the pod is tried again, if binding had begun.
+    /// Undoes Reserve when the pod is not bound after all. It is called for every plugin, even those that
+    /// reserved nothing. If binding had begun, the returned future completes before the pod is retried.
     fn unreserve(&self, _state: &mut CycleState, _pod: &PodInfo, _node: &str) -> Option<Undo> {
         None
     }
@@ -282,7 +287,7 @@ pub trait Plugin: Send + Sync {
         Ok(Permit::Allow)
     }
 
-    /// What must be done before the pod is bound, if anything.
+    /// The work that must finish before the pod is bound, if any.
     fn pre_bind(&self, _state: &CycleState, _pod: &Arc<PodInfo>, _node: &str) -> Option<Step> {
         None
     }

@@ -1,4 +1,4 @@
-//! A profile: the plugins that decide about the pods of one scheduler name.
+//! A profile: the plugins that schedule the pods of one scheduler name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use crate::framework::CycleState;
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 
-/// A plugin that takes part.
+/// An enabled plugin.
 #[derive(Clone)]
 pub struct Enabled {
     pub plugin: Arc<dyn Plugin>,
-    /// How much its score counts.
+    /// The weight of its score.
     pub weight: i64,
 }
 
@@ -28,7 +28,8 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// With every plugin at all the points that it names, in the order given. There may be 64.
+    /// Enables every plugin at all its extension points, in the given order. At most 64 plugins are
+    /// supported.
     pub fn new(scheduler_name: &str, plugins: Vec<Enabled>) -> Profile {
         let at = |point: Point| {
             let takes_part = |index: &usize| plugins[*index].plugin.points().contains(&point);
@@ -38,7 +39,7 @@ impl Profile {
         Profile::arranged(scheduler_name, plugins, points)
     }
 
-    /// With the plugins that take part at each of [`Point::ALL`], in order, by their places in `plugins`.
+    /// `points` has, for each of [`Point::ALL`], the ordered indexes into `plugins`.
     pub(crate) fn arranged(scheduler_name: &str, plugins: Vec<Enabled>, points: Vec<Vec<usize>>) -> Profile {
         Profile {
             scheduler_name: scheduler_name.to_owned(),
@@ -48,7 +49,7 @@ impl Profile {
         }
     }
 
-    /// The plugins at a point, in order, each with its place in the profile.
+    /// The plugins at an extension point, in order, each with its index in the profile.
     pub(crate) fn slots(&self, point: Point) -> impl DoubleEndedIterator<Item = (usize, &Enabled)> {
         self.points[point as usize].iter().map(|index| (*index, &self.plugins[*index]))
     }
@@ -58,7 +59,7 @@ impl Profile {
         self.slots(point).map(|(_, enabled)| &*enabled.plugin)
     }
 
-    /// All of them.
+    /// All plugins.
     pub fn plugins(&self) -> impl Iterator<Item = &dyn Plugin> {
         self.plugins.iter().map(|enabled| &*enabled.plugin)
     }
@@ -68,8 +69,8 @@ impl Profile {
         self.at(Point::PreEnqueue).try_for_each(|plugin| plugin.pre_enqueue(pod))
     }
 
-    /// Whether a node can take the pod, as all plugins see it. For trying out: `node` may be a changed copy, with the
-    /// pods taken from it told to [`Profile::remove_pod`] and those added to [`Profile::add_pod`].
+    /// Runs all filter plugins on a node. For simulations, `node` may be a modified copy, provided that
+    /// removed pods were passed to [`Profile::remove_pod`] and added ones to [`Profile::add_pod`].
     pub fn filter(
         &self,
         state: &CycleState,
@@ -82,8 +83,8 @@ impl Profile {
             .try_for_each(|(_, enabled)| enabled.plugin.filter(state, pod, node, cluster))
     }
 
-    /// Whether it can take the pod both with and without the more important pods that are nominated for it: they may
-    /// be needed near, or be in the way.
+    /// Whether the pod fits both with and without the more important pods that are nominated for the node.
+    /// They may satisfy its affinity, or take its resources.
     pub fn filter_crowded(
         &self,
         state: &CycleState,
@@ -95,7 +96,7 @@ impl Profile {
         self.filter(state, pod, node, cluster)
     }
 
-    /// Only the part of [`Profile::filter_crowded`] about the pods that are nominated; most nodes have none.
+    /// The half of [`Profile::filter_crowded`] that includes the nominated pods. Most nodes have none.
     pub(crate) fn fits_beside_nominated(
         &self,
         state: &CycleState,
@@ -115,7 +116,7 @@ impl Profile {
         self.filter(&state, pod, &node, cluster)
     }
 
-    /// The same for the plugins of one reach.
+    /// Runs only the filter plugins of one reach.
     pub(crate) fn filter_within(
         &self,
         reach: Reach,
@@ -160,7 +161,7 @@ impl Profiles {
         Profiles(profiles)
     }
 
-    /// The profile that decides about the pod, with its number; `None` when it asks for another scheduler.
+    /// The pod's profile and its index. `None` if the pod is for another scheduler.
     pub fn find(&self, pod: &PodInfo) -> Option<(usize, &Profile)> {
         let asked = &*pod.template.scheduler_name;
         self.0.iter().enumerate().find(|(_, profile)| profile.scheduler_name == asked)
@@ -170,14 +171,14 @@ impl Profiles {
         self.0.iter()
     }
 
-    /// Whether a plugin wants to hear of such an event.
+    /// Whether a plugin has registered for this event.
     pub(crate) fn wants(&self, plugin: &str, event: ClusterEvent) -> bool {
         let plugins = || self.0.iter().filter_map(|profile| profile.plugin(plugin));
         let covers = |plugin: &dyn Plugin| plugin.events().iter().any(|known| known.covers(event));
         plugins().next().is_none() || plugins().any(covers)
     }
 
-    /// Whether a change can help a pod that a plugin has refused.
+    /// Whether a change can help a pod that a plugin has rejected.
     pub(crate) fn may_help(&self, plugin: &str, pod: &PodInfo, change: &Change) -> bool {
         let known = self.find(pod).and_then(|(_, profile)| profile.plugin(plugin));
         known.is_none_or(|plugin| {
@@ -199,7 +200,7 @@ impl Profiles {
 }
 
 impl Enabled {
-    /// Whether its scores can be kept with the node: see [`Reach::Node`].
+    /// Whether its scores can be cached per node. See [`Reach::Node`].
     pub(crate) fn scores_nodes_alone(&self) -> bool {
         self.plugin.reach() == Reach::Node && self.plugin.normalization() != Normalization::Own
     }

@@ -1,20 +1,20 @@
-//! Why a pod is refused: by a plugin, on a node, and in sum.
+//! Why a pod is rejected: by one plugin on one node, and summarized over all nodes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::NodeId;
 
-/// What a refusal means for what comes next.
+/// The status code of a rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Code {
-    /// It may become possible when other pods go.
+    /// Removing other pods may resolve it.
     Unschedulable,
-    /// No pod that goes will change it.
+    /// Removing other pods cannot resolve it.
     Unresolvable,
-    /// The plugin waits for something that it has begun itself.
+    /// The plugin is waiting for an operation that it started.
     Pending,
-    /// Something went wrong: the pod is tried again after a while.
+    /// An error occurred. The pod is retried after a back-off.
     Error,
 }
 
@@ -30,7 +30,7 @@ impl std::fmt::Display for Code {
     }
 }
 
-/// Why a plugin refuses a pod, on a node or at all. Made without allocating when there is one fixed reason.
+/// Why a plugin rejects a pod, on one node or on all. It needs no allocation if there is one static reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     pub plugin: &'static str,
@@ -59,12 +59,12 @@ impl Rejection {
         Rejection::new(plugin, Code::Unresolvable, reason)
     }
 
-    /// Something went wrong.
+    /// A rejection for an internal error.
     pub fn error(plugin: &'static str, reason: impl Into<Reason>) -> Rejection {
         Rejection::new(plugin, Code::Error, reason)
     }
 
-    /// An error says what was being done; anything else stays as it is.
+    /// Adds context to an error. Other rejections are unchanged.
     pub(crate) fn during(self, what: &str) -> Rejection {
         if self.code != Code::Error {
             return self;
@@ -89,19 +89,19 @@ impl Rejection {
     }
 }
 
-/// Why no node takes a pod.
+/// Why a pod fits no node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     /// How many nodes there are.
     pub nodes: usize,
-    /// Set when the pod was refused before any node was looked at; it then holds for all of them.
+    /// Set if PreFilter rejected the pod, which then applies to all nodes.
     pub pre_filter: Option<Rejection>,
-    /// The different answers; [`Diagnosis::nodes_refused`] says who gave them.
+    /// The distinct rejections. [`Diagnosis::nodes_refused`] maps nodes to them.
     rejections: Vec<Rejection>,
     refused: Vec<(NodeId, u16)>,
-    /// What PostFilter had to say.
+    /// The message from PostFilter.
     pub post_filter: String,
-    /// Plugins that left only some nodes in question, which then refused.
+    /// PreFilter plugins that narrowed the candidates to nodes that then rejected the pod.
     pub narrowed: BTreeSet<&'static str>,
 }
 
@@ -118,22 +118,22 @@ impl Diagnosis {
         self.refused.push((node, u16::try_from(at).unwrap_or(u16::MAX)));
     }
 
-    /// The nodes that refused the pod, each with its answer.
+    /// The nodes that rejected the pod, each with its rejection.
     pub fn nodes_refused(&self) -> impl Iterator<Item = (NodeId, &Rejection)> {
         self.refused.iter().filter_map(|(node, at)| Some((*node, self.rejections.get(usize::from(*at))?)))
     }
 
-    /// There was no node to look at.
+    /// Whether there was no node to evaluate.
     pub fn is_empty(&self) -> bool {
         self.nodes == 0
     }
 
-    /// The plugins whose minds must change before it is worth to try again.
+    /// The plugins that rejected the pod. A retry is useful only after an event for one of them.
     pub fn plugins(&self) -> BTreeSet<&'static str> {
         self.of(|code| code != Code::Pending).chain(self.narrowed.iter().copied()).collect()
     }
 
-    /// The plugins that wait for something that they have begun themselves.
+    /// The plugins that are waiting for an operation that they started.
     pub fn pending(&self) -> BTreeSet<&'static str> {
         self.of(|code| code == Code::Pending).collect()
     }

@@ -1,4 +1,4 @@
-//! What plugins note down about one pod, from one extension point to the next.
+//! The state that plugins keep for one pod between extension points (upstream's `CycleState`).
 
 use std::any::{Any, TypeId};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ impl<T: Any + Clone + Send + Sync> Note for T {
     }
 }
 
-/// One value for each type: a plugin defines a type of its own and is alone with it. A copy is independent, for trying
-/// out what other pods would change; to share something between copies, note down an [`Arc`].
+/// Holds one value per type, so each plugin defines a private type as its key. A clone is independent, for
+/// simulating other pods. Store an [`Arc`] to share a value between clones.
 #[derive(Default)]
 pub struct CycleState {
     notes: Vec<(TypeId, Box<dyn Note>)>,
-    /// What plugins of [`super::Reach::Node`] noted for the pod's template.
+    /// The state that [`super::Reach::Node`] plugins stored for the pod's template.
     template: Option<Arc<CycleState>>,
-    /// Plugins whose Filter, and those whose Score, has nothing to say, by their place in the profile.
+    /// Bit sets, by index in the profile, of the plugins that skip Filter and of those that skip Score.
     skipped: [u64; 2],
 }
 
@@ -44,7 +44,7 @@ impl CycleState {
         }
     }
 
-    /// To change what was noted for this pod.
+    /// Mutable access to a value stored for this pod.
     pub fn get_mut<T: Any>(&mut self) -> Option<&mut T> {
         let (_, note) = self.notes.iter_mut().find(|(kind, _)| *kind == TypeId::of::<T>())?;
         (&mut **note as &mut dyn Any).downcast_mut()

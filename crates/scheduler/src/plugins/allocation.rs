@@ -1,4 +1,5 @@
-//! How full a node would be, resource by resource: what NodeResourcesFit and NodeResourcesBalancedAllocation rank by.
+//! A node's allocation per resource with a pod added. NodeResourcesFit and NodeResourcesBalancedAllocation
+//! score by it.
 
 use serde::{Deserialize, Deserializer};
 
@@ -6,7 +7,7 @@ use super::dynamic_resources::Stock;
 use crate::node::NodeInfo;
 use crate::resources::Resources;
 
-/// A resource that counts, and how much.
+/// A resource to score by, and its weight.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResourceSpec {
@@ -19,12 +20,12 @@ fn one() -> i64 {
     1
 }
 
-/// CPU and memory alike: upstream's default.
+/// CPU and memory with equal weight, which is upstream's default.
 pub fn default_resources() -> Vec<ResourceSpec> {
     ["cpu", "memory"].map(|name| ResourceSpec { name: name.into(), weight: 1 }).into()
 }
 
-/// As upstream: an empty list and a weight of 0 are the same as none.
+/// As upstream does, treats an empty list and a weight of 0 as unset.
 pub fn defaulted<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<ResourceSpec>, D::Error> {
     let mut given = Vec::<ResourceSpec>::deserialize(from)?;
     for resource in &mut given {
@@ -44,8 +45,8 @@ pub struct Share {
     pub with_pod: i64,
 }
 
-/// What the node has of each resource, without those that it has none of, and extended ones that the pod does not ask
-/// for. Where it has none of an extended one, its devices count instead.
+/// The node's allocation of each resource. It omits resources that the node lacks, and extended resources
+/// that the pod does not request. If the node lacks an extended resource, its devices count instead.
 pub fn shares<'a>(
     resources: &'a [ResourceSpec],
     pod: &'a Resources,

@@ -1,4 +1,5 @@
-//! Disruption budgets as preemption asks them: only those of namespaces that have a possible victim are ever read.
+//! PodDisruptionBudget lookups for preemption. Only the budgets of namespaces with a possible victim are
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,12 +23,12 @@ impl Budgets {
         Budgets { informer, known }
     }
 
-    /// Goes up with every change.
+    /// Increases with every change.
     pub(super) fn version(&self) -> u64 {
         lock(&self.known).version
     }
 
-    /// Takes each pod from the budgets; whether a budget does not allow it, in the same order.
+    /// Charges each pod to its budgets in turn. Returns, in the same order, whether evicting it violates one.
     pub(super) fn violations(&self, pods: &[Arc<PodInfo>]) -> Vec<bool> {
         let pods = pods.iter().map(|pod| (pod.namespace(), pod.name(), &pod.group.labels));
         lock(&self.known).violations(self.informer.store(), pods)
@@ -41,7 +42,7 @@ fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
 #[derive(Default)]
 struct Known {
     version: u64,
-    /// None without a budget, or nothing would ever remove it.
+    /// Namespaces without a budget are not cached, because nothing would remove their entry.
     namespaces: BTreeMap<String, Vec<Budget>>,
 }
 
@@ -59,7 +60,7 @@ impl Known {
         self.namespaces.get(namespace).map_or(&[], Vec::as_slice)
     }
 
-    /// Of pods by namespace, name and labels.
+    /// Pods are given as namespace, name and labels.
     fn violations<'a>(
         &mut self,
         store: &Store<PodDisruptionBudget>,
@@ -81,7 +82,7 @@ impl Known {
     }
 }
 
-/// A disruption budget, ready to be asked.
+/// A disruption budget, prepared for matching.
 struct Budget {
     selector: Selector,
     allowed: i32,

@@ -1,4 +1,4 @@
-//! Which PersistentVolumeClaims a pod has, for the plugins that look at them.
+//! Lists a pod's PersistentVolumeClaims for the volume plugins.
 
 use std::borrow::Cow;
 
@@ -8,10 +8,10 @@ use kinds::volume_binding;
 use crate::framework::{Code, Rejection};
 use crate::pod::{PodInfo, Volume};
 
-/// A claim that a pod names, or that is made for it.
+/// A claim that a pod refers to, either by name or as an ephemeral volume.
 pub struct Named<'a> {
     pub name: Cow<'a, str>,
-    /// It is made for the pod: a generic ephemeral volume.
+    /// Whether the claim is generated for a generic ephemeral volume.
     pub ephemeral: bool,
 }
 
@@ -26,7 +26,7 @@ pub fn of_pod(pod: &PodInfo) -> impl Iterator<Item = Named<'_>> {
     })
 }
 
-/// Only those that the pod names itself.
+/// Only the claims that the pod names explicitly.
 pub fn named(pod: &PodInfo) -> impl Iterator<Item = &str> {
     pod.template.volumes.iter().filter_map(|volume| match volume {
         Volume::Claim { name, .. } => Some(&**name),
@@ -46,12 +46,12 @@ pub fn names(pod: &PodInfo, claim: &PersistentVolumeClaim) -> bool {
         && named(pod).any(|name| claim.metadata.name.as_deref() == Some(name))
 }
 
-/// What upstream's listers say when there is no such object; `kind` as `storageclass.storage.k8s.io`.
+/// The error of upstream's listers for a missing object. `kind` has the form `storageclass.storage.k8s.io`.
 pub fn not_found(plugin: &'static str, kind: &str, name: &str) -> Rejection {
     Rejection::new(plugin, Code::Unresolvable, format!("{kind} {name:?} not found"))
 }
 
-/// Whether a claim was made for the pod: see [`volume_binding::is_made_for`].
+/// Whether a claim was created for the pod. See [`volume_binding::is_made_for`].
 pub fn is_made_for(pod: &PodInfo, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let pod = Pod { metadata: pod.meta.clone(), ..Pod::default() };
     volume_binding::is_made_for(&pod, claim)

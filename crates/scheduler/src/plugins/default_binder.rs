@@ -1,4 +1,4 @@
-//! DefaultBinder: tells the API on which node a pod runs.
+//! DefaultBinder: binds a pod to its node through the API.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! DefaultPreemption: when no node takes a pod, less important pods make room for it (upstream
+//! DefaultPreemption: when a pod fits no node, evicts lower-priority pods to free one (upstream's
 //! `framework/preemption`).
 
 use std::collections::BTreeSet;
@@ -23,7 +23,8 @@ use crate::pod::PodInfo;
 const NAME: &str = "DefaultPreemption";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// `DefaultPreemptionArgs`: how many nodes are tried out, as a part of all that may help, and at least.
+/// `DefaultPreemptionArgs`: the number of candidate nodes to find, as a percentage of the eligible nodes and
+/// as a minimum.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Args {
@@ -44,7 +45,7 @@ pub struct DefaultPreemption {
     rehearsals: Mutex<Rehearsals<Outcome>>,
 }
 
-/// Who would have to leave a node, or why that would not help.
+/// The victims on a node, or why preemption would not help there.
 type Outcome = Result<Arc<Victims>, Arc<Rejection>>;
 
 /// More important pods first: by priority, then by how long they have been running.
@@ -64,7 +65,8 @@ struct Victims {
 
 type Price = (usize, i32, i64, usize, i64);
 
-/// The least is the best: few broken budgets, then unimportant pods, then few of them, then young ones.
+/// A candidate's cost. The lowest wins: few budget violations, then low-priority victims, then few victims,
+/// then young ones.
 fn price(pods: &[Arc<PodInfo>], violations: usize) -> Price {
     let priority = |pod: &Arc<PodInfo>| pod.template.priority;
     let highest = pods.iter().map(priority).max().unwrap_or(i32::MIN);
@@ -74,7 +76,8 @@ fn price(pods: &[Arc<PodInfo>], violations: usize) -> Price {
     (violations, highest, sum, pods.len(), -oldest)
 }
 
-/// A node that pods are taken from and put back to, to see whether another then fits.
+/// A preemption dry run: a copy of a node from which pods are removed and added back, to see whether the pod
+/// fits.
 struct Rehearsal<'a> {
     pod: &'a PodInfo,
     profile: &'a Profile,
@@ -98,7 +101,8 @@ impl Rehearsal<'_> {
         self.profile.filter_crowded(&self.state, self.pod, &self.node, self.cluster)
     }
 
-    /// The fewest pods that must go, with those spared first that a budget protects, and the important ones.
+    /// The minimal set of victims. Pods that a budget protects are spared first, then the more important
+    /// ones.
     fn victims(mut self, budgets: &Budgets) -> Result<Victims, Rejection> {
         let priority = self.pod.template.priority;
         let less = |pod: &&Arc<PodInfo>| pod.template.priority < priority;
@@ -118,7 +122,8 @@ impl Rehearsal<'_> {
                 gone.push(pod);
             }
         }
-        // An extender has refused the node: nobody's going changes that, and for no victims it would be the cheapest.
+        // Only an extender rejected this node. Preemption cannot change that, and with no victims the node
+        // would rank best.
         if gone.is_empty() {
             return Err(Rejection::unresolvable(NAME, NO_VICTIMS));
         }
@@ -137,7 +142,8 @@ impl DefaultPreemption {
         Ok(DefaultPreemption { args, budgets, handle: handle.clone(), rehearsals: Mutex::default() })
     }
 
-    /// The nodes where others could make room, and what they said; tried from a place that differs from pod to pod.
+    /// The candidate nodes with their victims, adding the other nodes' reasons to `why_not`. The search
+    /// starts at a different offset for each pod.
     fn candidates(&self, unfit: &Unfit<'_>, why_not: &mut Diagnosis) -> Vec<Arc<Victims>> {
         let Unfit { pod, cluster, diagnosis, profile, state } = *unfit;
         let nodes: Vec<NodeId> = match &diagnosis.pre_filter {
@@ -160,7 +166,7 @@ impl DefaultPreemption {
             let rehearsal = Rehearsal { pod, profile, cluster, node: node.clone(), state: state.clone() };
             rehearsal.victims(&self.budgets).map(Arc::new).map_err(Arc::new)
         };
-        // Whoever looks beyond the node may say something else for the next pod.
+        // Results can be cached only if no cluster-wide plugin filters this pod.
         let alone = profile
             .slots(Point::Filter)
             .all(|(slot, enabled)| state.skips(slot) || enabled.plugin.reach() == Reach::Node);
@@ -191,7 +197,7 @@ impl DefaultPreemption {
         found
     }
 
-    /// Extenders see the candidates first, and the best of what they leave is taken.
+    /// Passes the candidates to the extenders, and picks the best of those that remain.
     fn ask(&self, pod: &Arc<PodInfo>, found: Vec<Arc<Victims>>, cluster: &Cluster) -> PostFilter {
         let (handle, pod) = (self.handle.clone(), pod.clone());
         let candidate = |victims: Arc<Victims>| {
@@ -227,7 +233,7 @@ impl DefaultPreemption {
     }
 }
 
-/// What is left to do: the victims go, and those that wait for the node look elsewhere.
+/// Deletes the victims, and clears the nominations of lower-priority pods for the node.
 async fn evict(
     handle: Handle,
     pod: Arc<PodInfo>,
@@ -240,7 +246,7 @@ async fn evict(
         let patch = Patch::Strategic(patch);
         let patched = handle.client.patch_status::<Pod>(other.namespace(), other.name(), &patch).await;
         if let Err(error) = patched {
-            tracing::debug!(pod = %other.key(), "taking a nomination back: {error}");
+            tracing::debug!(pod = %other.key(), "failed to clear the pod's nomination: {error}");
         }
     }
     let living = victims.iter().filter(|victim| !victim.is_terminating());
@@ -248,7 +254,7 @@ async fn evict(
     futures::future::join_all(gone).await.into_iter().all(|gone| gone)
 }
 
-/// Ends a pod in favour of another; whether it is on its way out now.
+/// Preempts one victim. Returns whether it is now terminating.
 async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str) -> bool {
     let mut message =
         format!("Preempted by pod {} on node {node}", pod.meta.uid.as_deref().unwrap_or_default());
@@ -278,7 +284,7 @@ async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str)
             Ok(()) => {}
             Err(error) if error.is_not_found() => return true,
             Err(error) => {
-                tracing::warn!(victim = %victim.key(), pod = %pod.key(), "preempting a pod: {error}");
+                tracing::warn!(victim = %victim.key(), pod = %pod.key(), "failed to preempt the pod: {error}");
                 return false;
             }
         }
@@ -287,7 +293,7 @@ async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str)
     true
 }
 
-/// Why the pod may not push others aside now, if so.
+/// Why the pod may not preempt others now, if that is the case.
 fn ineligible(unfit: &Unfit<'_>) -> Option<&'static str> {
     let Unfit { pod, cluster, diagnosis, .. } = *unfit;
     if pod.template.preemption_policy.as_deref() == Some("Never") {
@@ -369,8 +375,8 @@ mod tests {
         pod
     }
 
-    /// Nodes with 2 cpus each and their pods; what a pod of priority 100 that wants `cpu` comes to: `node victim …`, or
-    /// the message.
+    /// Nodes have 2 CPUs each, and these pods. `expect` is the result for a pod of priority 100 that requests
+    /// `cpu`: `node victim …`, or the message.
     fn check(nodes: &[&[&str]], cpu: &str, more: Value, expect: &str) {
         let handle = handle();
         let budget = json!({"metadata": {"name": "b", "namespace": "n"},
@@ -407,7 +413,7 @@ mod tests {
         }
     }
 
-    /// What is remembered of a node holds no longer than the node stays as it is.
+    /// A node's cached result is valid only until the node changes.
     #[test]
     fn nodes_change() {
         let handle = handle();
@@ -441,7 +447,7 @@ mod tests {
         check(&[&["a 1 1", "b 2 1"]], "1", none(), "n0 a");
         check(&[&["a 1 1", "b 2 1"]], "2", none(), "n0 b a");
         check(&[&["a 1 1500m", "b 2 100m"]], "1", none(), "n0 a");
-        // Equal ones stay; others go for nothing.
+        // Pods of equal priority are not preempted, and preempting the others would not help.
         let useless = "preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.";
         check(&[&["a 100 2"]], "1", none(), useless);
         check(
@@ -452,7 +458,7 @@ mod tests {
         );
         let nowhere = "preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
         check(&[&["a 1 2"]], "1", json!({"nodeSelector": {"x": "y"}}), nowhere);
-        // A budget is broken only if there is no other way.
+        // A budget is violated only if there is no other way.
         check(&[&["a! 1 1", "b 5 1"]], "1", none(), "n0 b");
         check(&[&["a! 1 2"], &["b 50 2"]], "1", none(), "n1 b");
         check(&[&["a! 1 2"]], "1", none(), "n0 a");
@@ -469,7 +475,7 @@ mod tests {
         check(&[&["a 5 1 10", "b 5 1 50"], &["c 5 1 20", "d 5 1 20"]], "2", none(), "n1 c d");
     }
 
-    /// Pods that are in the way of affinity and of an even spread go, too.
+    /// Pods that violate affinity or spread constraints are preempted too.
     #[test]
     fn other_reasons() {
         let term = json!({"labelSelector": {"matchLabels": {"guarded": "false"}}, "topologyKey": "kubernetes.io/hostname"});
@@ -482,7 +488,7 @@ mod tests {
         check(&[&["a -2147483648 1", "b 0 1"]], "1", Value::Null, "n0 a");
     }
 
-    /// Such a node is tried out when only an extender has refused it.
+    /// Such a node gets a dry run when only an extender has rejected it.
     #[test]
     fn a_node_with_room_is_no_candidate() {
         let mut trial = Trial::new(default_plugins(&handle()).unwrap());

@@ -10,22 +10,22 @@ pub struct ImageLocality;
 const MIB: i64 = 1024 * 1024;
 const LEAST: i64 = 23 * MIB;
 const MOST_PER_CONTAINER: i64 = 1000 * MIB;
-/// Of so many images, all combinations that a node may have are gone through.
+/// Up to this many images, every combination that a node may have is checked.
 const FEW: usize = 4;
 
-/// References as the node's status writes them: without a tag or digest, `latest` is meant.
+/// Normalizes a reference to the form in a node's status. Without a tag or digest, `latest` is implied.
 fn with_tag(image: &str) -> String {
     if image.rfind(':') <= image.rfind('/') { format!("{image}:latest") } else { image.to_owned() }
 }
 
-/// The size of an image, by the part of all nodes that have it.
+/// The size of an image, scaled by the fraction of nodes that have it.
 fn worth(image: &str, cluster: &Cluster) -> i64 {
     let Some(known) = cluster.image(image) else { return 0 };
     let spread = known.nodes as f64 / cluster.len().max(1) as f64;
     (known.size as f64 * spread) as i64
 }
 
-/// The score of a node whose images of the pod are worth so much together.
+/// The score of a node whose scaled sizes of the pod's images sum to `bytes`.
 fn points(bytes: i64, pod: &PodInfo) -> i64 {
     let most = MOST_PER_CONTAINER * pod.template.containers.max(1) as i64;
     MAX_NODE_SCORE * (bytes.clamp(LEAST, most) - LEAST) / (most - LEAST)
@@ -44,7 +44,7 @@ impl Plugin for ImageLocality {
         &[Point::Score]
     }
 
-    /// On how many nodes an image is changes seldom.
+    /// The number of nodes that have an image rarely changes.
     fn reach(&self) -> Reach {
         Reach::Node
     }
@@ -65,13 +65,14 @@ impl Plugin for ImageLocality {
         true
     }
 
-    /// Each node that comes, goes or pulls an image changes its worth, but in a large cluster seldom a score.
+    /// Every added or removed node and every pull changes an image's scaled size, but in a large cluster that
+    /// rarely changes a score.
     fn is_outdated(&self, state: &CycleState, pod: &PodInfo, cluster: &Cluster) -> bool {
         let Some(Images(images)) = state.get::<Images>() else { return false };
         if images.len() > FEW {
             return images.iter().any(|(image, bytes)| worth(image, cluster) != *bytes);
         }
-        // What each combination was worth, and is now.
+        // The old and the new scaled size of each combination.
         let mut sums = [(0i64, 0i64); 1 << FEW];
         for (at, (image, then)) in images.iter().enumerate() {
             let now = worth(image, cluster);
@@ -148,7 +149,8 @@ mod tests {
         let pod = trial.pod(json!({"metadata": {"name": "p"}, "spec": {"containers": containers}}));
         let mut state = CycleState::default();
         ImageLocality.pre_score(&mut state, &pod, &[], &mut trial.cluster);
-        // The first point is at 42.77 MiB, which both together are worth when 28 nodes have them.
+        // The score first reaches 1 at 42.77 MiB, which is the scaled size of both images when 28 nodes have
+        // them.
         for having in 1..=28 {
             trial.set_node(&node(having, true));
             assert_eq!(ImageLocality.is_outdated(&state, &pod, &trial.cluster), having == 28, "{having}");

@@ -1,7 +1,7 @@
-//! InterPodAffinity: pods that want to be near other pods, or away from them, by the domains of a topology key. Terms
-//! count in both directions: those of the pod, and those of the pods that are placed already.
+//! InterPodAffinity: pod affinity and anti-affinity within the domains of a topology key. Terms apply in both
+//! directions: those of the incoming pod, and those of the pods that are already placed.
 //!
-//! What is counted is kept by the [`crate::census`], so that a decision looks at no other pod.
+//! The [`crate::census`] maintains the counts, so a decision never iterates over other pods.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -30,7 +30,7 @@ use crate::pod::{Group, PodInfo, Template};
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Args {
-    /// How much a placed pod's required term draws others to it.
+    /// The score weight of a placed pod's required affinity term.
     hard_pod_affinity_weight: i64,
     ignore_preferred_terms_of_existing_pods: bool,
 }
@@ -47,7 +47,7 @@ pub struct InterPodAffinity {
     plans: Plans<Plan>,
 }
 
-/// The name of a namespace with its labels, none when it is gone.
+/// A namespace's name and labels. `None` means that it was deleted.
 type Relabelled = (String, Option<Labels>);
 
 /// Namespaces whose labels may be different from what the census has.
@@ -57,17 +57,17 @@ struct Changed {
     namespaces: Mutex<Vec<Relabelled>>,
 }
 
-/// What is counted for pods of one sort.
+/// The counts needed for pods with the same template and labels.
 #[derive(Default)]
 struct Plan {
-    /// Pods that all of the required terms take, by each term's key.
+    /// The pods that match all required affinity terms, counted by each term's key.
     affinity: Vec<Counted>,
-    /// Whether the pod itself is such a pod.
+    /// Whether the pod matches its own terms.
     takes_itself: bool,
     anti_affinity: Vec<Counted>,
-    /// Placed pods that want the pod away from them.
+    /// Placed pods whose anti-affinity matches the pod.
     refused_by: Vec<Counted>,
-    /// What draws the pod to a domain, by weight, or from it.
+    /// The weighted counts that attract the pod to a domain or repel it.
     preferred: Vec<(i64, Counted)>,
 }
 
@@ -77,7 +77,7 @@ impl Plan {
     }
 }
 
-/// Noted for Filter: the plan, and pods that are tried out as gone (-1) or there (1).
+/// The cycle state for Filter: the plan, and the pods that a simulation has removed (-1) or added (1).
 #[derive(Clone)]
 struct Noted {
     plan: Arc<Plan>,
@@ -85,7 +85,7 @@ struct Noted {
     tried: Vec<(PodInfo, NodeId, i64)>,
 }
 
-/// Noted for Score.
+/// The cycle state for Score.
 #[derive(Clone)]
 struct Preferred(Arc<Plan>);
 
@@ -125,7 +125,7 @@ fn selector(typed: Option<&LabelSelector>) -> Selector {
     Selector::of_value(&value).unwrap_or(Selector::nothing())
 }
 
-/// Which pods a term means, when its own pod is in `namespace`.
+/// The pods that a term selects, if its own pod is in `namespace`.
 fn selection(term: &PodAffinityTerm, namespace: &str) -> Selection {
     let named = term.namespaces.as_deref().unwrap_or_default();
     let own = named.is_empty() && term.namespace_selector.is_none();
@@ -136,12 +136,12 @@ fn selection(term: &PodAffinityTerm, namespace: &str) -> Selection {
     }
 }
 
-/// The pods that every one of these terms means.
+/// The pods that match all of these terms.
 fn all(terms: &[PodAffinityTerm], namespace: &str) -> Pods {
     Pods::Selected(Arc::new(terms.iter().map(|term| selection(term, namespace)).collect()))
 }
 
-/// Whether the group's pods are what every one of these terms means; none if there is no term.
+/// Whether the group's pods match all of these terms. False if there are no terms.
 fn meets_all(terms: &[PodAffinityTerm], namespace: &str, group: &Group, namespaces: &Namespaces) -> bool {
     !terms.is_empty() && terms.iter().all(|term| selection(term, namespace).takes(group, namespaces))
 }
@@ -204,7 +204,7 @@ impl InterPodAffinity {
             plan.preferred.push((weight, counted));
         }
         let heard = !self.args.ignore_preferred_terms_of_existing_pods || !plan.preferred.is_empty();
-        // One with more has named its node itself.
+        // A pod with more terms cannot have been scheduled here, so it named its node itself.
         for host in
             cluster.census().hosts().to_vec().into_iter().filter(|host| terms(&host.template) <= MOST_TERMS)
         {
@@ -246,7 +246,8 @@ impl Noted {
         i64::try_from(count.total()).unwrap_or(i64::MAX) + tried.map(|(.., more)| more).sum::<i64>()
     }
 
-    /// A pod that is the first of those it wants to be near to may go anywhere where there are such domains.
+    /// Checks required affinity. The first pod of a group that matches its own terms may go to any node that
+    /// has the topology keys.
     fn is_near(&self, node: NodeId, census: &Census) -> bool {
         let mut all = true;
         for counted in &self.plan.affinity {
@@ -258,8 +259,8 @@ impl Noted {
         all || self.plan.takes_itself && self.plan.affinity.iter().all(|it| self.total(it, census) == 0)
     }
 
-    /// Whether a pod that is tried out as there wants `pod` away from it, though none like it has been placed: nobody has
-    /// counted by its terms.
+    /// Whether a simulated pod has anti-affinity to `pod` although no pod like it is placed, so that no count
+    /// exists for its terms.
     fn is_refused_by_first(&self, pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> bool {
         let hosts = cluster.census().hosts();
         let is_first = |other: &PodInfo| {
@@ -312,7 +313,7 @@ impl Plugin for InterPodAffinity {
         if [before, after].into_iter().flatten().any(|other| !other.had_place()) {
             return false;
         }
-        // Labels of namespaces are looked at when the pod is tried.
+        // Namespace labels are checked when the pod is retried.
         let none = Namespaces::new();
         let meets = |terms: &[PodAffinityTerm], owner: &PodInfo, other: &PodInfo| {
             meets_all(terms, owner.namespace(), &other.group, &none)
@@ -410,7 +411,7 @@ impl Plugin for InterPodAffinity {
         interested
     }
 
-    /// The sum of the weights of all pods in the node's domains that have a say.
+    /// The sum of the weights of all matching pods in the node's domains.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> i64 {
         let Some(Preferred(plan)) = state.get::<Preferred>() else { return 0 };
         let near = |counted: &Counted| {
@@ -424,7 +425,7 @@ impl Plugin for InterPodAffinity {
         Normalization::Own
     }
 
-    /// Between the lowest and the highest, which may be below zero.
+    /// Scales between the lowest and the highest score, which may be negative.
     fn normalize(&self, _state: &CycleState, _pod: &PodInfo, _nodes: &[NodeId], scores: &mut [i64]) {
         let least = scores.iter().copied().min().unwrap_or(0);
         let span = scores.iter().copied().max().unwrap_or(0) - least;
@@ -440,8 +441,8 @@ fn has_terms(pod: &PodInfo) -> bool {
     affinity.is_some_and(|affinity| affinity.pod_affinity.is_some() || affinity.pod_anti_affinity.is_some())
 }
 
-/// Whether a new node, or one with other labels, can take a pod that was refused: it brings a domain that the pod wants,
-/// or leaves one that the pod does not want.
+/// Whether a new or relabelled node can help a rejected pod: it joins a domain that the pod needs, or leaves
+/// one that the pod avoids.
 fn node_helps(pod: &PodInfo, before: Option<&Node>, after: &Node) -> bool {
     let moved = |term: &PodAffinityTerm| {
         let value = |node: &Node| node.label(&term.topology_key).map(str::to_owned);
@@ -534,10 +535,10 @@ mod tests {
         check(&two, "web", near(json!([term("db", "zone"), term("cache", "zone")])), "");
         let both = json!([term("db", "zone"), term("db", "kubernetes.io/hostname")]);
         check(&two, "web", near(both), "a1");
-        // The first of a series that wants to be together; nodes must be in a domain even so.
+        // The first pod of a group with affinity to itself. Nodes must still have the topology key.
         check(&[], "web", near(json!([term("web", "zone")])), "a1 a2 b1");
         check(&[("web@b1", none.clone())], "web", near(json!([term("web", "zone")])), "b1");
-        // What is placed has a say.
+        // The anti-affinity of placed pods applies too.
         check(&[("db@a1", far(json!([term("web", "zone")])))], "web", none.clone(), "b1 c");
         check(&[("db@a1", far(json!([term("web", "zone")])))], "cache", none.clone(), "a1 a2 b1 c");
         // Namespaces: its own, those that are named, those that are selected.
@@ -591,7 +592,7 @@ mod tests {
         check(none.clone(), &db, weigh("podAntiAffinity", 5, zone.clone()), Some([0, 0, 100, 100]));
         let three = [("db@a1", none.clone()), ("db@a2", none.clone()), ("db@b1", none.clone())];
         check(none.clone(), &three, weigh("podAffinity", 5, zone), Some([100, 100, 50, 0]));
-        // Placed pods draw others to them: by what they prefer, and a little by what they require.
+        // Placed pods attract others by their preferred terms, and slightly by their required ones.
         let wants = [("db@b1", weigh("podAffinity", 8, term("web", "zone")))];
         check(none.clone(), &wants, none.clone(), Some([0, 0, 100, 0]));
         let needs = [("db@b1", near(json!([term("web", "zone")])))];
@@ -613,7 +614,7 @@ mod tests {
         assert_eq!(said(&plain), Ok(PreFilter::Skip));
     }
 
-    /// Preemption asks what would be if pods went.
+    /// Preemption simulates the removal of pods.
     #[test]
     fn trying_out() {
         let mut trial = cluster(Value::Null, &[("db@a1", Value::Null)]);
@@ -674,7 +675,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_nobody_uses_are_forgotten() {
+    fn unused_topology_keys_are_dropped() {
         let mut trial = cluster(Value::Null, &[("db@a1", Value::Null)]);
         let web = || pod("p", "web", &near(json!([term("db", "zone")])));
         assert_eq!(fitting(&mut trial, web()), ["a1", "a2"]);

@@ -35,17 +35,17 @@ use tree::Value;
 
 use crate::framework::{Enabled, Handle, Plugin};
 
-/// Of a pod's affinity terms, spread constraints and resource claims, each. Validation has no limit, and deciding takes time and memory by
-/// their square, or stack by their number.
+/// The limit for each of a pod's affinity terms, spread constraints and resource claims. Validation has no
+/// limit, and scheduling takes quadratic time and memory, or linear stack, in their number.
 const MOST_TERMS: usize = 256;
 
 /// # Errors
-/// Why a pod with so many of `what` is not scheduled.
+/// The pod has too many of `what` to be scheduled.
 fn few_enough(count: usize, what: &str) -> Result<(), String> {
     if count > MOST_TERMS { Err(format!("the pod has more than {MOST_TERMS} {what}")) } else { Ok(()) }
 }
 
-/// Makes a plugin from its arguments, as the configuration file has them; `null` for the defaults.
+/// Creates a plugin from its arguments in the configuration file. `null` selects the defaults.
 pub type Build = fn(&Handle, &Value) -> Result<Arc<dyn Plugin>, serde_json::Error>;
 
 /// The plugins that are on by default, in upstream's order, each with its weight.

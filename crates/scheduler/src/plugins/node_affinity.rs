@@ -14,7 +14,7 @@ use crate::framework::{
 use crate::node::{Node, NodeId, NodeInfo};
 use crate::pod::{PodInfo, Template};
 
-/// With what the profile adds to every pod's affinity (`NodeAffinityArgs`).
+/// Holds the affinity that the profile adds to every pod (`NodeAffinityArgs`).
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeAffinity {
@@ -29,7 +29,7 @@ fn accepts(pod: &PodInfo, node: &Node) -> bool {
     accepts_node(&pod.template, node)
 }
 
-/// Whether a node is one that pods of the template ask for: its selector and its required affinity.
+/// Whether a node matches the template's node selector and required node affinity.
 pub(crate) fn accepts_node(template: &Template, node: &Node) -> bool {
     let affinity = template.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     template.node_selector.iter().all(|(key, value)| node.label(key) == Some(value.as_str()))
@@ -82,7 +82,8 @@ impl Plugin for NodeAffinity {
         })
     }
 
-    /// Terms that each name their nodes by `metadata.name` leave only those: daemon pods look at one node.
+    /// If every term names its nodes by `metadata.name`, only those are candidates. Daemon pods thus evaluate
+    /// one node.
     fn pre_filter(
         &self,
         _state: &mut CycleState,
@@ -203,7 +204,7 @@ mod tests {
         check(plain(), required(json!([one("zone", "NotIn", &["a"])])), no);
         check(plain(), required(json!([one("zone", "NotIn", &["a"]), one("cores", "Gt", &["7"])])), "");
         check(plain(), required(json!([{}])), no);
-        // By name: others are not looked at.
+        // Selection by name skips the other nodes.
         let named = |names: &[&str]| json!({"key": "metadata.name", "operator": "In", "values": names});
         let fields = |fields: Value| json!({ "matchFields": fields });
         check(plain(), required(json!([fields(json!([named(&["n", "m"])]))])), "");
@@ -212,7 +213,7 @@ mod tests {
         check(plain(), required(json!([fields(json!([named(&["m"])])), one("zone", "Exists", &[])])), "");
         let conflict = required(json!([fields(json!([named(&["n"]), named(&["m"])]))]));
         check(plain(), conflict, "pod affinity terms conflict");
-        // What the profile adds holds for every pod.
+        // The profile's added affinity applies to every pod.
         let added = |zone: &str| {
             with(
                 json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [one("zone", "In", &[zone])]}}),

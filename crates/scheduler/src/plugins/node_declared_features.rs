@@ -1,4 +1,4 @@
-//! NodeDeclaredFeatures: a pod that needs something new of its kubelet goes where the kubelet has it.
+//! NodeDeclaredFeatures: a pod that needs a new kubelet feature fits only nodes that declare it.
 
 use crate::cluster::Cluster;
 use crate::framework::{
@@ -7,8 +7,8 @@ use crate::framework::{
 use crate::node::{Node, NodeInfo};
 use crate::pod::PodInfo;
 
-/// It looks at a node alone, but is not among those that are asked first ([`crate::framework::Reach::Node`]): upstream asks
-/// it last, and pods are told what the first has against a node.
+/// This plugin reads only the node, but does not declare [`crate::framework::Reach::Node`], because those
+/// plugins run first. Upstream runs it last, and a pod's message shows the first rejection for each node.
 pub struct NodeDeclaredFeatures;
 
 impl Plugin for NodeDeclaredFeatures {

@@ -1,4 +1,4 @@
-//! NodeName: a pod that names its node goes there or nowhere.
+//! NodeName: a pod that names its node fits only that node.
 
 use crate::cluster::Cluster;
 use crate::framework::{Action, ClusterEvent, CycleState, Plugin, Point, Reach, Rejection, Resource};
@@ -24,7 +24,7 @@ impl Plugin for NodeName {
         vec![ClusterEvent::new(Resource::Node, Action::ADD)]
     }
 
-    /// Pods that wait have no node name; one that a test or an extender puts here has.
+    /// Queued pods have no node name, but one from a test or an extender may.
     fn filter(
         &self,
         _state: &CycleState,

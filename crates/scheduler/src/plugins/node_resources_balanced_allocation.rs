@@ -1,4 +1,4 @@
-//! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod would make to be used to a like share.
+//! NodeResourcesBalancedAllocation: prefers nodes whose resource utilization the pod would make more even.
 
 use serde::Deserialize;
 use tree::Value;
@@ -36,7 +36,7 @@ impl NodeResourcesBalancedAllocation {
     }
 }
 
-/// What the node has of each resource in use, as fractions: with the pod, and without it.
+/// The allocated fraction of a resource, with the pod and without it.
 type Fractions = (f64, f64);
 
 /// 100 when all fractions are the same, less the more they differ (one minus the standard deviation).
@@ -44,7 +44,7 @@ fn balance(fractions: impl Iterator<Item = Fractions> + Clone) -> [i64; 2] {
     let mut first = fractions.clone();
     let deviations = match (first.next(), first.next(), first.next()) {
         (_, None, _) => [0.0; 2],
-        // The same without a root, which could round differently.
+        // The same formula without the square root, which could round differently.
         (Some(one), Some(other), None) => [one.0 - other.0, one.1 - other.1].map(|by| (by / 2.0).abs()),
         _ => [
             deviation(fractions.clone().map(|(with, _)| with)),
@@ -86,7 +86,7 @@ impl Plugin for NodeResourcesBalancedAllocation {
         self.resources.iter().any(|resource| pod.template.requests.get(&resource.name) != 0)
     }
 
-    /// Devices come, go and are let go without a change to any node.
+    /// Devices are added, removed and deallocated without a change to any node.
     fn is_outdated(&self, _state: &CycleState, pod: &PodInfo, _cluster: &Cluster) -> bool {
         self.stock.as_ref().is_some_and(|stock| stock.concerns(pod.requests()))
     }

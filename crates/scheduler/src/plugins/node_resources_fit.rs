@@ -1,5 +1,5 @@
-//! NodeResourcesFit: the node has room for the requests. Which nodes are better is a matter of strategy; by default
-//! the emptier ones.
+//! NodeResourcesFit: checks that a node has enough free resources for the pod's requests. The scoring
+//! strategy is configurable, and prefers emptier nodes by default.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -23,12 +23,12 @@ use crate::pod::PodInfo;
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeResourcesFit {
-    /// Extended resources that are somebody else's business.
+    /// Extended resources that this plugin does not check.
     ignored_resources: BTreeSet<String>,
-    /// The same by what stands before the slash.
+    /// Prefixes (before the slash) of extended resources that this plugin does not check.
     ignored_resource_groups: BTreeSet<String>,
     scoring_strategy: Strategy,
-    /// What a node lacks and a class gives is DynamicResources' business.
+    /// DynamicResources handles the resources that a node lacks and a DeviceClass provides.
     #[serde(skip)]
     device_classes: DeviceClasses,
     #[serde(skip)]
@@ -78,7 +78,7 @@ struct ShapePoint {
 }
 
 impl Shape {
-    /// Straight lines between the points, level before the first and after the last.
+    /// Interpolates linearly between the points, and is constant before the first and after the last.
     fn score(&self, utilization: i64) -> i64 {
         let value = |point: &ShapePoint| point.score * (MAX_NODE_SCORE / 10);
         let Some(next) = self.shape.iter().position(|point| utilization <= point.utilization) else {
@@ -145,7 +145,8 @@ impl NodeResourcesFit {
             && (self.ignored_resources.contains(resource) || self.ignored_resource_groups.contains(group))
     }
 
-    /// All that is short at once. What a pod does not ask for cannot be short.
+    /// Reports all insufficient resources at once. A resource that the pod does not request is never
+    /// insufficient.
     fn short(&self, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let (wanted, used, all) = (&pod.template.requests, &node.requested, &node.node.allocatable);
         let (mut reasons, mut code) = (Vec::<Cow<'static, str>>::new(), Code::Unschedulable);
@@ -252,7 +253,7 @@ impl Plugin for NodeResourcesFit {
         self.short(pod, node)
     }
 
-    /// Devices come, go and are let go without a change to any node.
+    /// Devices are added, removed and deallocated without a change to any node.
     fn is_outdated(&self, _state: &CycleState, pod: &PodInfo, _cluster: &Cluster) -> bool {
         self.stock.as_ref().is_some_and(|stock| stock.concerns(pod.requests()))
     }
@@ -352,7 +353,7 @@ mod tests {
         check(&most, [size("4", "10000"), size("6", "10000")], none(), large(), [62, 50]);
         let placed = [asks("3", "0"), asks("3", "5000")];
         check(&most, [size("10", "20000"), size("10", "20000")], placed, large(), [42, 55]);
-        // More than there is counts as all.
+        // Requests above the allocatable amount count as 100 %.
         check(&most, [size("4", "10000"), size("10", "9000")], none(), asks("5", "9000"), [95, 75]);
     }
 
@@ -366,7 +367,7 @@ mod tests {
         check(&up, [size("4", "10000"), size("6", "10000")], none(), large(), [38, 50]);
         let placed = [asks("3", "5000"), json!([])];
         check(&up, [size("4", "10000"), size("6", "10000")], placed, json!([]), [38, 100]);
-        // What a point does not say is 0.
+        // A point's missing fields default to 0.
         let terse = shape(json!([{"score": 10}, {"utilization": 100}]));
         check(&terse, [size("4", "10000"), size("6", "10000")], none(), large(), [38, 50]);
     }
@@ -487,7 +488,7 @@ mod tests {
         }
     }
 
-    /// Pods that name their node are on it, whatever they ask for.
+    /// Pods that name their node count on it, whatever they request.
     #[test]
     fn absurd_requests_fill_a_node_until_they_go() {
         let mut trial = Trial::new(crate::plugins::default_plugins(&handle()).unwrap());

@@ -36,12 +36,12 @@ struct Attached {
     handle: String,
 }
 
-/// The volumes of the pod that looks for a node, or what is wrong with them: nodes are refused for it, so that plugins
-/// which look at claims before any node tell of it in their words.
+/// The volumes of the incoming pod, or the error in them. The error is raised in Filter, so that the plugins
+/// that check claims in PreFilter report it first, in their own words.
 #[derive(Clone)]
 struct New(Arc<Result<BTreeSet<Attached>, Rejection>>);
 
-/// Drivers that were part of Kubernetes, each with the CSI driver that has taken its place.
+/// Former in-tree volume plugins, each with the CSI driver that replaces it.
 const MIGRATED: [(&str, &str); 5] = [
     ("kubernetes.io/aws-ebs", "ebs.csi.aws.com"),
     ("kubernetes.io/gce-pd", "pd.csi.storage.gke.io"),
@@ -65,7 +65,7 @@ impl Attached {
         Attached::new("pd.csi.storage.gke.io", format!("projects/UNSPECIFIED/zones/{zone}/disks/{name}"))
     }
 
-    /// A disk that is named in a pod.
+    /// An inline disk of a pod.
     fn inline(disk: &Source) -> Option<Attached> {
         if let Some(disk) = &disk.aws_elastic_block_store {
             return Some(Attached::aws(&disk.volume_id));
@@ -133,11 +133,11 @@ impl NodeVolumeLimits {
         let driver = MIGRATED.iter().find(|(old, _)| *old == driver).map_or(driver, |(_, new)| new);
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let (namespace, name) = (text(&claim.metadata.namespace), text(&claim.metadata.name));
-        // No driver has a volume of this name.
+        // A placeholder ID that cannot collide with a real volume's.
         Some(Attached::new(driver, format!("\0{namespace}/{name}")))
     }
 
-    /// The volumes of a pod; claims that are not there (yet) are told to `missing`.
+    /// The volumes of a pod. Claims that do not exist (yet) are passed to `missing`.
     fn of_pod(
         &self,
         pod: &PodInfo,
@@ -167,7 +167,7 @@ impl NodeVolumeLimits {
         Ok(all)
     }
 
-    /// The volumes that the node has: of its pods, and those attached for whatever reason.
+    /// The node's volumes: those of its pods, and any others that are attached.
     fn on_node(
         &self,
         node: &NodeInfo,
@@ -270,7 +270,7 @@ impl Plugin for NodeVolumeLimits {
         if limits.peek().is_none() {
             return Ok(());
         }
-        // Most nodes are far from their limit: no need to know which volumes they have.
+        // Most nodes are far below their limit, so their volumes need not be listed.
         let attachments = self.attachments.store().by_index(NODE, &node.name);
         let at_most: usize =
             node.pods.iter().map(|pod| pod.template.volumes.len()).sum::<usize>() + attachments.len();
@@ -378,10 +378,10 @@ mod tests {
         check(Some(1), "a", &["a"], "a", "");
         check(Some(2), "a", &["a"], "b", "");
         check(Some(2), "a", &["other"], "b", full);
-        // Whatever is not the driver's does not count.
+        // Volumes of other drivers do not count.
         check(Some(1), "nfs", &[], "a", "");
         check(Some(0), "", &[], "nfs", "");
-        // Volumes that are still to be made, and those of the driver that was built in.
+        // Volumes that are not provisioned yet count, as do those of the migrated in-tree plugin.
         check(Some(1), "a", &[], "late", full);
         check(Some(1), "a", &[], "ephemeral:own", full);
         check(Some(1), "c", &[], "a", full);

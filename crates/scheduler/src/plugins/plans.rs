@@ -1,14 +1,14 @@
-//! What plugins have worked out for pods of one sort: pods of a workload have the same template, namespace, labels and
-//! owner, so that most find what was made for the one before.
+//! A cache of plugins' plans for similar pods. The pods of a workload share template, namespace, labels and
+//! owner, so most reuse the plan of the previous one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::pod::{Group, PodInfo, Template};
 
-/// So many sorts are remembered.
+/// The number of cached plans.
 const REMEMBERED: usize = 64;
 
-/// The last plans.
+/// The most recently used plans.
 pub struct Plans<T> {
     known: Mutex<Vec<Known<T>>>,
 }
@@ -27,7 +27,7 @@ impl<T> Default for Plans<T> {
 }
 
 impl<T> Plans<T> {
-    /// The plan for pods like this one, if it was made at this version of what plans depend on.
+    /// The plan for pods like this one, if it was computed at this `version` of its dependencies.
     pub fn find(&self, pod: &PodInfo, version: u64) -> Option<Arc<T>> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let found = known.iter().rev().find(|known| {

@@ -1,8 +1,8 @@
-//! PodTopologySpread: pods of one selector are spread over the domains of a topology key, evenly within `maxSkew`
-//! (KEP-895, KEP-3022, KEP-3094).
+//! PodTopologySpread: spreads the pods of a selector evenly, within `maxSkew`, over the domains of a topology
+//! key (KEP-895, KEP-3022, KEP-3094).
 //!
-//! Pods without constraints of their own get the profile's; by default a soft spread over nodes and zones for pods that
-//! a Service, a ReplicaSet or the like takes for one group.
+//! Pods without their own constraints get the profile's. By default, that is a soft spread over nodes and
+//! zones for pods that belong to a Service, a ReplicaSet or a similar workload.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,30 +42,30 @@ struct Args {
 
 pub struct PodTopologySpread {
     defaults: Vec<TopologySpreadConstraint>,
-    /// The defaults are not the administrator's: nodes without a zone are then ranked by their pods alone.
+    /// Whether the system defaults apply. Nodes without a zone are then scored by their own pods alone.
     system: bool,
     owners: Owners,
     plans: Plans<Plan>,
 }
 
-/// Who says which pods belong together.
+/// The Services and workloads whose selectors define the default groups of pods.
 struct Owners {
     services: BySelector<Service>,
     controllers: Informer<ReplicationController>,
     replica_sets: Informer<ReplicaSet>,
     stateful_sets: Informer<StatefulSet>,
-    /// Goes up with every change to a selector.
+    /// Increases with every change to a selector.
     version: Arc<AtomicU64>,
 }
 
-/// One constraint for pods of one sort.
+/// One constraint, prepared for pods with the same template and labels.
 #[derive(Clone, Debug)]
 struct Constraint {
     key: TopologyKey,
     is_hostname: bool,
     max_skew: i64,
     min_domains: usize,
-    /// 1 if the pod itself is one of those that are spread.
+    /// 1 if the pod matches the constraint's selector.
     own: i64,
     counted: Counted,
 }
@@ -74,11 +74,11 @@ struct Constraint {
 struct Plan {
     hard: Vec<Constraint>,
     soft: Vec<Constraint>,
-    /// Nodes that lack a key of the soft constraints are not ranked.
+    /// Nodes that lack a key of the soft constraints are not scored.
     all_keys: bool,
 }
 
-/// Noted for Filter: with pods that are tried out as gone (-1) or there (1).
+/// The cycle state for Filter, with the pods that a simulation has removed (-1) or added (1).
 #[derive(Clone)]
 struct Noted {
     plan: Arc<Plan>,
@@ -87,13 +87,13 @@ struct Noted {
     least: Vec<i64>,
 }
 
-/// Noted for Score.
+/// The cycle state for Score.
 #[derive(Clone)]
 struct Ranked {
     plan: Arc<Plan>,
-    /// What each constraint's counts are worth.
+    /// The weight of each constraint's counts.
     weights: Vec<f64>,
-    /// Which of the nodes are not ranked.
+    /// Which nodes are not scored.
     left_out: Vec<bool>,
 }
 
@@ -103,7 +103,7 @@ fn selector(typed: Option<&LabelSelector>) -> Selector {
     Selector::of_value(&value).unwrap_or(Selector::nothing())
 }
 
-/// Which pods a constraint of the pod spreads: `matchLabelKeys` narrow the selector to pods that are like this one there.
+/// The selector of a constraint, narrowed by `matchLabelKeys` to pods with the same values as this one.
 fn spread(constraint: &TopologySpreadConstraint, pod: &PodInfo) -> Selector {
     let keys = constraint.match_label_keys.iter().flatten();
     let same = keys.filter_map(|key| Some((key, pod.group.labels.get(key)?)));
@@ -250,7 +250,7 @@ fn count_all(
         let pods = Pods::Selected(Arc::new(vec![Selection {
             namespaces: [pod.namespace().to_owned()].into(),
             namespace_selector: Selector::nothing(),
-            // Upstream counts no pods for a selector that takes all.
+            // Upstream counts no pods for a selector that matches everything.
             selector: if selector.is_everything() { Selector::nothing() } else { selector },
         }]));
         let nodes = Nodes {
@@ -271,7 +271,7 @@ fn count_all(
 }
 
 impl Noted {
-    /// What the pods that are tried out change in the domains of a constraint.
+    /// The changes that simulated pods make to the domains of a constraint.
     fn changes(&self, constraint: &Constraint, cluster: &Cluster) -> Vec<(Domain, i64)> {
         let count = cluster.census().of(&constraint.counted);
         let none = Namespaces::new();
@@ -312,10 +312,10 @@ impl Plugin for PodTopologySpread {
             return was != is || is.is_some() && taints;
         }
         let (before, after) = (change.before::<PodInfo>(), change.after::<PodInfo>());
-        let stranger = |other: &PodInfo| {
+        let is_unrelated = |other: &PodInfo| {
             other.namespace() != pod.namespace() || !other.had_place() && other.uid != pod.uid
         };
-        if [before, after].into_iter().flatten().any(stranger) {
+        if [before, after].into_iter().flatten().any(is_unrelated) {
             return false;
         }
         let spreads = |selector: &Selector, other: &PodInfo| selector.matches_map(Some(&other.group.labels));
@@ -365,7 +365,7 @@ impl Plugin for PodTopologySpread {
         }
     }
 
-    /// `pods there + the pod itself - the least of all domains` must not exceed `maxSkew`.
+    /// `pods in the domain + the pod itself - the minimum over all domains` must not exceed `maxSkew`.
     fn filter(
         &self,
         state: &CycleState,
@@ -398,7 +398,7 @@ impl Plugin for PodTopologySpread {
         !self.plan(pod, cluster).soft.is_empty()
     }
 
-    /// Counts in few domains are worth more: they are spread over fewer places.
+    /// Weights each constraint by the number of its domains (upstream's `topologyNormalizingWeight`).
     fn pre_score(
         &self,
         state: &mut CycleState,
@@ -452,7 +452,7 @@ impl Plugin for PodTopologySpread {
         Normalization::Own
     }
 
-    /// The fullest comes out worst; nodes that are left out get nothing.
+    /// The fullest node scores worst. Ignored nodes score 0.
     fn normalize(&self, state: &CycleState, _pod: &PodInfo, _nodes: &[NodeId], scores: &mut [i64]) {
         let Some(Ranked { left_out, .. }) = state.get::<Ranked>() else { return };
         let ranked =
@@ -469,7 +469,7 @@ impl Plugin for PodTopologySpread {
 }
 
 impl Plan {
-    /// Whether a node lacks a key of the soft constraints, and is not ranked.
+    /// Whether a node lacks a key of the soft constraints, and is not scored.
     fn ignores(&self, node: NodeId, cluster: &Cluster) -> bool {
         self.all_keys
             && self.soft.iter().any(|constraint| cluster.topology().domain(constraint.key, node).is_none())
@@ -550,7 +550,7 @@ mod tests {
         check(three, "web@a1", zone(1, json!({})), "b1");
         check(three, "web@a1", zone(2, json!({})), "a1 a2 b1");
         check(three, "web@a1 web@a2 web@b1", zone(1, json!({})), "b1");
-        // Others, other namespaces, and pods that are on their way out do not count.
+        // Other apps, other namespaces and terminating pods do not count.
         check(three, "db@a1 other/web@a1 web!@a1", zone(1, json!({})), "a1 a2 b1");
         check(three, "web@a1", json!([over(HOSTNAME, HARD, 1, json!({}))]), "a2 b1");
         // All constraints at once; a node without a label fits none.
@@ -564,7 +564,7 @@ mod tests {
             &format!("0/2 nodes are available: 2 {reason} (missing required label)."),
         );
         check("a1:a n", "", zone(1, json!({})), "a1");
-        // Fewer domains than asked for: the least is taken for 0.
+        // With fewer domains than `minDomains`, the minimum counts as 0.
         check(three, "web@a1 web@b1", zone(1, json!({"minDomains": 2})), "a1 a2 b1");
         check(
             three,
@@ -572,14 +572,14 @@ mod tests {
             zone(1, json!({"minDomains": 3})),
             &format!("0/3 nodes are available: 3 {reason}."),
         );
-        // Where the pod cannot go anyway, nothing is counted, unless the policy says so.
+        // Nodes that the pod cannot use are not counted, unless the policy says otherwise.
         let chosen = |policy: &str| zone(1, json!({"select": {"size": "s"}, "nodeAffinityPolicy": policy}));
         check("a1:a b1x:b", "web@a1", chosen("Honor"), "a1 b1x");
         check("a1:a b1x:b", "web@a1", chosen("Ignore"), "b1x");
         let tainted = |policy: &str| zone(1, json!({ "nodeTaintsPolicy": policy }));
         check("a1:a t1:b", "web@a1", tainted("Honor"), "a1 t1");
         check("a1:a t1:b", "web@a1", tainted("Ignore"), "t1");
-        // Only pods of the same revision, as far as this one says which it is.
+        // Only pods of the same revision count, if this pod has the label.
         check(three, "web@a1", zone(1, json!({"matchLabelKeys": ["app"]})), "b1");
     }
 
@@ -618,7 +618,7 @@ mod tests {
         check("a:1 b:2 c", "web@a", soft(ZONE), Some(&[0, 100, 0]));
     }
 
-    /// Pods of a workload or a Service are spread without asking; others are not.
+    /// Pods of a workload or a Service are spread by default, and others are not.
     #[test]
     fn defaults() {
         let own = |kind: &str| {
@@ -655,7 +655,7 @@ mod tests {
         check(list, false, own("ReplicaSet"), Some(&[0, 100, 100]));
     }
 
-    /// Preemption asks what would be if pods went.
+    /// Preemption simulates the removal of pods.
     #[test]
     fn trying_out() {
         let mut trial = cluster(&ARGS, &handle(), "a:1 b:2", "web@a web@a web@b");

@@ -1,5 +1,5 @@
-//! What came of trying nodes out for the pods of a template. It holds until the node changes, so that a pod that no node
-//! takes costs little when one like it was there before.
+//! A cache of preemption dry runs per pod template and node. An entry is valid until the node changes, so an
+//! unschedulable pod is cheap if a similar one came before it.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::node::NodeId;
 use crate::pod::Template;
 
-/// So many templates are remembered.
+/// The number of cached templates.
 const REMEMBERED: usize = 8;
 
 /// Outcomes by template and node.
@@ -16,7 +16,7 @@ pub struct Rehearsals<T>(Vec<Known<T>>);
 struct Known<T> {
     template: Arc<Template>,
     version: u64,
-    /// How far it has followed the cluster's changes.
+    /// The position in the cluster's change log that it is up to date with.
     position: u64,
     nodes: Vec<Option<T>>,
 }
@@ -28,8 +28,8 @@ impl<T> Default for Rehearsals<T> {
 }
 
 impl<T: Clone> Rehearsals<T> {
-    /// What still holds for the template, by [`NodeId::index`], to be added to; `version` is that of whatever else
-    /// outcomes depend on.
+    /// The template's valid entries by [`NodeId::index`], for the caller to read and fill. `version` covers
+    /// everything else that the outcomes depend on.
     pub fn of(&mut self, template: &Arc<Template>, version: u64, cluster: &Cluster) -> &mut [Option<T>] {
         let known = self.0.iter().position(|known| Arc::ptr_eq(&known.template, template));
         let mut known = match known {

@@ -1,5 +1,5 @@
-//! TaintToleration: NoSchedule and NoExecute taints keep pods away that do not tolerate them; PreferNoSchedule
-//! ones make a node less welcome.
+//! TaintToleration: untolerated NoSchedule and NoExecute taints exclude a node, and PreferNoSchedule taints
+//! lower its score.
 
 use kinds::pod::scheduling::{tolerates, untolerated};
 

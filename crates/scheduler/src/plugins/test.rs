@@ -1,4 +1,4 @@
-//! What the tables of several plugins share.
+//! Test functions shared by several plugins.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tree::{Value, json};
 use crate::framework::{Change, ClusterEvent, Enabled, Plugin};
 use crate::trial::Trial;
 
-/// A node that has so much; 100 pods unless `pods` says otherwise.
+/// A node with these allocatable resources. `pods` defaults to 100.
 pub fn node(allocatable: Value) -> Value {
     let mut node = json!({"metadata": {}, "spec": {}, "status": {"allocatable": {"pods": "100"}}});
     node["status"]["allocatable"].as_object_mut().unwrap().extend(allocatable.as_object().unwrap().clone());
@@ -30,8 +30,8 @@ fn pod(name: &str, spec: &Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-/// Nodes `node0`, `node1`, … with one pod of these containers each (none when there are none), and what the plugin gives
-/// them for a pod; `None` when it does not rank them.
+/// Checks a plugin's scores for a pod, or `None` if it skips scoring. The nodes are `node0`, `node1`, …, each
+/// with one pod of the given containers, if there are any.
 pub fn check_scores(
     plugin: impl Plugin + 'static,
     nodes: &[Value],
@@ -55,7 +55,8 @@ pub fn check_scores(
     assert_eq!(scores.as_deref(), expect, "{spec} on {nodes:?} with {placed:?}");
 }
 
-/// What the plugin says to a pod on a node `n` with one other pod (or none: `[]`); empty when it fits.
+/// Checks a plugin's rejection of a pod on a node `n` with one other pod (`[]` for none). It is empty if the
+/// pod fits.
 pub fn check_filter(
     plugin: impl Plugin + 'static,
     mut node: Value,
@@ -76,7 +77,7 @@ pub fn check_filter(
     assert_eq!(said, expect, "{spec} on {node} with {placed}");
 }
 
-/// Whether the plugin wants a pod that it has refused to be tried again after a change.
+/// Checks whether the plugin's queueing hint retries a rejected pod after a change.
 pub fn check_hint<K: DeserializeOwned + Send + Sync + 'static>(
     plugin: &dyn Plugin,
     pod: &Value,

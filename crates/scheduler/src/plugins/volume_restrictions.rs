@@ -1,5 +1,5 @@
-//! VolumeRestrictions: a claim for one pod alone is not given to a second, nor a disk that cannot be shared to a second
-//! pod of a node.
+//! VolumeRestrictions: keeps a second pod from using a ReadWriteOncePod claim, or from using an unshareable
+//! disk on the same node.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl VolumeRestrictions {
     }
 }
 
-/// Disks named in the pod itself that cannot be mounted at will.
+/// The pod's inline disks that have mount restrictions.
 fn disks(pod: &PodInfo) -> impl Iterator<Item = &Source> {
     pod.template.volumes.iter().filter_map(|volume| match volume {
         Volume::Inline(disk) => Some(&**disk).filter(|disk| {
@@ -49,7 +49,7 @@ fn disks(pod: &PodInfo) -> impl Iterator<Item = &Source> {
 /// Each disk, and each of its monitors, is compared with those of all other pods.
 fn few_enough(pod: &PodInfo) -> Result<(), String> {
     let each = disks(pod).map(|disk| disk.rbd.as_ref().map_or(1, |rbd| rbd.monitors.len()));
-    super::few_enough(each.sum(), "disks and monitors of disks")
+    super::few_enough(each.sum(), "inline disks and RBD monitors")
 }
 
 /// Whether two pods would have the same disk on a node, and one of them would write.
@@ -245,7 +245,7 @@ mod tests {
         };
         let gce = json!({"gcePersistentDisk": {"pdName": "a"}});
         let rbd = |monitors: usize| json!({"rbd": {"monitors": vec!["m"; monitors], "image": "i"}});
-        let many = "the pod has more than 256 disks and monitors of disks";
+        let many = "the pod has more than 256 inline disks and RBD monitors";
         check(json!([gce, rbd(255)]), "");
         check(json!([gce, rbd(256)]), many);
         check(json!(vec![gce; 257]), many);
@@ -289,7 +289,7 @@ mod tests {
         check(pod("a", "n", &["one"]), pod("p", "n", &["none"]), none);
     }
 
-    /// Preemption asks what would be if the other pod went.
+    /// Preemption simulates the removal of the other pod.
     #[test]
     fn trying_out() {
         let (pods, mut trial) = ([pod("p", "n", &["one"]), pod("a", "n", &["one"])], Trial::new(Vec::new()));

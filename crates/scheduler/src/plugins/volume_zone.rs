@@ -1,4 +1,4 @@
-//! VolumeZone: a pod goes to the zones that the labels of its volumes name.
+//! VolumeZone: restricts a pod to the zones in its volumes' labels.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ struct Zones {
     values: BTreeSet<String>,
 }
 
-/// Those of all volumes of a pod.
+/// The zone requirements of all volumes of a pod.
 #[derive(Clone)]
 struct OfPod(Arc<Vec<Zones>>);
 

@@ -1,4 +1,4 @@
-//! Pods as the scheduler keeps them: what all pods of one make have in common once, and little for each.
+//! The scheduler's compact representation of pods. What the pods of a workload have in common is stored once.
 
 mod template;
 #[cfg(test)]
@@ -20,7 +20,7 @@ pub use template::{Controller, Group, HostPort, Parts, Template, Volume};
 
 use crate::resources::Resources;
 
-/// A pod. Reads from a pod's JSON; [`Interner::share`] then makes it share what others have too.
+/// A pod, deserialized from its JSON. [`Interner::share`] then deduplicates its shared parts.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(from = "wire::Pod")]
 pub struct PodInfo {
@@ -29,15 +29,15 @@ pub struct PodInfo {
     pub uid: Uid,
     pub template: Arc<Template>,
     pub group: Arc<Group>,
-    /// The node that the API has it on; empty when it has none.
+    /// The node that it is bound to according to the API, or empty.
     pub node_name: Box<str>,
     /// `status.nominatedNodeName`.
     pub nominated_node_name: Box<str>,
-    /// It is being deleted because something more important wants its place.
+    /// Whether it is terminating because it was preempted.
     pub preempted: bool,
     /// `status.startTime` in seconds since 1970.
     pub started: Option<i64>,
-    /// Why it was told that it cannot be scheduled, if it was.
+    /// The reason in its status for being unschedulable, if any.
     pub unscheduled: Option<Box<Unscheduled>>,
     pub claim_statuses: Vec<PodResourceClaimStatus>,
     resizing: Option<Box<Resizing>>,
@@ -50,7 +50,7 @@ pub struct Unscheduled {
     pub message: Box<str>,
 }
 
-/// What a pod counts for while its containers have other resources than they want.
+/// A pod's effective requests during an in-place resize.
 #[derive(Clone, Debug)]
 struct Resizing {
     requests: Resources,
@@ -58,12 +58,12 @@ struct Resizing {
 }
 
 impl PodInfo {
-    /// What must be free on its node, and is not free for others.
+    /// The resources that the pod needs and occupies on its node.
     pub fn requests(&self) -> &Resources {
         self.resizing.as_ref().map_or(&self.template.requests, |resizing| &resizing.requests)
     }
 
-    /// The same for ranking nodes: see [`Parts::ranked`].
+    /// The requests used for scoring. See [`Parts::ranked`].
     pub fn ranked(&self) -> &Resources {
         self.resizing.as_ref().map_or(&self.template.ranked, |resizing| &resizing.ranked)
     }
@@ -80,7 +80,7 @@ impl PodInfo {
         Key::new(self.namespace(), self.name())
     }
 
-    /// What events about it refer to.
+    /// The object reference for events about the pod.
     pub fn reference(&self) -> ObjectReference {
         ObjectReference {
             api_version: Some("v1".to_owned()),
@@ -93,12 +93,12 @@ impl PodInfo {
         }
     }
 
-    /// Whether others had to leave room for it: it was on a node or nominated for one.
+    /// Whether it occupied space on a node, by being placed on or nominated for one.
     pub fn had_place(&self) -> bool {
         !self.node_name.is_empty() || !self.nominated_node_name.is_empty()
     }
 
-    /// Whether it makes no difference to anybody which of the two is on a node.
+    /// Whether both pods have the same effect on a node for scheduling.
     pub(crate) fn weighs_as(&self, other: &PodInfo) -> bool {
         Arc::ptr_eq(&self.template, &other.template)
             && Arc::ptr_eq(&self.group, &other.group)
@@ -142,7 +142,7 @@ impl From<wire::Pod> for PodInfo {
             volumes.retain(wire::Volume::matters);
         }
         pod.spec.volumes = pod.spec.volumes.take().filter(|volumes| !volumes.is_empty());
-        // Raw JSON and strings always write.
+        // Serializing raw JSON and strings cannot fail.
         let text = serde_json::to_string(&pod.spec).unwrap_or_default();
         let resizing = pod.is_resizing().then(|| resizing(&text, &pod.status)).flatten();
         let labels = pod.metadata.labels.take().unwrap_or_default();
@@ -220,13 +220,13 @@ impl Uid {
 }
 
 impl Uid {
-    /// A number below `len` (0 for none) that is another for most other pods.
+    /// A number below `len` (0 if `len` is 0) that differs between most pods.
     pub fn spread(self, len: usize) -> usize {
         usize::try_from(self.0 % len.max(1) as u128).unwrap_or(0)
     }
 }
 
-/// Lets equal templates and groups be the same ones. Cheap to clone.
+/// Deduplicates equal templates and groups. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Interner {
     known: Arc<Mutex<Known>>,
@@ -236,7 +236,7 @@ pub struct Interner {
 struct Known {
     templates: Set<ByText>,
     groups: Set<Arc<Group>>,
-    /// When to look for those that nobody has any more.
+    /// The size at which unused entries are next removed.
     sweep: usize,
 }
 

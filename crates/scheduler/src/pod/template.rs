@@ -1,4 +1,4 @@
-//! What pods of one make have in common, kept once.
+//! The parts that the pods of a workload have in common, stored once.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -12,11 +12,11 @@ use kinds::pod::resources;
 
 use crate::resources::Resources;
 
-/// What of a pod's spec matters to where it may run. Pods that a workload makes share one, so what is worked out for
-/// one of them holds for the others: compare with [`Arc::ptr_eq`].
+/// The parts of a pod's spec that affect scheduling. The pods of a workload share one template, so results
+/// for one pod hold for the others. Compare templates with [`Arc::ptr_eq`].
 ///
-/// Its text is the spec without what no node cares about (environment, mounts, probes, …). That is its identity; the
-/// parts are read from it when they are first needed.
+/// A template's identity is its text: the spec without the fields that do not affect scheduling (environment,
+/// mounts, probes, …). The parts are parsed from that text on first use.
 #[derive(Debug)]
 pub struct Template {
     text: Box<str>,
@@ -31,10 +31,10 @@ pub struct Parts {
     pub scheduler_name: Box<str>,
     /// What must be free on a node: containers, sidecars and overhead.
     pub requests: Resources,
-    /// The same for ranking nodes: containers without a request for cpu or memory count with a default.
+    /// The requests for scoring. Containers without a CPU or memory request count with a default.
     pub ranked: Resources,
-    /// The same for the pod that looks for a node: by its containers alone, as upstream's NodeResourcesFit has it, also
-    /// where the pod as a whole has requests.
+    /// The requests for scoring the incoming pod. As in upstream's NodeResourcesFit, they come from its
+    /// containers only, even if it has pod-level requests.
     pub ranked_new: Resources,
     pub host_ports: Vec<HostPort>,
     /// Of containers, init containers and image volumes, as written.
@@ -45,7 +45,7 @@ pub struct Parts {
     pub affinity: Option<Box<Affinity>>,
     pub tolerations: Vec<Toleration>,
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// Only volumes that not every node can mount: claims, and disks that are named in the pod.
+    /// Only the volumes that not every node can mount: claims and inline disks.
     pub volumes: Vec<Volume>,
     pub resource_claims: Vec<PodResourceClaim>,
     /// Names of the scheduling gates.
@@ -54,7 +54,7 @@ pub struct Parts {
     pub features: Vec<&'static str>,
 }
 
-/// A port of the node that a container takes.
+/// A host port that a container uses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     pub protocol: Box<str>,
@@ -63,19 +63,19 @@ pub struct HostPort {
     pub port: i32,
 }
 
-/// A volume that has a say in where its pod may run.
+/// A volume that affects where its pod may run.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Volume {
     /// A PersistentVolumeClaim of this name.
     Claim { name: Box<str>, read_only: bool },
-    /// A claim that is made for the pod; it is called `<pod>-<volume>`.
+    /// A claim that is generated for the pod, named `<pod>-<volume>`.
     Ephemeral { volume: Box<str> },
-    /// A disk named in the pod itself.
+    /// An inline disk.
     Inline(Box<Source>),
 }
 
-/// What a container without a request counts for when nodes are ranked, so that such containers spread too
-/// (upstream's `util.DefaultMilliCPURequest` and `DefaultMemoryRequest`).
+/// The default requests for scoring, so that containers without requests are spread too (upstream's
+/// `util.DefaultMilliCPURequest` and `DefaultMemoryRequest`).
 const DEFAULTS: &[(&str, &str)] = &[("cpu", "100m"), ("memory", "200Mi")];
 
 impl Template {
@@ -88,7 +88,7 @@ impl Template {
         &self.text
     }
 
-    /// The spec as far as it is kept: with containers, their resources and restart policies.
+    /// The retained parts of the spec, including the containers with their resources and restart policies.
     pub(crate) fn spec(&self) -> PodSpec {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
@@ -98,7 +98,7 @@ impl Deref for Template {
     type Target = Parts;
 
     fn deref(&self) -> &Parts {
-        // The text was written from what was read, so that it reads again.
+        // The text was serialized from a parsed spec, so it parses again.
         self.parts.get_or_init(|| Parts::new(self.spec()))
     }
 }
@@ -154,8 +154,8 @@ impl Volume {
     }
 }
 
-/// The defaults that count for a pod on a node: when the pod as a whole has requests, only what it does not ask for in
-/// any way (upstream's `getNonMissingContainerRequests`).
+/// The default requests that apply to a placed pod. With pod-level requests, they apply only to resources
+/// that it does not request at all (upstream's `getNonMissingContainerRequests`).
 pub(super) fn missing(
     spec: &PodSpec,
     requests: &resources::Amounts,
@@ -218,7 +218,8 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
         .collect()
 }
 
-/// What selectors and default constraints go by: pods of one workload share it, unless each has labels of its own.
+/// The metadata that selectors and default constraints match on. The pods of a workload share it, unless each
+/// has its own labels.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Group {
     pub namespace: String,

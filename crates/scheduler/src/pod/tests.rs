@@ -16,7 +16,7 @@ fn uids() {
     assert_eq!(different.len(), others.len());
 }
 
-/// Pods of one make differ in their name and in the name of their token's volume.
+/// The pods of a workload differ in their names and in the name of their token volume.
 #[test]
 fn pods_of_one_make_share() {
     let made = |name: &str, labels: Value, more: Value| {
@@ -73,7 +73,7 @@ fn requirements() {
     assert_eq!(info.requests().get("x.io/y"), 2);
 }
 
-/// With requests of the pod as a whole, a default counts on the node only for what nobody asks for.
+/// With pod-level requests, a default applies on the node only to resources that nothing requests.
 #[test]
 fn requests_of_the_whole_pod() {
     let info = pod(json!({"spec": {"resources": {"requests": {"cpu": "1"}}, "containers": [

@@ -1,4 +1,4 @@
-//! What is read of a pod's JSON: only what scheduling looks at.
+//! The types for deserializing a pod's JSON, with only the fields that scheduling needs.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,8 @@ impl From<Metadata> for ObjectMeta {
     }
 }
 
-/// Written again, it is the text of a template: so it has nothing that differs between pods of one make.
+/// Serialized again, this is a template's text, so it has nothing that differs between the pods of a
+/// workload.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Spec {
@@ -174,7 +175,7 @@ pub(super) struct Condition {
     pub message: Option<Box<str>>,
 }
 
-/// What a container has, as far as a resize can change it.
+/// A container's actual resources, which a resize can change.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ContainerStatus {
@@ -193,12 +194,13 @@ pub(super) struct Given {
 }
 
 impl Pod {
-    /// Whether the pod, or some container, has other resources than its spec wants.
+    /// Whether the actual resources of the pod or of a container differ from its spec.
     pub fn is_resizing(&self) -> bool {
         self.is_resizing_as_a_whole() || self.is_resizing_containers()
     }
 
-    /// The status also has what only the containers ask for.
+    /// Compares only the pod-level requests, because the status also lists resources that only containers
+    /// request.
     fn is_resizing_as_a_whole(&self) -> bool {
         let (Some(wanted), Some(has)) = (&self.spec.resources, &self.status.resources) else { return false };
         let list = |raw: &Raw| -> BTreeMap<String, String> {

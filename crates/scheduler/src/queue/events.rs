@@ -1,21 +1,22 @@
-//! What has happened while pods are being decided about: one of them may be refused for a reason that is gone by then.
+//! The cluster events that occur while pods are in flight. A pod may be rejected for a reason that such an
+//! event has already removed.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::framework::Change;
 
-/// The events since the first pod in work was taken up; none are kept when there is no such pod.
+/// The events since the oldest in-flight pod was popped. None are kept while no pod is in flight.
 #[derive(Default)]
 pub(super) struct Events {
     kept: VecDeque<Change>,
-    /// How many came before those that are kept.
+    /// The number of events that were dropped from the front.
     forgotten: u64,
-    /// Position → how many pods were taken up there.
+    /// The number of in-flight pods that were popped at each position.
     begun: BTreeMap<u64, usize>,
 }
 
 impl Events {
-    /// A pod is taken up: answers the position to ask from, and to [`Events::end`].
+    /// Registers a popped pod. Returns the position to read events from, and to pass to [`Events::end`].
     pub fn begin(&mut self) -> u64 {
         let position = self.forgotten + self.kept.len() as u64;
         *self.begun.entry(position).or_default() += 1;

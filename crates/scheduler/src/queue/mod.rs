@@ -1,5 +1,5 @@
-//! Pods that wait for a node: ready ones in order, those that back off, and those that nothing has changed for.
-//! Synchronous; `now` is the time since some fixed moment.
+//! The scheduling queue, with its active, back-off and unschedulable parts (upstream's `PriorityQueue`). It
+//! is synchronous, and `now` is the time since a fixed moment.
 
 mod events;
 #[cfg(test)]
@@ -14,11 +14,11 @@ use crate::framework::{Change, ClusterEvent, Profiles};
 use crate::pod::{PodInfo, Uid};
 use events::Events;
 
-/// A pod that does not fit is tried again after this long even if nothing is known to have changed (upstream's
-/// `DefaultPodMaxInUnschedulablePodsDuration`), and how often such pods are looked for.
+/// The time after which an unschedulable pod is retried without an event (upstream's
+/// `DefaultPodMaxInUnschedulablePodsDuration`), and how often to check for such pods.
 const UNSCHEDULABLE_FOR: Duration = Duration::from_secs(300);
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// Back-off ends with a whole second: those that end in the same one are ordered by priority.
+/// Back-off expiry is rounded to whole seconds. Pods that expire in the same second are ordered by priority.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// Back-off between attempts: upstream's `podInitialBackoffSeconds` and `podMaxBackoffSeconds`.
@@ -36,50 +36,51 @@ type Plugins = BTreeSet<&'static str>;
 enum Place {
     Active(Order),
     Backoff(Duration, Order),
-    /// After an error the time must pass; in [`Place::Backoff`] a pod may go early when nobody else is there.
+    /// The back-off after an error must elapse fully. In [`Place::Backoff`], a pod may be popped early if the
+    /// active queue is empty.
     Error(Duration, Order),
     Unschedulable,
-    /// Being decided about; events from this one on may matter if it comes back.
+    /// Being scheduled. Events from this position on may matter if it is requeued.
     InFlight(u64),
-    /// It has a node; events do not matter any more.
+    /// It has a node, so events no longer matter.
     Binding,
 }
 
-/// A pod that waits, with what has become of it so far.
+/// A queued pod and its scheduling history.
 #[derive(Debug)]
 pub struct QueuedPod {
     pub pod: Arc<PodInfo>,
-    /// How often it was tried.
+    /// The number of scheduling attempts.
     pub attempts: u32,
-    /// When it first was ready to be tried.
+    /// When it first entered the active queue.
     pub first_ready: Option<Duration>,
-    /// Whether it was last tried only because it had waited so long.
+    /// Whether its last attempt was caused only by the unschedulable timeout.
     pub flushed: bool,
     number: u64,
-    /// When it came into the queue, or back into it.
+    /// When it last entered the queue.
     since: Duration,
     unschedulable: u32,
     errors: u32,
-    /// Those that refused it.
+    /// The plugins that rejected it.
     plugins: Plugins,
-    /// Those of them that wait for something that they have begun.
+    /// The rejecting plugins that are waiting for an operation that they started.
     pending: Plugins,
     gated: Option<&'static str>,
-    /// While it is held back: what the events since then were worth.
+    /// While it is held: the strongest queueing strategy of the events since.
     held: Option<Worth>,
     place: Place,
 }
 
-/// Why a pod comes back.
+/// Why a pod is requeued.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Refused {
-    /// Whose minds must change; none means that an error came between.
+    /// The plugins that rejected it. Empty means that an error occurred.
     pub plugins: Plugins,
-    /// Those that wait for something that they have begun themselves.
+    /// The plugins that are waiting for an operation that they started.
     pub pending: Plugins,
 }
 
-/// What an event means for a pod.
+/// How an event requeues a pod (upstream's `queueingStrategy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
     Nothing,
@@ -87,11 +88,11 @@ enum Worth {
     Now,
 }
 
-/// Why a pod changes its place.
+/// Why a pod moves within the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     Event(ClusterEvent),
-    /// One of upstream's names for what is no event.
+    /// One of upstream's labels for a cause that is not a cluster event.
     Queue(&'static str),
 }
 
@@ -111,16 +112,17 @@ pub struct Queue {
     active: BTreeMap<Order, Uid>,
     backoff: BTreeMap<(Duration, Order), Uid>,
     errors: BTreeMap<(Duration, Order), Uid>,
-    /// Without those that a plugin keeps out, by when they came back: to find those that have waited too long.
+    /// The unschedulable pods that are not gated, ordered by requeue time, to find those that have waited too
+    /// long.
     unschedulable: BTreeSet<(Duration, u64, Uid)>,
-    /// By the plugins that refused them: to find those that an event may help.
+    /// Pods by the plugins that rejected them, to find those that an event may help.
     refused: BTreeMap<&'static str, BTreeSet<(u64, Uid)>>,
     gated: usize,
     events: Events,
     numbers: u64,
     looked: Duration,
-    /// Why pods are moved at the moment, and how many have come into each part (`active`, `backoff`, `unschedulable`)
-    /// for which reason since somebody asked.
+    /// The current cause of moves, and the arrivals in each part (`active`, `backoff`, `unschedulable`) by
+    /// cause since they were last read.
     cause: Cause,
     arrivals: BTreeMap<(&'static str, Cause), u64>,
 }
@@ -145,7 +147,7 @@ impl Queue {
         }
     }
 
-    /// A pod that waits is new or was changed; `changes` say what of it, each with the pod before and after.
+    /// Adds or updates a pending pod. `changes` describe the update, each with the old and the new pod.
     pub fn set(&mut self, pod: Arc<PodInfo>, changes: &[Change], now: Duration) {
         let uid = pod.uid;
         let first = changes.first().map(|change| change.event);
@@ -172,7 +174,7 @@ impl Queue {
         };
         entry.pod = pod;
         match entry.place {
-            // Its priority may be another now.
+            // Its priority may have changed.
             Place::Active(_) => {
                 let order = self.order(uid);
                 self.put(uid, Place::Active(order));
@@ -190,7 +192,7 @@ impl Queue {
         }
     }
 
-    /// The pod has a node that the API knows of, is gone, or is none of ours.
+    /// Removes a pod that is bound, was deleted, or is for another scheduler.
     pub fn remove(&mut self, uid: Uid) {
         if self.entries.contains_key(&uid) {
             self.put(uid, Place::Binding);
@@ -198,8 +200,8 @@ impl Queue {
         }
     }
 
-    /// The next pod to decide about. Those that back off may go early when nobody else is there, as upstream
-    /// does since 1.33.
+    /// The next pod to schedule. If the active queue is empty, a pod in back-off may be popped early, as
+    /// upstream does since 1.33.
     pub fn pop(&mut self, now: Duration) -> Option<Arc<PodInfo>> {
         self.flush(now);
         let uid = match self.active.first_key_value() {
@@ -217,14 +219,14 @@ impl Queue {
         Some(entry.pod.clone())
     }
 
-    /// A popped pod has its node and is being bound: whatever happens now, it does not wait for it.
+    /// Marks a popped pod as being bound, so that events are no longer kept for it.
     pub fn binding(&mut self, uid: Uid) {
         if self.entries.contains_key(&uid) {
             self.put(uid, Place::Binding);
         }
     }
 
-    /// A popped pod did not get a node, or could not be bound.
+    /// Requeues a popped pod that got no node or could not be bound.
     pub fn failed(&mut self, uid: Uid, refused: Refused, now: Duration) {
         self.cause = Cause::Queue("ScheduleAttemptFailure");
         let Some(entry) = self.entries.get_mut(&uid) else { return };
@@ -251,7 +253,7 @@ impl Queue {
         self.requeue(uid, worth, now);
     }
 
-    /// Something changed: whoever may fit now goes back, after its back-off.
+    /// Handles a cluster event. Pods that may fit now are requeued, subject to their back-off.
     pub fn event(&mut self, change: &Change, now: Duration) {
         self.cause = Cause::Event(change.event);
         let interested = |plugin: &&'static str| self.profiles.wants(plugin, change.event);
@@ -266,15 +268,16 @@ impl Queue {
         self.events.add(change.clone());
     }
 
-    /// A popped pod is being told why it is refused, and room may be made for it. Tried again before that is done, it could
-    /// be bound first and told then, or pick further victims: events count only from [`Queue::release`] on.
+    /// Holds a rejected pod while its status is written and preemption runs. Events take effect only from
+    /// [`Queue::release`] on. An earlier retry could bind the pod before it is marked unschedulable, or pick
+    /// further victims.
     pub fn hold(&mut self, uid: Uid) {
         if let Some(entry) = self.entries.get_mut(&uid) {
             entry.held = Some(Worth::Nothing);
         }
     }
 
-    /// What was begun for a refused pod is over.
+    /// Releases a held pod once the work for it has finished.
     pub fn release(&mut self, uid: Uid, now: Duration) {
         self.cause = Cause::Queue("ForceActivate");
         let missed = self.entries.get_mut(&uid).and_then(|entry| entry.held.take());
@@ -283,8 +286,8 @@ impl Queue {
         }
     }
 
-    /// What was begun for a refused pod has failed, so no event will come of it. It is tried again as after an error: at
-    /// once, it would fail again as fast as the server answers.
+    /// Requeues a held pod whose work has failed, so that no event will follow. It backs off as after an
+    /// error, because an immediate retry would fail again as fast as the server responds.
     pub fn retry(&mut self, uid: Uid, now: Duration) {
         self.cause = Cause::Queue("ForceActivate");
         let Some(entry) = self.entries.get(&uid) else { return };
@@ -295,7 +298,7 @@ impl Queue {
         }
     }
 
-    /// Ends the back-off of those that have waited for it, and tries those again that have waited too long for an
+    /// Activates the pods whose back-off has expired, and requeues those that have waited too long for an
     /// event.
     fn flush(&mut self, now: Duration) {
         self.cause = Cause::Queue("BackoffComplete");
@@ -321,7 +324,7 @@ impl Queue {
         }
     }
 
-    /// When [`Queue::pop`] will next have something by the passing of time alone.
+    /// When a timer will next make a pod available to [`Queue::pop`].
     pub fn next(&self) -> Option<Duration> {
         let backoff =
             [&self.backoff, &self.errors].map(|queue| queue.first_key_value().map(|((at, _), _)| *at));
@@ -336,18 +339,19 @@ impl Queue {
         self.entries.get(&uid)
     }
 
-    /// How many pods are (ready, backing off, unschedulable, gated).
+    /// The numbers of active, backing-off, unschedulable and gated pods.
     pub fn lengths(&self) -> [usize; 4] {
         let backoff = self.backoff.len() + self.errors.len();
         [self.active.len(), backoff, self.unschedulable.len(), self.gated]
     }
 
-    /// How many pods have come into which part for which reason since this was last asked.
+    /// The arrivals by queue part and cause since the last call.
     pub fn take_arrivals(&mut self) -> BTreeMap<(&'static str, Cause), u64> {
         std::mem::take(&mut self.arrivals)
     }
 
-    /// How many pods wait because of a plugin, by plugin and scheduler name. A pod counts for each that refused it.
+    /// The number of unschedulable pods by plugin and scheduler name. A pod counts for each plugin that
+    /// rejected it.
     pub fn refused(&self) -> BTreeMap<(&'static str, Box<str>), usize> {
         let mut counts = BTreeMap::new();
         for entry in self.entries.values() {
@@ -366,10 +370,11 @@ impl Queue {
         (key, time, entry.number)
     }
 
-    /// What an event means for a pod: a plugin that had refused it must want it tried again.
+    /// How an event requeues a pod. That takes a hint from a plugin that rejected it.
     fn worth(&self, uid: Uid, change: &Change) -> Worth {
         let Some(entry) = self.entries.get(&uid) else { return Worth::Nothing };
-        // Its own attempt has moved its nomination. Another before its victims are seen to go could pick more.
+        // The pod's own attempt changed its nomination. A retry before its victims are seen to terminate
+        // could pick more.
         let is_own = change.before::<PodInfo>().is_some_and(|pod| pod.uid == uid);
         if entry.held.is_some() && is_own && !change.is_of(&entry.pod) {
             return Worth::Nothing;
@@ -410,7 +415,7 @@ impl Queue {
         }
     }
 
-    /// Into the ready ones, unless a plugin keeps it out.
+    /// Moves a pod to the active queue, unless a plugin gates it.
     fn ready(&mut self, uid: Uid, now: Duration) {
         if self.passes(uid) {
             let order = self.order(uid);
@@ -421,11 +426,11 @@ impl Queue {
         }
     }
 
-    /// Asks PreEnqueue; a pod that is kept out waits for what that plugin waits for.
+    /// Runs PreEnqueue. A gated pod waits for the gating plugin's events.
     fn passes(&mut self, uid: Uid) -> bool {
         let Some(entry) = self.entries.get(&uid) else { return false };
         let refused = self.profiles.pre_enqueue(&entry.pod).err().map(|rejection| rejection.plugin);
-        // What refused it before is where it is listed: it leaves its place before that changes.
+        // The pod is indexed by the plugins that rejected it, so unlist it before they change.
         self.put(uid, Place::Binding);
         let Some(entry) = self.entries.get_mut(&uid) else { return false };
         entry.gated = refused;
@@ -445,7 +450,7 @@ impl Queue {
         if most.is_zero() { Duration::ZERO } else { Duration::from_secs(end.as_secs()) + WINDOW }
     }
 
-    /// Moves a pod: out of where it is listed, into where it is listed next.
+    /// Moves a pod from the indexes of its old place to those of the new one.
     fn put(&mut self, uid: Uid, place: Place) {
         let Some(entry) = self.entries.get_mut(&uid) else { return };
         let before = std::mem::replace(&mut entry.place, place);

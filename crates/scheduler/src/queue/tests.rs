@@ -34,7 +34,7 @@ impl Plugin for Gate {
     }
 }
 
-/// Wants to hear of new nodes and of pods that go, but not for pods called `picky`.
+/// Registers for new nodes and deleted pods. Its hint is false for pods named `picky`.
 struct Fit;
 
 impl Plugin for Fit {
@@ -108,7 +108,7 @@ fn what_does_not_fit_waits_for_an_event() {
     assert_eq!(queue.lengths(), [0, 0, 2, 0], "no event for them");
     queue.event(&node(Action::ADD), Duration::ZERO);
     assert_eq!(queue.lengths(), [0, 1, 1, 0], "it backs off");
-    // Others go first; it may go early when nobody else is there.
+    // Other pods come first. It may be popped early if the active queue is empty.
     queue.set(pod("q", 0, &[]), &[], Duration::ZERO);
     assert_eq!(pop(&mut queue, 0), "q");
     assert_eq!(pop(&mut queue, 0), "p");
@@ -121,7 +121,7 @@ fn what_does_not_fit_waits_for_an_event() {
 fn errors_back_off() {
     let mut queue = queue();
     queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
-    // Ends are rounded to the next whole second.
+    // Expiry times are rounded to the next whole second.
     for (attempt, wait) in [(1, 2), (2, 3), (3, 5), (4, 9), (5, 11), (6, 11)] {
         let now = attempt * 100;
         assert_eq!(pop(&mut queue, now), "p");
@@ -144,7 +144,7 @@ fn an_event_during_the_attempt_is_not_missed() {
 }
 
 #[test]
-fn nobody_waits_for_ever() {
+fn unschedulable_pods_are_retried_after_a_timeout() {
     let mut queue = queue();
     queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
     assert_eq!(pop(&mut queue, 0), "p");

@@ -1,4 +1,4 @@
-//! Answers to people who wonder why a pod has no node.
+//! The entry points for explaining to a user why a pod is not scheduled.
 
 use client::Key;
 use tokio_util::sync::CancellationToken;
@@ -7,15 +7,15 @@ use super::{Scheduler, Shared, View};
 use crate::advice;
 
 impl View {
-    /// In words; `None` when there is no such pod.
+    /// Explains why a pod is not scheduled. `None` if the pod does not exist.
     pub fn explain(&self, pod: &Key) -> Option<String> {
         self.shared.explain_pod(pod)
     }
 }
 
 impl Scheduler {
-    /// Looks at the cluster once and says in words why a pod has no node. Decides nothing and writes nothing; `None` when
-    /// there is no such pod.
+    /// Reads the cluster once and explains why a pod is not scheduled. It schedules nothing and writes
+    /// nothing. `None` if the pod does not exist.
     pub async fn explain(self, pod: &Key) -> Option<String> {
         let _recording = self.recording.drop_guard();
         let looking = CancellationToken::new();

@@ -1,4 +1,4 @@
-//! What follows a decision: the pod is bound, or told why it is not.
+//! The binding cycle: after a decision, binds the pod or reports why it failed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,8 +87,8 @@ impl Shared {
         Err(Rejection::error("", "no plugin binds the pod"))
     }
 
-    /// Whether the pod has got to the node although binding it has failed: the answer may have been lost. As long as this
-    /// is not known, the pod keeps its place.
+    /// Whether the pod was bound although the request failed, since the response may have been lost. The pod
+    /// stays assumed until this is known.
     async fn is_bound(&self, pod: &PodInfo, node: &str) -> bool {
         let now = self.handle.read::<Pod>(&pod.key()).await;
         now.is_ok_and(|now| {
@@ -97,7 +97,8 @@ impl Shared {
         })
     }
 
-    /// Says where a pod will go whose binding takes a while: for autoscalers, and for the next leader (KEP-5278).
+    /// Publishes the node of a pod whose binding takes a while, for autoscalers and for the next leader
+    /// (KEP-5278).
     async fn nominate(&self, pod: &PodInfo, place: &mut Place) {
         if std::mem::replace(&mut place.nominated, true) {
             return;
@@ -108,11 +109,11 @@ impl Shared {
         );
         if let Err(error) = self.handle.client.patch_status::<Pod>(pod.namespace(), pod.name(), &patch).await
         {
-            tracing::debug!(pod = %pod.key(), "writing where the pod will go: {error}");
+            tracing::debug!(pod = %pod.key(), "failed to write the pod's nominated node: {error}");
         }
     }
 
-    /// What must be done before the pod is bound. It may take long, and ends early when the pod loses its node.
+    /// Runs PreBind. This may take long, and ends early if the pod is rejected meanwhile.
     async fn prepare(
         &self,
         pod: &Arc<PodInfo>,
@@ -132,7 +133,7 @@ impl Shared {
                 lost = &mut lost => lost.unwrap_or(Ok(())),
             };
             self.handle.waiting.allow(pod.uid, plugin.name());
-            // Whoever has taken the node away just as the step ended counts on it.
+            // A rejection that arrived just as the step ended must still take effect.
             lost.close();
             let done = done.and(lost.try_recv().unwrap_or(Ok(())));
             done.map_err(|rejection| rejection.during(&format!("PreBind plugin {:?}", plugin.name())))?;
@@ -148,7 +149,7 @@ impl Shared {
             let answer = tokio::time::timeout_at(begun + *longest, &mut permit).await;
             if let Ok(answer) = answer {
                 self.core().queue.binding(pod.uid);
-                // Whoever took the pod off the list has answered.
+                // The caller that removed the pod from the waiting list has sent the result.
                 return answer.unwrap_or(Ok(()));
             }
             if self.handle.waiting.is_awaited(pod.uid, plugin) {
@@ -159,7 +160,7 @@ impl Shared {
         permit.await.unwrap_or(Ok(()))
     }
 
-    /// Frees what was held for the pod, which waits again.
+    /// Undoes the pod's reservations and requeues it.
     async fn give_up(
         &self,
         pod: &Arc<PodInfo>,
@@ -173,7 +174,7 @@ impl Shared {
             }
         }
         let mut core = self.core();
-        // In this order: the place that it leaves is no reason to try itself again.
+        // Order matters: the space that the pod frees must not trigger its own retry.
         core.queue.failed(pod.uid, refused_by(rejection), self.now());
         self.forget(&mut core, pod);
         self.wake.notify_one();

@@ -1,4 +1,5 @@
-//! Pods that extenders have a say in: the scheduler finds the nodes, others judge them, and the scheduler chooses.
+//! The scheduling cycle with extenders: the scheduler filters the nodes, the extenders filter and score them,
+//! and the scheduler chooses.
 
 use std::sync::Arc;
 
@@ -9,22 +10,22 @@ use crate::extender;
 use crate::framework::{CycleState, Diagnosis, Profile, Rejection};
 use crate::pod::PodInfo;
 
-/// What extenders say.
+/// The extenders' results.
 struct Judged {
-    /// The nodes left over, each with what it is worth to them.
+    /// The remaining nodes, each with the extenders' score.
     nodes: Vec<(Arc<str>, i64)>,
     refused: Vec<(Arc<str>, Rejection)>,
 }
 
 impl Shared {
-    /// Decides about one pod. Others wait meanwhile, as upstream has it.
+    /// Schedules one pod. Other pods wait meanwhile, as they do upstream.
     pub(super) async fn consult(&self, next: Next) -> Attempt {
         let Some(profile) = self.profiles.iter().nth(next.profile) else {
             return next.ended(Outcome::Skipped);
         };
         let mut outcome = self.find(&next, &next.pod, profile).await;
         if outcome.is_none() {
-            // The node that was made free for it is not to their liking: look at all.
+            // The extenders rejected the nominated node, so evaluate all nodes.
             let mut free = PodInfo::clone(&next.pod);
             free.nominated_node_name = Box::default();
             outcome = self.find(&next, &Arc::new(free), profile).await;
@@ -32,7 +33,7 @@ impl Shared {
         next.ended(outcome.unwrap_or(Outcome::Skipped))
     }
 
-    /// `None` when extenders refuse the node that the pod is nominated for.
+    /// `None` if the extenders reject the pod's nominated node.
     async fn find(&self, next: &Next, pod: &Arc<PodInfo>, profile: &Profile) -> Option<Outcome> {
         let (found, names) = {
             let mut core = self.settled_core();
@@ -56,7 +57,7 @@ impl Shared {
         let mut scores = Vec::new();
         {
             let mut core = self.core();
-            // Nodes may have come and gone.
+            // Nodes may have been added or deleted meanwhile.
             let mut known = names.iter();
             feasible.retain(|id| {
                 let (name, node) = (known.next(), core.cluster.node(*id));
@@ -82,7 +83,8 @@ impl Shared {
         Some(self.make_room(&next.pod, profile, Box::new(refused), &state, Some(extender::NAME)).await)
     }
 
-    /// Plugins look for a way to make room; extenders may have to agree. `refused_by` is who else said no.
+    /// Runs PostFilter, whose preemption the extenders may have to accept. `refused_by` is an additional
+    /// source of rejections.
     async fn make_room(
         &self,
         pod: &Arc<PodInfo>,
@@ -124,7 +126,8 @@ mod tests {
     use crate::scheduler::Scheduler;
     use crate::trial::Trial;
 
-    /// It is always 1970, the first of equals is taken, and every pod is the same one on node a.
+    /// A stub environment: the time is always 1970, ties pick the first node, and every pod read returns the
+    /// same pod on node a.
     struct World;
 
     impl Clock for World {
@@ -150,14 +153,14 @@ mod tests {
         }
     }
 
-    /// What is decided about a pod when there are nodes a, b and c.
+    /// Schedules a pod in a cluster with nodes a, b and c.
     async fn decide(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Attempt) {
         let (shared, next) = taken_up(each, nominated);
         let attempt = shared.consult(next).await;
         (shared, attempt)
     }
 
-    /// The same before extenders are asked.
+    /// The same setup, stopped before the extenders are called.
     fn taken_up(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Next) {
         let client = Client::new(Arc::new(World), "test");
         let informers = SharedInformers::new(client.clone(), Arc::new(World));
@@ -197,7 +200,7 @@ mod tests {
         check(&[filter(json!({"NodeNames": ["a", "b"]})), rank(best)], "", "b").await;
         let nowhere = "0/3 nodes are available: no new claims to deallocate, preemption: 0/3 nodes are available: 3 \
                        Preemption is not helpful for scheduling.";
-        // The node that was made free, unless it is refused.
+        // The nominated node is chosen, unless an extender rejects it.
         check(&[filter(json!({"NodeNames": ["b"]}))], "b", "b").await;
         check(&[filter(json!({"NodeNames": []}))], "b", nowhere).await;
         let full =
@@ -208,7 +211,7 @@ mod tests {
         check(&[filter(json!({"Error": "broken"}))], "", "broken").await;
     }
 
-    /// An extender that does not answer may have bound the pod all the same.
+    /// An extender that does not respond may still have bound the pod.
     #[tokio::test]
     async fn a_binding_that_seems_to_have_failed() {
         for (node, is_there) in [("a", true), ("b", false)] {

@@ -1,4 +1,4 @@
-//! From the queue to a node: decides, and holds the place that was found.
+//! Pops pods from the queue, runs the scheduling cycle, and reserves the chosen node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,22 +15,22 @@ use crate::metrics::Scheduled;
 use crate::pod::PodInfo;
 use crate::queue::Refused;
 
-/// How many pods are decided about before others get the thread.
+/// The number of pods to schedule before yielding the thread.
 const AT_ONCE: usize = 64;
 
-/// A pod that was decided about.
+/// A scheduling attempt for one pod.
 pub(super) struct Attempt {
     pub pod: Arc<PodInfo>,
-    /// The number of its profile.
+    /// The index of its profile.
     pub profile: usize,
     pub begun: Instant,
-    /// What is counted when it is bound; how long it waited is up to now.
+    /// The metrics to record when it is bound. The waiting time is measured up to this attempt.
     pub counts: Scheduled,
     pub outcome: Outcome,
 }
 
 pub(super) enum Outcome {
-    /// Its place on the node is held.
+    /// It is reserved on a node.
     Place(Place),
     Refused(Failed),
     /// It is being deleted.
@@ -40,22 +40,22 @@ pub(super) enum Outcome {
 pub(super) struct Place {
     pub node: Arc<str>,
     pub state: CycleState,
-    /// Plugins that must allow the binding, with the longest time that each waits.
+    /// The Permit plugins that must allow the binding, each with its timeout.
     pub waits: Vec<(&'static str, std::time::Duration)>,
     pub permit: Option<oneshot::Receiver<Result<(), Rejection>>>,
-    /// The pod's status may name the node.
+    /// Whether the pod's status may name the node as nominated.
     pub nominated: bool,
 }
 
-/// Why there is no node, as the pod's condition and event say it.
+/// Why a pod was not scheduled, for its condition and event.
 pub(super) struct Failed {
     pub reason: &'static str,
     pub message: String,
-    /// What becomes of `status.nominatedNodeName`, if anything.
+    /// The new `status.nominatedNodeName`, if it changes.
     pub nominated: Option<Box<str>>,
-    /// What remains to be done to make room.
+    /// The remaining API calls of preemption.
     pub work: Option<BoxFuture<'static, bool>>,
-    /// The queue holds the pod back until that is done and the pod is told.
+    /// Whether the queue holds the pod until that work is done and its status is written.
     pub held: bool,
 }
 
@@ -81,10 +81,10 @@ impl Failed {
     }
 }
 
-/// A pod from the queue, to be decided about.
+/// A pod that was popped from the queue.
 pub(super) struct Next {
     pub pod: Arc<PodInfo>,
-    /// The number of its profile.
+    /// The index of its profile.
     pub profile: usize,
     begun: Instant,
     counts: Scheduled,
@@ -98,16 +98,16 @@ impl Next {
 }
 
 impl Core {
-    /// Whether the pod was deleted, or bound by somebody else, while extenders were asked. Nothing may be done or held
-    /// for it then: no event would come to free it.
+    /// Whether the pod was deleted, or bound by another client, while the extenders were called. Nothing may
+    /// be reserved for it then, because no event would free the reservation.
     fn has_left(&self, pod: &PodInfo) -> bool {
         self.queue.get(pod.uid).is_none()
     }
 }
 
 impl Shared {
-    /// Decides about the next pods. Those that fit count on their nodes from now on. Stops at one that extenders have a
-    /// say in, which comes last.
+    /// Schedules the next pods, and assumes those that fit on their nodes. It stops at a pod that needs
+    /// extenders, and returns that one separately.
     pub(super) fn decide(&self) -> (Vec<Attempt>, Option<Next>) {
         let mut core = self.settled_core();
         let mut attempts = Vec::new();
@@ -137,7 +137,7 @@ impl Shared {
         Some(Next { pod: core.with_nomination(pod), profile, begun, counts })
     }
 
-    /// A number that picks among equals.
+    /// A random number for breaking ties.
     pub(super) fn tie(&self) -> u64 {
         let mut tie = [0; 8];
         self.entropy.fill(&mut tie);
@@ -179,14 +179,14 @@ impl Shared {
         }
     }
 
-    /// Something went wrong: the pod is tried again after a while.
+    /// Handles an error. The pod is retried after a back-off.
     pub(super) fn failed(&self, core: &mut Core, pod: &Arc<PodInfo>, rejection: &Rejection) -> Outcome {
         core.queue.failed(pod.uid, Refused::default(), self.now());
         self.end_nomination(core, pod, "");
         Outcome::Refused(Failed::error(rejection))
     }
 
-    /// No node takes the pod, and this is what was done about it.
+    /// Handles a pod that fits no node, given the result of PostFilter.
     pub(super) fn refuse(
         &self,
         core: &mut Core,
@@ -202,12 +202,13 @@ impl Shared {
         let mut refused = Refused { plugins: diagnosis.plugins(), pending: diagnosis.pending() };
         refused.plugins.extend(also_by);
         if diagnosis.is_empty() {
-            // Any node is welcome, as it is to this plugin.
+            // Any new node could help, and this plugin registers for all of them.
             refused.plugins.insert("NodeName");
         }
         if let Some(node) = &done.nominated {
             self.set_nomination(core, pod, node);
-            // Preemption takes it out of their statuses, where it may never have been.
+            // Preemption clears these nominations in the pods' statuses, but they may never have been written
+            // there.
             for other in core.cluster.nominated().behind(pod, node) {
                 self.end_nomination(core, &other, "");
             }
@@ -215,12 +216,12 @@ impl Shared {
         core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
         let unfit = Failed::unfit(&diagnosis);
-        // One that stays may never have been written.
+        // An unchanged nomination may never have been written.
         let nominated = done.nominated.or_else(|| core.cluster.nominated().node_of(pod.uid).map(Box::from));
         Outcome::Refused(Failed { nominated, work: done.work, held: true, ..unfit })
     }
 
-    /// Takes the pod's place, on the node and with the plugins.
+    /// Assumes the pod on the node, and reserves it with the plugins.
     fn hold(
         &self,
         core: &mut Core,
@@ -268,7 +269,7 @@ impl Shared {
     }
 }
 
-/// Asks the plugins to make room, until one has found a node.
+/// Runs the PostFilter plugins until one nominates a node.
 pub(super) fn post_filter(
     cluster: &Cluster,
     pod: &Arc<PodInfo>,
@@ -290,7 +291,7 @@ pub(super) fn post_filter(
     done
 }
 
-/// Who must change their minds after a refusal.
+/// The plugins whose events can requeue a pod after this rejection.
 pub(super) fn refused_by(rejection: &Rejection) -> Refused {
     let plugin = BTreeSet::from([rejection.plugin]);
     match rejection.code {
@@ -300,7 +301,7 @@ pub(super) fn refused_by(rejection: &Rejection) -> Refused {
     }
 }
 
-/// The node that had been found is refused.
+/// The failure when the chosen node is rejected after all.
 pub(super) fn on_one_node(rejection: &Rejection) -> Failed {
     if rejection.code == Code::Error {
         return Failed::error(rejection);

@@ -1,4 +1,4 @@
-//! What informers tell, made into changes of the cluster and the queue.
+//! The informer event handlers, which update the cluster cache and the queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::pod::PodInfo;
 
 impl Shared {
-    /// Starts all informers and waits until the cluster is known; false if `shutdown` came first.
+    /// Starts all informers and waits until they have synced. Returns false if `shutdown` came first.
     pub(super) async fn follow(self: &Arc<Shared>, shutdown: &CancellationToken) -> bool {
         let (on_node, on_pod) = (self.clone(), self.clone());
         self.nodes.add_handler(move |event| on_node.node_event(event));
@@ -32,7 +32,7 @@ impl Shared {
             && self.handle.informers.wait_for_sync(shutdown).await
     }
 
-    /// The kinds that some plugin wants to hear of.
+    /// Watches the other kinds that some plugin has registered for.
     fn follow_others(self: &Arc<Shared>) {
         let plugins = self.profiles.iter().flat_map(|profile| profile.plugins());
         let wanted: BTreeSet<Resource> =
@@ -61,7 +61,7 @@ impl Shared {
         }
     }
 
-    /// Nodes that lack a resource may take a pod all the same when a class gives it.
+    /// Watches DeviceClasses. A node that lacks a resource may still fit a pod if a class provides it.
     fn follow_device_classes(self: &Arc<Shared>) {
         let (shared, classes) = (self.clone(), self.handle.informers.get::<DeviceClass>());
         let store = classes.store().clone();
@@ -110,7 +110,8 @@ impl Shared {
                 }
             }
             Event::Deleted(node) => {
-                // Who waits there for volumes or devices would be bound to nothing, and be collected.
+                // Pods that wait there for volumes or devices would be bound to a missing node, and be
+                // garbage-collected.
                 for pod in core.cluster.find(node.name()).into_iter().flat_map(|gone| &gone.pods) {
                     let why = format!("node {:?} not found", node.name());
                     self.handle.waiting.reject(pod.uid, Rejection::error("", why));
@@ -125,7 +126,7 @@ impl Shared {
         let core = &mut self.core();
         match event {
             Event::Added(pod) => self.pod_added(core, pod),
-            // The store was restored to a time before its binding: it must not be in its own way.
+            // The store was restored to before the binding. The pod's old placement must not block it.
             Event::Updated { old, new } if new.node_name.is_empty() && !old.node_name.is_empty() => {
                 self.pod_deleted(core, old);
                 self.pod_added(core, new);
@@ -164,7 +165,7 @@ impl Shared {
             return;
         }
         if core.cluster.is_assumed(new.uid) {
-            // Should its binding fail, it is tried again as it is now. One that is bound has left the queue.
+            // If its binding fails, it is retried in its new state. A bound pod has already left the queue.
             if core.queue.get(new.uid).is_some() {
                 core.queue.set(new.clone(), &pod_changes(Resource::UnscheduledPod, old, new), self.now());
             }
@@ -173,7 +174,8 @@ impl Shared {
             }
             return;
         }
-        // It is set even if it stays: others keep away from the pod by the labels that it has now.
+        // Set the nomination even if it is unchanged, because other pods' anti-affinity needs the current
+        // labels.
         let is_news = old.nominated_node_name != new.nominated_node_name;
         let known = if is_news { new.clone() } else { core.with_nomination(new.clone()) };
         self.set_nomination(core, new, &known.nominated_node_name);
@@ -191,7 +193,7 @@ impl Shared {
         self.end_nomination(core, pod, "");
     }
 
-    /// A pod that is being bound goes: its place is free at once. Its binding will fail.
+    /// Frees the space of an assumed pod at once when it is deleted. Its binding will fail.
     fn assumed_pod_deleted(&self, core: &mut Core, pod: &Arc<PodInfo>) {
         let gone = Rejection::unschedulable("", "assumed pod was deleted");
         if !self.handle.waiting.reject(pod.uid, gone) {
@@ -199,7 +201,7 @@ impl Shared {
         }
     }
 
-    /// The pod does not go to its node after all.
+    /// Removes an assumed pod from its node.
     pub(super) fn forget(&self, core: &mut Core, pod: &Arc<PodInfo>) {
         if !core.cluster.is_assumed(pod.uid) {
             return;
@@ -210,7 +212,7 @@ impl Shared {
     }
 }
 
-/// What of a node's change can matter to pods that wait.
+/// The parts of a node update that can matter to queued pods.
 fn node_changes(old: &Node, new: &Node) -> Vec<Action> {
     let annotations = |node: &Node| node.meta.annotations.clone().unwrap_or_default();
     let changes = [
@@ -228,7 +230,8 @@ fn node_changes(old: &Node, new: &Node) -> Vec<Action> {
     changes.into_iter().filter(|(changed, _)| *changed).map(|(_, action)| action).collect()
 }
 
-/// What of a pod's change can matter to pods that wait, itself included (upstream's `PodSchedulingPropertiesChange`).
+/// The parts of a pod update that can matter to queued pods, including itself (upstream's
+/// `PodSchedulingPropertiesChange`).
 fn pod_changes(resource: Resource, old: &Arc<PodInfo>, new: &Arc<PodInfo>) -> Vec<Change> {
     let (before, after) = (&old.template, &new.template);
     let changes = [

@@ -1,4 +1,4 @@
-//! Says in an event and in the pod's condition why it has no node.
+//! Reports why a pod was not scheduled, in an event and in its PodScheduled condition.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::framework::may_pass;
 use crate::pod::{PodInfo, Uid};
 
 impl Shared {
-    /// `was_nominated`: its binding has written a nomination, which the informer may not show yet.
+    /// `was_nominated` means that its binding cycle wrote a nomination, which the informer may not show yet.
     pub(super) async fn explain(
         self: &Arc<Shared>,
         pod: &Arc<PodInfo>,
@@ -33,7 +33,7 @@ impl Shared {
         }
     }
 
-    /// The pod may be tried again. `done`: nothing that was begun for it has failed.
+    /// Allows the pod to be retried. `done` means that all work for it has succeeded.
     fn release(&self, uid: Uid, done: bool) {
         let mut core = self.core();
         core.queue.release(uid, self.now());
@@ -43,7 +43,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// False if it is worth another try: an autoscaler waits for the condition.
+    /// Writes the condition. Returns false if that should be retried, because autoscalers wait for it.
     async fn write_why(
         &self,
         pod: &PodInfo,
@@ -52,7 +52,7 @@ impl Shared {
         was_nominated: bool,
     ) -> bool {
         let Failed { reason, message, nominated, .. } = failed;
-        // Gone, made anew, or bound all the same: nothing to explain.
+        // A pod that was deleted, recreated or bound after all needs no explanation.
         let Some(current) = self.pods.store().get_key(&pod.key()) else { return true };
         if current.uid != pod.uid || !current.node_name.is_empty() {
             return true;
@@ -68,7 +68,7 @@ impl Shared {
             "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
             "observedGeneration": current.meta.generation,
         });
-        // Another reason is no transition: the time says since when the pod has had no node.
+        // A new reason is not a transition. The time says since when the pod has been unscheduled.
         if told.is_none() {
             let now = self.handle.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
             condition["lastTransitionTime"] = json!(now);
@@ -82,7 +82,7 @@ impl Shared {
         if let Err(error) = &patched
             && !error.is_not_found()
         {
-            tracing::warn!(pod = %pod.key(), "writing why the pod has no node: {error}");
+            tracing::warn!(pod = %pod.key(), "failed to write the pod's PodScheduled condition: {error}");
         }
         !patched.is_err_and(|error| may_pass(&error))
     }

@@ -1,4 +1,5 @@
-//! The shell: informers feed the cluster and the queue, one loop decides, bindings run beside it.
+//! The scheduler's asynchronous shell. Informers feed the cluster cache and the queue, one loop makes the
+//! decisions, and bindings run concurrently.
 
 mod ask;
 mod binding;
@@ -31,10 +32,11 @@ use crate::node::Node;
 use crate::pod::{Interner, PodInfo};
 use crate::queue::{Backoff, Queue};
 
-/// How long a scheduler that ends waits for its bindings. It holds its lease meanwhile, and nobody schedules.
+/// How long a stopping scheduler waits for its bindings. It still holds its lease then, so no pods are
+/// scheduled.
 const LAST_BINDINGS: Duration = Duration::from_secs(10);
 
-/// Why there is no scheduler.
+/// Why the scheduler cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -45,7 +47,7 @@ pub enum Error {
     Extenders(#[from] TransportError),
 }
 
-/// What decisions are made from. One lock, held for one decision or one event at a time.
+/// The state that decisions use. Its one lock is held for one decision or one event at a time.
 struct Core {
     cluster: Cluster,
     queue: Queue,
@@ -56,7 +58,7 @@ struct Core {
 /// A scheduler, ready to [`Scheduler::run`].
 pub struct Scheduler {
     shared: Arc<Shared>,
-    /// Ends the writing of events.
+    /// Stops the event recorders.
     recording: CancellationToken,
 }
 
@@ -74,19 +76,19 @@ struct Shared {
     metrics: Metrics,
 }
 
-/// A view of a running scheduler for its metrics page. Cheap to clone.
+/// A view of a running scheduler for its metrics endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct View {
     shared: Arc<Shared>,
 }
 
 impl View {
-    /// Makes what the scheduler counts part of a registry.
+    /// Registers the scheduler's metrics.
     pub fn register(&self, registry: &mut Registry) {
         self.shared.metrics.register(registry);
     }
 
-    /// Brings up to date what is a state and not an event, before somebody reads it.
+    /// Updates the metrics that are read from state. Call it before a scrape.
     pub fn refresh(&self) {
         let mut core = self.shared.core();
         let (nodes, pods) = (core.cluster.len(), core.cluster.pods());
@@ -95,7 +97,7 @@ impl View {
 }
 
 impl Scheduler {
-    /// Within a runtime: events are written by a task of their own.
+    /// Builds the scheduler. This needs a Tokio runtime, because it spawns a task that writes events.
     pub fn build(
         config: Config,
         client: Client,
@@ -106,7 +108,7 @@ impl Scheduler {
         Scheduler::build_with(config, client, clock, entropy, informers, config::arrange)
     }
 
-    /// The same with profiles that the caller makes, which may have plugins of its own.
+    /// Like `build`, but the caller creates the profiles, which may have custom plugins.
     pub fn build_with(
         config: Config,
         client: Client,
@@ -120,7 +122,7 @@ impl Scheduler {
         }
         let recording = CancellationToken::new();
         let configs = config.completed();
-        // Events come from the profile.
+        // The source of events is the profile's name.
         let record = |profile: &config::Profile| {
             Recorder::start(client.clone(), profile.name(), "", clock.clone(), recording.clone())
         };
@@ -149,7 +151,7 @@ impl Scheduler {
         let profiles = Arc::new(Profiles::new(profiles?));
 
         let interner = Interner::default();
-        // As upstream: pods that have ended are as good as gone.
+        // As upstream does, treat terminated pods as deleted.
         let unended = ListParams::fields("status.phase!=Succeeded,status.phase!=Failed".to_owned());
         let pods = Informer::compact(
             client.clone(),
@@ -183,7 +185,7 @@ impl Scheduler {
         Ok(Scheduler { shared: Arc::new(shared), recording })
     }
 
-    /// For the metrics page.
+    /// A view for the metrics endpoint.
     pub fn view(&self) -> View {
         View { shared: self.shared.clone() }
     }
@@ -215,7 +217,7 @@ impl Scheduler {
                     let attempt = shared.consult(next).await;
                     bindings.spawn(shared.clone().finish(attempt));
                 }
-                // One decision after another must not keep this thread from everything else.
+                // A long run of decisions must not starve the thread's other tasks.
                 tokio::task::yield_now().await;
             }
             let next = shared.core().queue.next();
@@ -237,7 +239,8 @@ impl Shared {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For whoever looks for room: a new list tells first who has left a node, and then who has taken the place.
+    /// Locks the state for a decision, between pod updates. A relist reports the pods that left a node before
+    /// those that replaced them.
     fn settled_core(&self) -> MutexGuard<'_, Core> {
         self.pods.between_changes(|| self.core())
     }

@@ -1,4 +1,4 @@
-//! Every change of a nomination, with the word to those who have left the pod its place.
+//! Changes nominations, and requeues the pods that had to leave space for the nominated pod.
 
 use std::sync::Arc;
 
@@ -18,20 +18,20 @@ impl Core {
 }
 
 impl Shared {
-    /// The pod waits for this node; for none, if the name is empty.
+    /// Nominates the pod for a node. An empty name clears the nomination.
     pub(super) fn set_nomination(&self, core: &mut Core, pod: &Arc<PodInfo>, node: &str) {
         self.end_nomination(core, pod, node);
         core.cluster.nominated_mut().set(pod, node);
     }
 
-    /// The pod waits no more. On the node `kept`, if that is not empty, it has a place all the same.
+    /// Ends the pod's nomination. If `kept` is not empty, the pod still occupies that node.
     pub(super) fn end_nomination(&self, core: &mut Core, pod: &PodInfo, kept: &str) {
         if let Some(node) = core.cluster.nominated_mut().remove(pod.uid).filter(|node| **node != *kept) {
             self.vacated(core, pod, node);
         }
     }
 
-    /// A place that was held for the pod is free: to others it is as if it had gone from that node.
+    /// Frees the space that was held for the pod. Other pods see this as its deletion from that node.
     pub(super) fn vacated(&self, core: &mut Core, pod: &PodInfo, node: Box<str>) {
         let mut there = pod.clone();
         there.node_name = node;

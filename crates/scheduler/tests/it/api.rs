@@ -1,4 +1,4 @@
-//! Pods and nodes in memory, as far as a scheduler sees the API: lists, watches, bindings, statuses and events.
+//! An in-memory API server with what the scheduler uses: lists, watches, bindings, statuses and events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -24,26 +24,26 @@ struct Inner {
     watchers: Vec<(String, mpsc::UnboundedSender<Bytes>)>,
     /// `reason about: message`.
     events: Vec<String>,
-    /// Answers to the next bindings, before they succeed.
+    /// The error responses for the next bindings, after which bindings succeed.
     refusals: VecDeque<(u16, &'static str)>,
     bindings: usize,
     /// The pod whose status cannot be written.
     unwritable: &'static str,
     silent: Silent,
-    /// How long the next write to a pod's status is on its way.
+    /// The delay of the next write to a pod's status.
     delay: Option<Duration>,
-    /// The same of a claim's.
+    /// The delay of the next write to a claim's status.
     claim_delay: Option<Duration>,
 }
 
-/// What happens to bindings, and to whoever asks where a pod is.
+/// The simulated outage for bindings and for reads of a pod.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Silent {
     #[default]
     Never,
-    /// Requests arrive, but bindings have no answer.
+    /// Requests take effect, but bindings get no response.
     AfterBinding,
-    /// Nothing arrives.
+    /// No request reaches the server.
     Always,
 }
 
@@ -187,22 +187,22 @@ impl Api {
         self.inner.lock().unwrap().refusals.push_back((code, reason));
     }
 
-    /// From now on the status of this pod alone cannot be written.
+    /// From now on, status writes fail for this pod only.
     pub fn refuse_status(&self, pod: &'static str) {
         self.inner.lock().unwrap().unwritable = pod;
     }
 
-    /// The next write to a pod's status arrives so much later.
+    /// Delays the next write to a pod's status.
     pub fn delay_status(&self, seconds: u64) {
         self.inner.lock().unwrap().delay = Some(Duration::from_secs(seconds));
     }
 
-    /// The next write to a claim's status arrives so much later, whether or not anybody waits for it.
+    /// Delays the next write to a claim's status. It takes effect even if the caller stops waiting.
     pub fn delay_claim(&self, seconds: u64) {
         self.inner.lock().unwrap().claim_delay = Some(Duration::from_secs(seconds));
     }
 
-    /// From now on.
+    /// Sets the outage from now on.
     pub fn be_silent(&self, silent: Silent) {
         self.inner.lock().unwrap().silent = silent;
     }
@@ -211,7 +211,7 @@ impl Api {
         self.inner.lock().unwrap().events.clone()
     }
 
-    /// How many bindings were asked for.
+    /// The number of binding requests.
     pub fn bindings(&self) -> usize {
         self.inner.lock().unwrap().bindings
     }
@@ -280,7 +280,7 @@ impl Transport for Api {
             }
         };
         Box::pin(async move {
-            // Everybody else gets a turn, as over a network.
+            // Yield to other tasks, as a network request would.
             tokio::task::yield_now().await;
             Ok(http::Response::builder().status(answer.0).body(answer.1).unwrap())
         })

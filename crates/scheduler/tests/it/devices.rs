@@ -1,4 +1,4 @@
-//! Claims for devices, from the pod to the binding. The test plays the claims' controller and the driver.
+//! ResourceClaims, from the pod to its binding. The tests act as the claim controller and the driver.
 
 use tree::{Value, json};
 
@@ -22,7 +22,7 @@ fn cluster(waits: Value) -> Api {
     api
 }
 
-/// A pod whose claim is made from a template, without the claim.
+/// A pod with a claim template, whose claim does not exist yet.
 fn claiming(name: &str) -> Value {
     let mut pod = pod(name, "1");
     pod["metadata"]["uid"] = name.into();
@@ -30,7 +30,7 @@ fn claiming(name: &str) -> Value {
     pod
 }
 
-/// Makes the claim of a pod and tells the pod.
+/// Creates a pod's claim and adds it to the pod's status.
 fn make_claim(api: &Api, name: &str) {
     let claim = format!("{name}-gpu");
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": name, "controller": true});
@@ -43,7 +43,7 @@ fn make_claim(api: &Api, name: &str) {
     api.put("pods", pod);
 }
 
-/// The device of pod `p` is prepared.
+/// Marks the device of pod `p` as prepared.
 fn attach(api: &Api) {
     let mut claim = api.get("resourceclaims", "p-gpu");
     let condition = json!({"type": "attached", "status": "True", "reason": "", "message": "",
@@ -82,7 +82,7 @@ async fn a_device_goes_from_one_pod_to_the_next() {
     let why = "0/2 nodes are available: 2 cannot allocate all claims. still not schedulable, preemption: 0/2 nodes are \
                available: 2 Preemption is not helpful for scheduling.";
     assert_eq!(api.events().last().unwrap(), &format!("FailedScheduling q: {why}"));
-    // The first pod goes, and what held its claim gives the device back.
+    // The first pod is deleted, and its claim is deallocated.
     api.delete("pods", "p");
     let mut claim = api.get("resourceclaims", "p-gpu");
     claim["status"] = json!({});
@@ -221,7 +221,8 @@ async fn a_claim_that_loses_its_devices_is_not_ready() {
     assert_eq!(node_of(&api, "p"), "b");
 }
 
-/// So the scheduler removes its own claims, and so a new list shows any that was freed and then deleted.
+/// The scheduler deletes its own claims like this, and a relist shows a claim like this if it was deallocated
+/// and then deleted.
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_goes_with_its_device_is_noticed() {
     let api = cluster(json!(null));

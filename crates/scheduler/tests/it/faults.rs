@@ -19,7 +19,7 @@ fn leaves(api: &Api, pod: &str) -> bool {
     api.pod(pod)["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// `x` has pushed `a` aside, and its status does not say so.
+/// `x` has preempted `a`, but its status does not show that.
 async fn preempted() -> Api {
     let api = Api::default();
     api.put("nodes", node("one", "2"));

@@ -1,4 +1,4 @@
-//! The whole scheduler over an API in memory and on virtual time.
+//! Integration tests that run the whole scheduler against an in-memory API server, on virtual time.
 
 mod api;
 mod devices;
@@ -89,7 +89,7 @@ async fn an_idle_scheduler_sleeps_however_old_it_is() {
     let (mut run, mut polls) = (scheduler(&api).run(CancellationToken::new()), 0);
     let counted = tokio::spawn(std::future::poll_fn(move |context| {
         polls += 1;
-        // Else virtual time would stand still, and the test never end.
+        // Otherwise virtual time would stand still, and the test would never end.
         assert!(polls < 1000, "it does not sleep");
         run.as_mut().poll(context)
     }));
@@ -119,7 +119,7 @@ async fn what_does_not_fit_is_told_why_and_tried_again() {
     api.put("nodes", node("large", "2"));
     pass(1).await;
     assert_eq!(node_of(&api, "p"), "large");
-    // A place that becomes free is noticed.
+    // Freed capacity is noticed.
     api.put("pods", pod("q", "2"));
     pass(20).await;
     assert_eq!(node_of(&api, "q"), "");
@@ -139,7 +139,7 @@ async fn a_binding_that_fails_frees_the_place() {
     assert_eq!((node_of(&api, "p"), api.bindings()), (String::new(), 1));
     let told = api.pod("p")["status"]["conditions"][0]["reason"].clone();
     assert_eq!(told, "SchedulerError");
-    // Another one may have the place while it backs off.
+    // Another pod may take the space during its back-off.
     api.put("pods", pod("q", "1"));
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(node_of(&api, "q"), "one");
@@ -148,7 +148,7 @@ async fn a_binding_that_fails_frees_the_place() {
     assert_eq!(node_of(&api, "p"), "one");
 }
 
-/// Whether a pod is bound is not known until somebody says so: meanwhile nobody else gets its place.
+/// Until the outcome of a binding is known, no other pod gets its space.
 #[tokio::test(start_paused = true)]
 async fn a_binding_without_an_answer_holds_the_place() {
     let api = Api::default();
@@ -232,12 +232,12 @@ async fn another_reason_is_no_transition() {
     assert_eq!(told()["lastTransitionTime"], "2026-01-01T00:00:00Z");
     api.put("nodes", node("small", "1"));
     pass(5).await;
-    // This API does not merge: the condition is what the patch has said.
+    // This fake API does not merge, so the condition is exactly the patch.
     assert!(told()["message"].as_str().unwrap().contains("Insufficient cpu"));
     assert!(told()["lastTransitionTime"].is_null());
 }
 
-/// Else it would be told that it has no node when it has one.
+/// Otherwise a bound pod would be marked as unschedulable.
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_not_bound_while_its_refusal_is_on_the_way() {
     let api = Api::default();

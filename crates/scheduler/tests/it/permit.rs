@@ -1,4 +1,4 @@
-//! Permit and PostBind, at which none of the default plugins takes part.
+//! Permit and PostBind, which none of the default plugins implements.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::{Fixed, node, node_of, pass, pod};
 
 const NAME: &str = "Doorman";
 
-/// Answers by the name of the pod, and notes who was bound.
+/// A Permit plugin that decides by the pod's name, and records the bound pods.
 #[derive(Default)]
 struct Doorman {
     waiting: OnceLock<WaitingPods>,
@@ -33,7 +33,7 @@ impl Plugin for Doorman {
         &[Point::Permit, Point::PostBind]
     }
 
-    /// Nothing brings back a pod that it has refused.
+    /// No event requeues a pod that it has rejected.
     fn events(&self) -> Vec<ClusterEvent> {
         Vec::new()
     }
@@ -51,7 +51,7 @@ impl Plugin for Doorman {
     }
 }
 
-/// A second after a pod has come to a cluster with room for one.
+/// The state one second after a pod was added to a cluster with capacity for one.
 async fn arrived(name: &str) -> (Api, Arc<Doorman>, DropGuard) {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
@@ -77,7 +77,7 @@ async fn arrived(name: &str) -> (Api, Arc<Doorman>, DropGuard) {
     (api, doorman, shutdown.drop_guard())
 }
 
-/// The pod is told why it has no node, and the next one gets its place.
+/// Checks that the pod is marked with the reason, and that the next pod gets its space.
 async fn check_refused(api: &Api, doorman: &Doorman, name: &str, why: &str) {
     let told = api.pod(name)["status"]["conditions"][0].clone();
     assert_eq!(told["reason"], "Unschedulable");
@@ -136,7 +136,7 @@ async fn a_pod_that_is_being_deleted_gets_no_place_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_a_node_that_is_gone() {
+async fn waiting_pods_are_rejected_when_their_node_is_deleted() {
     let (api, doorman, _shutdown) = arrived("p").await;
     api.delete("nodes", "one");
     pass(3).await;

@@ -1,5 +1,6 @@
-//! Upstream's decisions, recorded (docs/dev/testing.md says how), against ours: which nodes fit, why others do not, what every
-//! plugin gives them, which are best, and what preemption does where none fits.
+//! Compares our decisions with recorded ones of upstream: which nodes fit, why the others do not, each
+//! plugin's scores, the best nodes, and the result of preemption. docs/dev/testing.md describes the
+//! recording.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -23,7 +24,7 @@ use scheduler::trial::{self, Trial};
 use serde::Deserialize;
 use tree::{List, Value, json};
 
-/// A cluster, pods to decide about, and upstream's answers.
+/// A cluster, the pods to schedule, and upstream's results.
 #[derive(Deserialize)]
 struct Scenario {
     name: String,
@@ -38,7 +39,7 @@ struct Scenario {
     nodes: List,
     #[serde(default)]
     placed: List,
-    /// Pods for which a node is being made free.
+    /// Pods that are nominated for a node.
     #[serde(default)]
     waiting: List,
     pods: List,
@@ -51,21 +52,21 @@ struct Scenario {
 struct Answer {
     error: String,
     fits: String,
-    /// `plugin: reason; reason` → the nodes; `!` after the plugin when no pod that goes can change it.
+    /// `plugin: reason; reason` → the nodes. A `!` after the plugin means that preemption cannot resolve it.
     refused: BTreeMap<String, String>,
     /// Weighted, in the order of `fits`.
     scores: BTreeMap<String, String>,
-    /// What the pod is told when it has no node.
+    /// The pod's message if it is unschedulable.
     message: String,
-    /// Node → the pods that would have to go, for every node that preemption can make free.
+    /// Node → victims, for every preemption candidate.
     preempts: BTreeMap<String, String>,
-    /// Those of them that are equally good.
+    /// The candidates that tie for best.
     best: String,
     /// The node that was taken.
     goes: String,
 }
 
-/// Keeps what preemption does to which pods, and says that they are gone already.
+/// Records preemption's requests for pods, and responds that the pods are already gone.
 #[derive(Default)]
 struct Server {
     ended: Mutex<Vec<String>>,
@@ -143,7 +144,7 @@ impl Replay {
         scenario.objects.iter().for_each(|object| add(&mut trial, &handle, object));
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap().to_owned();
         let nodes = scenario.nodes.iter().map(name).collect();
-        // In the order in which a list has them: the first to have an image tells its size.
+        // Use list order, because the first node with an image determines its size.
         let mut listed: Vec<&Value> = scenario.nodes.iter().collect();
         listed.sort_by_key(|node| name(node));
         for node in listed {
@@ -211,8 +212,8 @@ impl Replay {
             (plugin.to_owned(), scores.join(" "))
         });
         let scores = scores.collect();
-        // A tie is the place from which a good node is looked for, so that some tie finds each: for one who remembers, and
-        // for one who begins anew each time.
+        // A tie value is the starting point of the search for a best node, so trying all values finds each
+        // one. Do that with a cached and with a fresh decider.
         let ties = 0..self.trial.cluster.slots() as u64;
         let mut found: BTreeSet<Arc<str>> =
             ties.clone().filter_map(|tie| self.trial.schedule(pod, tie).ok()).collect();
@@ -256,8 +257,8 @@ fn best(answer: &Answer) -> String {
     best.collect::<Vec<_>>().join(" ")
 }
 
-/// Where ours is another answer on purpose (docs/compatibility/controllers.md says why): a pod whose terms select namespaces by what they do
-/// not have, and pods whose neighbours use claims that are not theirs.
+/// Whether our result differs on purpose (docs/compatibility/controllers.md says why): for a pod whose terms
+/// select namespaces by absent labels, and for pods whose neighbours use claims that they do not own.
 fn is_meant(pod: &Value, theirs: &Answer) -> bool {
     let affinity = &pod["spec"]["affinity"];
     let sorts = ["podAffinity", "podAntiAffinity"].into_iter().flat_map(|sort| affinity[sort].as_object());
@@ -272,7 +273,8 @@ fn is_meant(pod: &Value, theirs: &Answer) -> bool {
     terms.into_iter().any(selects) || theirs.error.contains("was not created for pod")
 }
 
-/// What is different, in words. `going`: pods that end in any case, and are not told to.
+/// Describes the differences. `going` are pods that are already terminating, so preemption does not delete
+/// them.
 fn differences(theirs: &Answer, ours: &Answer, going: &BTreeSet<&str>) -> Vec<String> {
     let mut all = Vec::new();
     let mut check = |what: &str, theirs: &str, ours: &str| {

@@ -1,6 +1,6 @@
-//! Finds devices for claims on a node: one after another, and back again where that leads nowhere (upstream's
-//! `structured.Allocator`). The first solution is taken, so that drivers can say by names what goes first. Pure but for
-//! the time that it may take.
+//! Allocates devices for claims on a node, by backtracking search (upstream's `structured.Allocator`). The
+//! first solution is taken, so drivers can express preferences through names. It is pure except for its
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use super::ledger::Ledger;
 use super::pools::{Counters, Offer, Pool, State};
 use super::request::{Alternatives, Count, Request, Wanted};
 
-/// The most devices that a claim can have.
+/// The maximum number of devices in one claim.
 const MOST: usize = 32;
-/// The most that the claims of one search may come to: each takes it deeper into the stack.
+/// The maximum number of devices over all claims of one search. Each device adds to the recursion depth.
 const MOST_IN_ALL: usize = 512;
 
-/// Why a node has no devices for the claims.
+/// Why devices cannot be allocated on a node.
 #[derive(Debug)]
 pub(super) enum Refusal {
     TooFew,
-    /// There may be some in pools that contradict themselves.
+    /// Suitable devices may exist in invalid pools.
     InvalidPools,
     TimedOut,
-    /// A claim or a class is not as it should be: no other node will do either.
+    /// A claim or a class is invalid, so no other node will work either.
     Wrong(String),
 }
 
-/// A device for a request.
+/// A device chosen for a request.
 #[derive(Clone)]
 pub(super) struct Picked<'a> {
-    /// The claim's place.
+    /// The claim's index.
     pub claim: usize,
     pub request: &'a Request,
     pub offer: &'a Arc<Offer>,
-    /// How much of it, if others can have it too.
+    /// The consumed capacity, if the device is shareable.
     pub share: Option<Amounts>,
     counts: bool,
 }
@@ -51,16 +51,16 @@ enum End {
     TooMany,
 }
 
-/// What a search looks at and where it has got to.
+/// The inputs and the current state of a search.
 struct Search<'a> {
     claims: &'a [Arc<Wanted>],
     pools: &'a [Arc<Pool>],
     inventory: u64,
     ledger: &'a Ledger,
-    /// The devices of requests that want all, by claim, request and alternative.
+    /// The devices for requests with allocation mode All, by claim, request and alternative.
     all: BTreeMap<At, Vec<(usize, &'a Arc<Offer>)>>,
     picked: Vec<Picked<'a>>,
-    /// What is left in each pool, as far as somebody has asked.
+    /// The remaining counters of each pool, computed on demand.
     counters: Vec<Option<Counters>>,
     until: Option<Instant>,
 }
@@ -68,7 +68,7 @@ struct Search<'a> {
 /// Claim, request and alternative.
 type At = (usize, usize, usize);
 
-/// A value under its full name, or under its name alone if the domain is the driver's.
+/// Looks up an attribute by its full name, or by its short name if the domain is the driver's.
 fn attribute<'a>(offer: &'a Offer, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = offer.device().attributes.as_ref()?;
     let own = || name.strip_prefix(offer.slice.spec.driver.as_str())?.strip_prefix('/');
@@ -100,7 +100,7 @@ impl<'a> Search<'a> {
         if self.until.is_some_and(|until| Instant::now() >= until) { Err(Refusal::TimedOut) } else { Ok(()) }
     }
 
-    /// Looks for what is known before anything is picked: which devices "all" are, and whether there are too many.
+    /// Before the search, resolves the devices of All requests and checks the device limits.
     fn prepare(&mut self) -> Result<(), Refusal> {
         let mut in_all = 0;
         for (index, wanted) in self.claims.iter().enumerate() {
@@ -170,7 +170,7 @@ impl<'a> Search<'a> {
     fn selects(&self, at: At, offer: &Offer) -> Result<bool, Refusal> {
         let request = self.request(at);
         for selecting in &request.selectors {
-            // Each may take long, and many are asked before anything is picked.
+            // Each selector may be slow, and many run before the search starts.
             self.in_time()?;
             let selected = selecting.expression.selects(offer, self.inventory).map_err(|fault| {
                 let whose = match selecting.of_class {
@@ -190,14 +190,14 @@ impl<'a> Search<'a> {
         self.picked.iter().filter(move |picked| picked.offer.number == offer.number)
     }
 
-    /// Whether the device has the capacity that a request asks for, beside what others have of it.
+    /// Whether the device has the requested capacity left.
     fn has_room(&self, request: &Request, offer: &Offer) -> bool {
         let picked = self.same(offer).filter_map(|picked| picked.share.as_ref());
         let others: Vec<&Amounts> = self.ledger.consumed(&offer.id).into_iter().chain(picked).collect();
         is_enough(&offer.capacity, request.capacity.as_ref(), &others)
     }
 
-    /// Whether nobody else has the device for himself.
+    /// Whether no other claim has the device exclusively.
     fn is_free(&self, claim: usize, request: &Request, offer: &Offer) -> bool {
         let mut whole = self.same(offer).filter(|picked| picked.share.is_none());
         match request.admin {
@@ -221,12 +221,12 @@ impl<'a> Search<'a> {
         others.all(|picked| attribute(picked.offer, name).and_then(|it| is_same(own, it)) == Some(same))
     }
 
-    /// Goes on with a request of a claim.
+    /// Continues the search with a request of a claim.
     fn next(&mut self, claim: usize, request: usize) -> Result<End, Refusal> {
         let claims = self.claims;
         let Some(wanted) = claims.get(claim) else { return Ok(End::Found) };
         let Some(Alternatives { all, listed }) = wanted.requests.get(request) else {
-            // Other devices for this claim may leave fewer to the next one.
+            // Different devices for this claim may let the next claim fit its limit.
             let end = self.next(claim + 1, 0)?;
             return Ok(if end == End::TooMany { End::Nothing } else { end });
         };
@@ -241,8 +241,8 @@ impl<'a> Search<'a> {
         Ok(end)
     }
 
-    /// Picks the devices of a request from the `done`th on, and then goes on. Which of them comes first makes no
-    /// difference, so those before `from` (pool and device) have had their turn.
+    /// Picks the remaining devices of a request, `done` being picked already, and continues the search. Their
+    /// order does not matter, so devices before `from` (pool and device) are not tried again.
     fn pick(&mut self, at: At, done: usize, from: (usize, usize)) -> Result<End, Refusal> {
         self.in_time()?;
         let count = match self.request(at).count {
@@ -260,7 +260,7 @@ impl<'a> Search<'a> {
             return Ok(End::TooMany);
         }
         if let Some((pool, offer)) = self.all.get(&at).map(|all| all[done]) {
-            // If one of them cannot be had, all cannot.
+            // If one device is unavailable, the All request fails.
             if !self.take(at, pool, offer, true)? {
                 return Ok(End::Nothing);
             }
@@ -272,7 +272,7 @@ impl<'a> Search<'a> {
         }
         let pools = self.pools;
         for (place, pool) in pools.iter().enumerate().skip(from.0) {
-            // Only good pools have offers.
+            // Only valid, complete pools have offers.
             let first = if place == from.0 { from.1 } else { 0 };
             for (index, offer) in pool.offers.iter().enumerate().skip(first) {
                 if !self.is_free(at.0, self.request(at), offer)
@@ -294,7 +294,7 @@ impl<'a> Search<'a> {
         Ok(End::Nothing)
     }
 
-    /// Takes a device that is selected, if it can be had; with `must`, a constraint that is in the way is an error.
+    /// Takes a selected device if it is available. With `must`, a violated constraint is an error.
     fn take(&mut self, at: At, pool: usize, offer: &'a Arc<Offer>, must: bool) -> Result<bool, Refusal> {
         let request = self.request(at);
         let has_room = self.has_room(request, offer);
@@ -306,7 +306,7 @@ impl<'a> Search<'a> {
         }
         let shared = offer.is_shared();
         let (ledger, pools) = (self.ledger, self.pools);
-        // Who shares a device uses its counters together with the others.
+        // A shared device consumes its counters only once.
         let counts = offer.takes_counters()
             && !(shared && (ledger.consumed(&offer.id).is_some() || self.same(offer).next().is_some()));
         if counts {
@@ -342,7 +342,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Devices for all claims from these pools, in the order of claims and requests.
+/// Allocates devices for all claims from these pools, in the order of claims and requests.
 pub(super) fn allocate<'a>(
     claims: &'a [Arc<Wanted>],
     pools: &'a [Arc<Pool>],

@@ -1,4 +1,4 @@
-//! How the API learns what was decided about a pod's claims.
+//! Writes the allocations and reservations of a pod's claims to the API server.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,35 +21,37 @@ use super::extended::UNNAMED;
 use crate::framework::{Handle, is_open};
 use crate::pod::PodInfo;
 
-/// Holds an allocated claim until its devices are free again.
+/// The finalizer that keeps an allocated claim until its devices are deallocated.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
-/// How often a claim is written again that others change at the same time, and after how long (upstream's
+/// The number of attempts to write a claim on conflicts, and the delay between them (upstream's
 /// `retry.DefaultRetry`).
 const ATTEMPTS: usize = 5;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The longest wait for a claim that was just made to be seen.
+/// How long to wait for the informer to show a newly created claim.
 const SEEN: Duration = Duration::from_secs(120);
 
 pub(super) struct Binder {
     pub handle: Handle,
     pub claims: Arc<Claims>,
-    /// How long devices may take to be prepared.
+    /// The timeout for devices' binding conditions.
     pub longest: Duration,
 }
 
-/// A claim of a pod that has a node.
+/// A claim that is reserved for a pod on its chosen node.
 pub(super) struct Taken {
-    /// As it was decided about. One that is made for extended resources gets another uid from the API.
+    /// The claim when the decision was made. A claim for extended resources gets a new UID when it is
+    /// created.
     decided: Arc<ResourceClaim>,
-    /// As it was last read or written.
+    /// The claim as it was last read or written.
     claim: Mutex<Arc<ResourceClaim>>,
-    /// What was found for it; absent when it had devices before.
+    /// The new allocation. `None` if the claim was already allocated.
     pub allocation: Option<AllocationResult>,
-    /// For a claim that is made for extended resources: which container is to have which.
+    /// For an extended resource claim, the mapping from containers to requests.
     mappings: Vec<Mapping>,
-    /// The write that is on its way. It may arrive though the binding is given up, so it is kept until it is answered.
+    /// The write in flight. It may take effect even if binding is cancelled, so it is kept until its response
+    /// arrives.
     pending: Mutex<Option<Write>>,
 }
 
@@ -102,7 +104,7 @@ fn is_unnamed(claim: &ResourceClaim) -> bool {
 }
 
 impl Binder {
-    /// Keeps the devices from others.
+    /// Marks the devices as in use, so that other pods cannot get them.
     pub fn hold(&self, taken: &[Taken]) {
         let mut known = self.claims.known();
         for it in taken {
@@ -112,7 +114,7 @@ impl Binder {
         }
     }
 
-    /// Writes what was decided, and waits until the devices are prepared.
+    /// Writes the allocations, and waits until the devices are prepared.
     pub async fn bind(
         self: &Arc<Binder>,
         taken: &[Taken],
@@ -167,7 +169,7 @@ impl Binder {
         }
         let claim = it.claim();
         self.until_seen(&claim).await;
-        // The store is ahead of the ledger, from which the decision is about to go.
+        // The store is ahead of the ledger, from which the assumed allocation is about to be removed.
         self.claims.wrote(&claim);
         let status = json!({"extendedResourceClaimStatus": {
             "requestMappings": it.mappings, "resourceClaimName": claim.metadata.name}});
@@ -177,7 +179,7 @@ impl Binder {
         patched.map(drop).map_err(|error| format!("{}: {error}", doing()))
     }
 
-    /// Waits for the write that is on its way, if there is one, and takes note of its answer.
+    /// Waits for the write in flight, if there is one, and records its result.
     async fn until_written(&self, it: &Taken) -> Result<(), String> {
         let Some(write) = it.pending().clone() else { return Ok(()) };
         let written = write.await;
@@ -190,14 +192,14 @@ impl Binder {
         Ok(())
     }
 
-    /// What was found for the claim is no longer kept from others, unless the API says so.
+    /// Drops the claim's assumed allocation, so that only its state in the API counts.
     fn give_up(&self, it: &Taken) {
         if it.allocation.is_some() {
             self.claims.give_up(&it.decided);
         }
     }
 
-    /// Adds the allocation, if there is one, and the pod.
+    /// Adds the allocation, if there is one, and the pod's reservation to the claim.
     async fn reserve(
         &self,
         mut claim: ResourceClaim,
@@ -215,7 +217,7 @@ impl Binder {
             tokio::time::sleep(PAUSE).await;
             let newest = self.handle.read::<ResourceClaim>(&key).await;
             claim = newest.map_err(|error| format!("get updated claim {key} after conflict: {error}"))?;
-            // Another one of its name may ask for other devices.
+            // A new claim with the same name may request different devices.
             if uid(&claim) != decided {
                 return Err(format!("claim {key} got deleted in the meantime"));
             }
@@ -272,7 +274,8 @@ impl Binder {
         client.update_status(&claim).await.map_err(|error| failed(doing, &error))
     }
 
-    /// Waits until the informer shows a claim that was just made: until then nobody would know of its devices.
+    /// Waits until the informer shows a newly created claim. Before that, its devices would not be counted as
+    /// in use.
     async fn until_seen(&self, claim: &ResourceClaim) {
         let seen = async {
             loop {
@@ -285,7 +288,7 @@ impl Binder {
             }
         };
         if tokio::time::timeout(SEEN, seen).await.is_err() {
-            tracing::warn!(claim = %key_of(claim), "a claim for extended resources is not seen");
+            tracing::warn!(claim = %key_of(claim), "timed out waiting for the informer to show an extended resource claim");
         }
     }
 
@@ -300,7 +303,7 @@ impl Binder {
         }
     }
 
-    /// The name of a claim whose devices are not ready, and how much longer it has; nothing when all are.
+    /// The name and remaining time of a claim whose devices are not ready. `None` if all are ready.
     fn waiting(&self, taken: &[Taken]) -> Result<Option<(String, Duration)>, String> {
         for it in taken {
             let before = it.claim();
@@ -309,7 +312,7 @@ impl Binder {
             let claim =
                 claim.ok_or_else(|| format!("could not find ResourceClaim \"{namespace}/{name}\""))?;
             it.set(claim.clone());
-            // Without devices there are no conditions either, and it would pass for ready.
+            // A claim without devices has no conditions either, and would appear to be ready.
             if uid(&claim) != uid(&before) || allocation(&claim).is_none() {
                 return Err(format!("claim {namespace}/{name} got deallocated elsewhere in the meantime"));
             }
@@ -325,7 +328,7 @@ impl Binder {
         Ok(None)
     }
 
-    /// The pod does not use its claims after all: answers what remains to be done with the API.
+    /// Releases the pod's claims after a failed binding. Returns the remaining API calls.
     pub fn release(
         self: &Arc<Binder>,
         taken: &Arc<Vec<Taken>>,
@@ -355,7 +358,7 @@ impl Binder {
         let unanswered = it.pending().is_some();
         if unanswered {
             if let Err(error) = self.until_written(it).await {
-                tracing::debug!(pod = %pod.key(), "after its binding was given up: {error}");
+                tracing::debug!(pod = %pod.key(), "a claim write failed after the pod's binding was cancelled: {error}");
             }
             self.give_up(it);
         }
@@ -371,12 +374,12 @@ impl Binder {
             let client = &self.handle.client;
             let patched = client.patch_status::<ResourceClaim>(&key.namespace, &key.name, &patch).await;
             if let Err(error) = patched {
-                tracing::warn!(claim = %key, "taking a pod's use of it back: {error}");
+                tracing::warn!(claim = %key, "failed to remove the pod's reservation from the claim: {error}");
             }
         }
     }
 
-    /// Removes a claim that the scheduler has made.
+    /// Deletes a claim that the scheduler created.
     pub async fn delete(&self, claim: &ResourceClaim) {
         let (key, client) = (key_of(claim), &self.handle.client);
         let patch = Patch::Strategic(json!({"metadata": {
@@ -388,20 +391,20 @@ impl Binder {
         if let Err(error) = deleted.await
             && !error.is_not_found()
         {
-            tracing::warn!(claim = %key, "deleting it: {error}");
+            tracing::warn!(claim = %key, "failed to delete the claim: {error}");
         }
     }
 
-    /// Frees the devices of a claim that nobody uses.
+    /// Deallocates the devices of an unused claim.
     pub async fn let_go(&self, claim: &ResourceClaim) {
         let free = ResourceClaim { status: Some(ResourceClaimStatus::default()), ..claim.clone() };
         if let Err(error) = self.handle.client.update_status(&free).await {
-            tracing::warn!(claim = %key_of(claim), "freeing its devices: {error}");
+            tracing::warn!(claim = %key_of(claim), "failed to deallocate the claim: {error}");
         }
     }
 }
 
-/// As metadata shows times.
+/// Truncates a time to whole seconds, as in metadata.
 fn whole_seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
@@ -411,7 +414,7 @@ mod tests {
     use super::*;
     use crate::trial::{self, Trial};
 
-    /// The pod is deleted, or loses its node, when its claim has just been made.
+    /// The pod is deleted, or loses its node, just after its claim was created.
     #[test]
     fn a_binding_that_is_cut_short_keeps_no_devices() {
         let handle = trial::handle();

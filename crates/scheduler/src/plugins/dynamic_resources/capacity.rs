@@ -1,4 +1,5 @@
-//! Capacity of devices that several claims can share (KEP-5075): how much of it a request takes, and whether it is left.
+//! Consumable capacity of shared devices (KEP-5075): how much a request consumes, and whether that much is
+//! left.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +10,14 @@ use apimachinery::quantity::{Format, Quantity};
 /// Amounts by name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// One sort of capacity that a device has.
+/// One named capacity of a device.
 pub(super) struct Capacity {
     pub name: String,
     value: Quantity,
-    /// What a request takes that does not say how much.
+    /// The amount consumed by a request that specifies none.
     default: Option<Quantity>,
     range: Option<Range>,
-    /// The only amounts that can be had, rising.
+    /// The only valid amounts, in ascending order.
     valid: Vec<Quantity>,
 }
 
@@ -36,7 +37,7 @@ impl Range {
         Range { min: amount(&range.min), max: range.max.as_ref().map(amount), step }
     }
 
-    /// At least the minimum, and a whole number of steps above it.
+    /// Rounds up to the minimum plus a whole number of steps.
     fn round_up(&self, wanted: &Quantity) -> Quantity {
         if *wanted < self.min {
             return self.min.clone();
@@ -77,7 +78,7 @@ impl Capacity {
         device.capacity.iter().flatten().map(|(name, capacity)| Capacity::new(name, capacity)).collect()
     }
 
-    /// What a request takes.
+    /// The amount that a request consumes.
     fn taken(&self, wanted: Option<&Quantity>) -> Quantity {
         let Some(wanted) = wanted else { return self.default.as_ref().unwrap_or(&self.value).clone() };
         match &self.range {
@@ -86,9 +87,9 @@ impl Capacity {
         }
     }
 
-    /// Whether so much can be had at once.
+    /// Whether one request may consume this amount.
     fn allows(&self, taken: &Quantity) -> bool {
-        // It would count as room for others. Nothing validates this, and upstream grants it.
+        // A negative amount would add capacity for others. Nothing validates this, and upstream grants it.
         if taken.sign() < 0 {
             return false;
         }
@@ -102,7 +103,7 @@ impl Capacity {
     }
 }
 
-/// Whether a device can serve a request beside what others have of it.
+/// Whether a device has enough capacity for a request, after what `others` consume.
 pub(super) fn is_enough(device: &[Capacity], wanted: Option<&Amounts>, others: &[&Amounts]) -> bool {
     let has = |name: &String| device.iter().any(|capacity| capacity.name == *name);
     wanted.into_iter().flatten().all(|(name, _)| has(name))
@@ -114,7 +115,7 @@ pub(super) fn is_enough(device: &[Capacity], wanted: Option<&Amounts>, others: &
         })
 }
 
-/// What a request takes of a shared device.
+/// The capacity that a request consumes of a shared device.
 pub(super) fn consumed(device: &[Capacity], wanted: Option<&Amounts>) -> Amounts {
     let taken = |capacity: &Capacity| {
         let wanted = wanted.and_then(|wanted| wanted.get(&capacity.name));
@@ -129,7 +130,8 @@ mod tests {
 
     use super::*;
 
-    /// What a request for `wanted` (none: empty) takes when `used` is in use; nothing when it is refused.
+    /// `expect` is what a request for `wanted` (empty for none) consumes when `used` is in use, or `None` if
+    /// it is rejected.
     fn check(capacity: Value, wanted: &str, used: &str, expect: Option<&str>) {
         let device: Device = tree::from_value(json!({"name": "d", "capacity": {"m": capacity}})).unwrap();
         let amounts = |text: &str| Amounts::from([("m".to_owned(), Quantity::parse(text).unwrap())]);
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_less_than_nothing() {
+    fn negative_amounts_are_rejected() {
         check(json!({"value": "10"}), "-1000", "0", None);
         check(json!({"value": "10"}), "0", "10", Some("0"));
     }

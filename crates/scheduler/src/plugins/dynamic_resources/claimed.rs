@@ -1,4 +1,4 @@
-//! What one cycle knows of a pod's claims.
+//! The state of a pod's ResourceClaims during one scheduling cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,18 +22,18 @@ use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
 
 pub(super) struct Claimed {
-    /// Those that have devices.
+    /// The claims that are already allocated.
     had: Vec<Had>,
-    /// Those that are to get some.
+    /// The claims that need an allocation.
     pub wanted: Vec<Arc<Wanted>>,
-    /// Resources that classes give, if the pod asks for some.
+    /// The extended resources that the pod requests and a DeviceClass provides, if any.
     extended: Option<Extended>,
     pub inventory: Arc<Inventory>,
-    /// What was found on each node.
+    /// The allocations found on each node.
     found: Mutex<BTreeMap<NodeId, Arc<Found>>>,
-    /// The claims of `had`, by their places, that were in the way on some node.
+    /// The indexes of the allocated claims that were unavailable on some node.
     in_the_way: Mutex<BTreeSet<usize>>,
-    /// For how long nodes have been searched for devices.
+    /// The time spent searching nodes for devices so far.
     searched: Mutex<Duration>,
 }
 
@@ -46,19 +46,19 @@ struct Had {
 struct Extended {
     pod: PodInfo,
     spec: PodSpec,
-    /// The claim that was made for them when the pod was to be bound before; it is of no use any more.
+    /// The claim that an earlier binding attempt created for these resources, which is now obsolete.
     old: Option<Arc<ResourceClaim>>,
     /// By the resources that a node lacks.
     variants: Mutex<BTreeMap<Vec<Box<str>>, Arc<Variant>>>,
 }
 
-/// The devices that a pod needs instead of some resources.
+/// The device requests that replace a set of extended resources.
 pub(super) struct Variant {
     pub wanted: Arc<Wanted>,
     mappings: Vec<Mapping>,
 }
 
-/// What was found on a node: first for [`Claimed::wanted`], in its order.
+/// The allocations found on a node. Those for [`Claimed::wanted`] come first, in its order.
 pub(super) struct Found {
     pub results: Vec<AllocationResult>,
     pub extended: Option<Arc<Variant>>,
@@ -115,7 +115,7 @@ impl Claimed {
         self.found.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Arc::new(found));
     }
 
-    /// How much time of `longest` is left to search nodes.
+    /// How much of the timeout `longest` is left for searching nodes.
     pub fn left(&self, longest: Duration) -> Duration {
         longest.saturating_sub(*self.searched.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -124,7 +124,7 @@ impl Claimed {
         *self.searched.lock().unwrap_or_else(PoisonError::into_inner) += time;
     }
 
-    /// The devices that the pod needs on a node that lacks resources which classes give.
+    /// The devices that the pod needs on a node that lacks extended resources which DeviceClasses provide.
     pub fn extended_on(
         &self,
         node: &NodeInfo,
@@ -163,7 +163,7 @@ impl Claimed {
         Ok(Some(variant))
     }
 
-    /// Whether some devices cannot be used from the node.
+    /// Whether some allocated devices are unavailable on the node.
     pub fn is_out_of_reach(&self, node: &NodeInfo) -> bool {
         let far = |Had { claim, broken }: &Had| {
             let nodes = allocation(claim).and_then(|allocation| allocation.node_selector.as_ref());
@@ -176,7 +176,7 @@ impl Claimed {
         !far.is_empty()
     }
 
-    /// A claim that was in the way on some node and that nobody else uses.
+    /// A claim that was unavailable on some node and that no other pod uses.
     pub fn idle(&self, pod: &PodInfo) -> Option<Arc<ResourceClaim>> {
         let in_the_way = self.in_the_way.lock().unwrap_or_else(PoisonError::into_inner);
         let mut claims = in_the_way.iter().map(|at| &self.had[*at].claim);
@@ -196,7 +196,7 @@ impl Claimed {
         self.wanted.iter().any(|wanted| has_choice(&wanted.claim))
     }
 
-    /// What the alternatives that a node offers are worth.
+    /// The score of the alternatives that were allocated on a node.
     pub fn worth(&self, node: NodeId) -> i64 {
         let Some(found) = self.found(node) else { return 0 };
         let had = self.had.iter().filter_map(|had| Some(worth(&had.claim, allocation(&had.claim)?)));
@@ -204,10 +204,10 @@ impl Claimed {
         had.chain(new).sum()
     }
 
-    /// The pod's claims as they will be on a node.
+    /// The pod's claims with their allocations on a node.
     ///
     /// # Errors
-    /// When nothing was found there.
+    /// No allocation was found for that node.
     pub fn take(&self, node: NodeId) -> Result<Vec<Taken>, String> {
         let mut taken: Vec<Taken> = self.had.iter().map(|had| Taken::new(had.claim.clone(), None)).collect();
         let Some(found) = self.found(node) else {

@@ -1,4 +1,4 @@
-//! The claims of pods: which they are, and which devices are in use.
+//! The cache of ResourceClaims: finds a pod's claims, and tracks which devices are in use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,21 +13,21 @@ use super::ledger::Ledger;
 use crate::framework::Handle;
 use crate::pod::PodInfo;
 
-/// An index by the uid of the pod that a claim was made for by the scheduler.
+/// The index of scheduler-created claims, by the UID of their pod.
 const EXTENDED: &str = "extended resources of";
 
-/// One for all profiles, so that none gives away what another has promised.
+/// Shared by all profiles, so that none allocates a device that another has assumed.
 pub(crate) struct Claims {
     informer: Informer<ResourceClaim>,
     known: Arc<Mutex<Known>>,
-    /// Told when any claim changes.
+    /// Notified when any claim changes.
     pub(super) changed: Arc<Notify>,
 }
 
 #[derive(Default)]
 pub(super) struct Known {
     pub ledger: Ledger,
-    /// What the API has answered to writes, until the informer shows it.
+    /// The responses to writes, until the informer shows them.
     written: BTreeMap<Key, Arc<ResourceClaim>>,
 }
 
@@ -39,13 +39,13 @@ fn version(claim: &ResourceClaim) -> u64 {
     claim.metadata.resource_version.as_deref().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Whether the pod is one of those that may use the claim's devices.
+/// Whether the claim is reserved for the pod.
 pub(super) fn is_reserved_for(claim: &ResourceClaim, pod: &PodInfo) -> bool {
     let mut users = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
     users.any(|user| Some(&user.uid) == pod.meta.uid.as_ref())
 }
 
-/// Whether the claim was made for the pod.
+/// Whether the claim was created for the pod.
 pub(super) fn is_owned_by(claim: &ResourceClaim, pod: &PodInfo) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.meta.uid.as_ref())
@@ -96,12 +96,13 @@ impl Claims {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest that is known of a claim.
+    /// The newest known version of a claim.
     pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
         self.newest(&self.known(), namespace, name)
     }
 
-    /// Under the lock, or the informer could show what was written, and have it forgotten, between the two looks.
+    /// Needs the lock. Otherwise the informer could show a written claim, and clear it, between the two
+    /// lookups.
     fn newest(&self, known: &Known, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
         let shown = self.informer.store().get(namespace, name)?;
         let written = known.written.get(&Key::new(namespace, name));
@@ -110,20 +111,21 @@ impl Claims {
         Some(newer.cloned().unwrap_or(shown))
     }
 
-    /// Of a claim that had no devices when it was read: a decision about it may have been written since, and a second one would
-    /// take the place of the first in the ledger.
+    /// Whether a claim that was unallocated when it was read has an assumed or written allocation by now. A
+    /// second allocation would replace the first in the ledger.
     pub(super) fn is_being_allocated(&self, claim: &ResourceClaim) -> bool {
         let (key, known) = (key_of(claim), self.known());
         known.ledger.is_decided(uid(claim))
             || self.newest(&known, &key.namespace, &key.name).is_some_and(|now| allocation(&now).is_some())
     }
 
-    /// A claim as the API has written it: what was decided about it is settled.
+    /// Records the claim that a write returned, which settles its assumed allocation.
     pub(super) fn wrote(&self, claim: &Arc<ResourceClaim>) {
         let key = key_of(&**claim);
         let mut known = self.known();
         match self.informer.store().get_key(&key).filter(|shown| uid(shown) == uid(claim)) {
-            // It was shown before it was decided about, so it is gone, and nothing more will be heard of it.
+            // The informer had the claim before it was allocated, so it was deleted, and no further event
+            // will come.
             None => known.ledger.settle(uid(claim), None),
             Some(newer) if version(&newer) >= version(claim) => {
                 known.ledger.settle(uid(claim), allocation(&newer));
@@ -135,7 +137,7 @@ impl Claims {
         }
     }
 
-    /// What was decided about a claim will not be: what the API says counts again.
+    /// Drops a claim's assumed allocation, so that its state in the API counts again.
     pub(super) fn give_up(&self, claim: &ResourceClaim) {
         let (key, mut known) = (key_of(claim), self.known());
         let newest =
@@ -145,10 +147,10 @@ impl Claims {
         }
     }
 
-    /// The claims that the pod names, and those made for it from templates.
+    /// The claims that the pod names, and those created for it from templates.
     ///
     /// # Errors
-    /// When one of them cannot be used, with upstream's reason.
+    /// One of them cannot be used. The reason is upstream's.
     pub(super) fn of_pod(&self, pod: &PodInfo) -> Result<Vec<Arc<ResourceClaim>>, String> {
         let (namespace, name) = (pod.namespace(), pod.name());
         crate::plugins::few_enough(pod.template.resource_claims.len(), "resource claims")?;
@@ -168,7 +170,7 @@ impl Claims {
                     ));
                 }
             };
-            // None was needed.
+            // No claim was needed.
             let Some(claim) = claim else { continue };
             let found = self.get(namespace, claim);
             let found =
@@ -181,7 +183,8 @@ impl Claims {
                     "ResourceClaim {namespace}/{claim} was not created for Pod {namespace}/{name} (Pod is not owner)"
                 ));
             }
-            // Several entries may name one claim. It gets its devices once: the ledger has one decision for it.
+            // Several entries may name the same claim. Allocate it only once, because the ledger has one
+            // entry for it.
             if claims.iter().all(|other| other.metadata.name != found.metadata.name) {
                 claims.push(found);
             }
@@ -189,7 +192,7 @@ impl Claims {
         Ok(claims)
     }
 
-    /// The claim that was made for the pod's extended resources when it was to be bound before.
+    /// The claim that an earlier binding attempt created for the pod's extended resources.
     pub(super) fn extended(&self, pod: &PodInfo) -> Option<Arc<ResourceClaim>> {
         let uid = pod.meta.uid.as_deref().unwrap_or_default();
         self.informer.store().by_index(EXTENDED, uid).into_iter().next()

@@ -1,4 +1,5 @@
-//! Devices that must be prepared before their pod can be bound: attached to its node, for example (KEP-5007).
+//! Binding conditions (KEP-5007): devices that must be prepared, for example attached to the node, before
+//! their pod can be bound.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use jiff::Timestamp;
 
 use super::allocation;
 
-/// How far the devices of a claim are.
+/// The preparation state of a claim's devices.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Ready,
@@ -51,7 +52,7 @@ pub(super) fn progress(claim: &ResourceClaim) -> Progress {
     Progress::Ready
 }
 
-/// How much longer the devices may take; nothing when they have had their time.
+/// The remaining time for preparing the devices. `None` after the timeout.
 pub(super) fn left(claim: &ResourceClaim, longest: Duration, now: Timestamp) -> Option<Duration> {
     let since = allocation(claim).and_then(|allocation| allocation.allocation_timestamp.as_ref());
     let Some(since) = since.filter(|_| has_any(claim)) else { return Some(longest) };

@@ -1,5 +1,5 @@
-//! Extended resources that a DeviceClass gives: on nodes without a device plugin for them, a pod gets devices instead of
-//! a number, through a claim that is made for it (KEP-5004).
+//! Extended resources that a DeviceClass provides (KEP-5004). On a node without a device plugin for them, the
+//! pod gets devices through a claim that the scheduler creates.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use kinds::pod::resources::is_sidecar;
 
 use crate::pod::PodInfo;
 
-/// On claims that the scheduler makes.
+/// The annotation on claims that the scheduler creates.
 pub(super) const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
-/// What the claim is called until the API gives it a name.
+/// The claim's placeholder name until the API server generates one.
 pub(super) const UNNAMED: &str = "<extended-resources>";
 
-/// A container with its place among all of the pod.
+/// A container with its index among all containers of the pod.
 type Numbered<'a> = (usize, &'a Container);
 
-/// A claim for a pod.
+/// Builds the extended resource claim for a pod.
 pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClaim {
     let owner = OwnerReference {
         api_version: "v1".to_owned(),
@@ -37,7 +37,7 @@ pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClai
             name: Some(UNNAMED.to_owned()),
             generate_name: Some(format!("{}-extended-resources-", pod.name())),
             namespace: pod.meta.namespace.clone(),
-            // Until the API gives it another one; no claim has a pod's.
+            // A placeholder until the claim is created. No real claim has a pod's UID.
             uid: pod.meta.uid.clone(),
             owner_references: Some(vec![owner]),
             annotations: Some(BTreeMap::from([(ANNOTATION.to_owned(), "true".to_owned())])),
@@ -50,7 +50,8 @@ pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClai
     }
 }
 
-/// What a container asks for; `before` are requests whose devices it can use first, since their containers run later.
+/// Builds a container's device request. It first reuses the devices of the `before` requests, whose
+/// containers run later.
 fn request(
     (index, container): Numbered<'_>,
     resource: &str,
@@ -87,14 +88,14 @@ fn request(
     (Some(DeviceRequest { name, exactly: Some(exactly), first_available: None }), mappings)
 }
 
-/// Requests for devices instead of these resources, each with its class, and which container is to have which.
+/// The device requests that replace these resources, each with its class, and their mapping to containers.
 pub(super) fn requests(
     spec: &PodSpec,
     resources: &[(Box<str>, Box<str>)],
 ) -> (Vec<DeviceRequest>, Vec<Mapping>) {
     let first = spec.init_containers.as_deref().unwrap_or_default();
     let all = || first.iter().chain(&spec.containers).enumerate();
-    // Containers that end before the next one begins have their devices one after another.
+    // Init containers run one after another, so they can reuse devices.
     let (passing, staying): (Vec<Numbered<'_>>, Vec<Numbered<'_>>) =
         all().partition(|(index, container)| *index < first.len() && !is_sidecar(container));
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
@@ -173,12 +174,12 @@ mod tests {
         check(&["a: a/x=1 cpu=1"], "0-0 1x", "a:0-0");
         check(&["a: a/x=1 a/y=2"], "0-0 1x, 0-1 2y", "a:0-0 a:0-1");
         check(&["a: a/x=1", "b: a/x=2"], "0-0 1x, 1-0 2x", "a:0-0 b:1-0");
-        // What runs first uses the devices of what runs later.
+        // Init containers reuse the devices of containers that run later.
         check(&["-i: a/x=1", "a: a/x=1"], "1-0 1x", "a:1-0 i:1-0");
         check(&["-i: a/x=3", "a: a/x=1"], "0-0 2x, 1-0 1x", "a:1-0 i:1-0 i:0-0");
         let two = "a:2-0 i:2-0 i:1-0 j:2-0 j:1-0";
         check(&["-i: a/x=2", "-j: a/x=3", "a: a/x=1"], "1-0 2x, 2-0 1x", two);
-        // Not of a sidecar that runs already.
+        // They do not reuse those of a sidecar that is already running.
         check(&["+s: a/x=1", "-i: a/x=1", "a: cpu=1"], "0-0 1x, 1-0 1x", "s:0-0 i:1-0");
     }
 }

@@ -1,4 +1,5 @@
-//! Which devices are in use: what the API says, and what was just decided.
+//! Tracks which devices are in use: allocations from the API, and assumed allocations that are not written
+//! yet.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -15,21 +16,21 @@ type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 pub(super) struct Ledger {
     /// By the uids of claims.
     claims: Map<String, Entry>,
-    /// Devices that a claim has for itself, with the number of such claims: there may be two for a moment.
+    /// Exclusively allocated devices, with the number of their claims. There may briefly be two.
     whole: Map<Arc<str>, usize>,
-    /// Devices of which claims have a share.
+    /// Devices that claims share.
     shared: Map<Arc<str>, Shared>,
 }
 
 struct Entry {
     held: Vec<Held>,
-    /// Only the scheduler says so.
+    /// The allocation is assumed, and not yet confirmed by the API.
     decided: bool,
 }
 
 struct Held {
     device: Arc<str>,
-    /// How much of it, if not all.
+    /// The consumed capacity, unless the device is allocated whole.
     share: Option<Amounts>,
 }
 
@@ -39,7 +40,7 @@ struct Shared {
     consumed: Amounts,
 }
 
-/// The devices of a claim. One that administrators look at is not in use.
+/// The devices of a claim. Admin access does not count as use.
 fn held(allocation: &AllocationResult) -> Vec<Held> {
     let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
     let held = |result: &DeviceRequestAllocationResult| {
@@ -56,24 +57,24 @@ fn held(allocation: &AllocationResult) -> Vec<Held> {
 }
 
 impl Ledger {
-    /// What the API says about a claim. As long as a decision about it is not written, it is not about the decision.
+    /// Records a claim's allocation from the API. This is ignored while an assumed allocation is unwritten.
     pub fn show(&mut self, claim: &str, allocation: Option<&AllocationResult>) {
         if !self.is_decided(claim) {
             self.set(claim, allocation, false);
         }
     }
 
-    /// The claim will have these devices.
+    /// Assumes an allocation for the claim.
     pub fn decide(&mut self, claim: &str, allocation: &AllocationResult) {
         self.set(claim, Some(allocation), true);
     }
 
-    /// The decision is written or given up: from now on the API is believed, which says this.
+    /// Replaces the assumed allocation with the API's, once it has been written or abandoned.
     pub fn settle(&mut self, claim: &str, allocation: Option<&AllocationResult>) {
         self.set(claim, allocation, false);
     }
 
-    /// Whether the claim is about to have devices.
+    /// Whether the claim has an assumed allocation.
     pub fn is_decided(&self, claim: &str) -> bool {
         self.claims.get(claim).is_some_and(|entry| entry.decided)
     }
@@ -112,12 +113,12 @@ impl Ledger {
         self.claims.insert(claim.to_owned(), Entry { held, decided });
     }
 
-    /// Whether a claim has the device for itself.
+    /// Whether a claim has the device exclusively.
     pub fn is_taken(&self, device: &str) -> bool {
         self.whole.contains_key(device)
     }
 
-    /// What claims have of a device that they share; nothing when none has a share.
+    /// The consumed capacity of a shared device. `None` if no claim has a share.
     pub fn consumed(&self, device: &str) -> Option<&Amounts> {
         self.shared.get(device).map(|shared| &shared.consumed)
     }

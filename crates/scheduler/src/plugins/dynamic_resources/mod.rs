@@ -1,12 +1,16 @@
-//! DynamicResources: a pod goes where the devices of its ResourceClaims are, and claims without any get theirs
-//! (KEP-4381, structured parameters).
+//! DynamicResources (KEP-4381, structured parameters): places a pod where the devices of its ResourceClaims
+//! are available, and allocates devices for unallocated claims.
 //!
-//! [`claimed`] is what one cycle knows of a pod's claims, [`allocator`] finds devices on a node, [`pools`] is what there
-//! is of them and [`ledger`] what is in use; [`binding`] tells the API.
+//! [`claimed`] holds the state of a pod's claims during one cycle. [`allocator`] finds devices on a node,
+//! [`pools`] lists the published devices, and [`ledger`] tracks those in use. [`binding`] writes the result
+//! to the API.
 //!
-//! The rules are upstream's with the features that are on by default; `tests/upstream.jsonl` has answers of its allocator.
-//! On purpose different: a device that is refused after all leaves no trace in counters and constraints, counters belong
-//! to a pool of a driver and not to all pools of a name, and `distinctAttribute` holds between all devices of a request.
+//! The rules are upstream's, with the features that are on by default. `tests/upstream.jsonl` has results of
+//! upstream's allocator. These differences are deliberate:
+//!
+//! - A device that is rejected after all leaves no trace in counters and constraints.
+//! - Counters belong to one driver's pool, not to all pools with that name.
+//! - `distinctAttribute` holds between all devices of a request.
 
 mod allocator;
 mod binding;
@@ -55,12 +59,12 @@ const NAME: &str = "DynamicResources";
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Args {
-    /// How long a pod's devices are searched for, on all nodes together; zero is without end. No other pod is decided
-    /// about meanwhile, and who shares the process may have to wait too: hence less than upstream's ten seconds for each
-    /// node.
+    /// The timeout for finding a pod's devices, over all nodes together. Zero disables it. The search blocks
+    /// other pods, and possibly other components in the process, so the default is lower than upstream's ten
+    /// seconds per node.
     #[serde(deserialize_with = "crate::config::duration")]
     filter_timeout: Duration,
-    /// How long devices may take to be prepared for a pod.
+    /// The timeout for preparing a pod's devices.
     #[serde(deserialize_with = "crate::config::duration")]
     binding_timeout: Duration,
 }
@@ -79,11 +83,11 @@ pub struct DynamicResources {
     filter_timeout: Duration,
 }
 
-/// What one cycle knows of the pod's claims. Devices do not depend on pods, so that copies share it.
+/// The cycle state for the pod's claims. Devices do not depend on other pods, so clones share it.
 #[derive(Clone)]
 struct Asked(Arc<Claimed>);
 
-/// What Reserve has kept for the pod.
+/// The cycle state with the claims that Reserve has held for the pod.
 #[derive(Clone)]
 struct Kept(Arc<Vec<Taken>>);
 
@@ -110,7 +114,7 @@ impl DynamicResources {
         })
     }
 
-    /// Whether the pod has claims, or asks for resources that classes give.
+    /// Whether the pod has claims, or requests resources that a DeviceClass provides.
     fn concerns(&self, pod: &PodInfo) -> bool {
         let classes = &self.binder.handle.device_classes;
         let wanted = &pod.template.requests.scalar;
@@ -150,7 +154,7 @@ impl DynamicResources {
         }
     }
 
-    /// Whether another plugin refused the pod before this one could look at it.
+    /// False if another plugin rejected the pod before this one's PreFilter ran.
     fn was_asked(unfit: &Unfit<'_>) -> bool {
         let Some(rejection) = &unfit.diagnosis.pre_filter else { return true };
         let mut order = unfit.profile.at(Point::PreFilter).map(Plugin::name);
@@ -194,7 +198,8 @@ impl Plugin for DynamicResources {
         }
         let before = change.before::<ResourceClaim>();
         let Some(claim) = change.after::<ResourceClaim>() else {
-            // A claim may go with its devices, or be one that an earlier attempt has left in the pod's way.
+            // A deleted claim may free devices, or may be a leftover of an earlier attempt that blocked this
+            // pod.
             return before.is_none_or(|gone| allocation(gone).is_some() || is_owned_by(gone, pod));
         };
         let Ok(own) = self.binder.claims.of_pod(pod) else { return false };
@@ -248,11 +253,11 @@ impl Plugin for DynamicResources {
         Ok(())
     }
 
-    /// Devices that no pod uses may keep this one from every node: they are let go.
+    /// Deallocates an unused claim whose devices keep the pod from every node.
     fn post_filter(&self, unfit: &Unfit<'_>) -> PostFilter {
         let said = |message: &str| PostFilter { message: message.to_owned(), ..PostFilter::default() };
         if !DynamicResources::was_asked(unfit) {
-            // So it reads with upstream, where the plugin misses what PreFilter would have noted.
+            // This matches upstream, where the plugin fails to find its PreFilter state.
             return PostFilter { last: true, ..said("not found") };
         }
         let Some(Asked(claimed)) = unfit.state.get::<Asked>() else {
@@ -293,7 +298,7 @@ impl Plugin for DynamicResources {
         state.get::<Asked>().is_some_and(|Asked(claimed)| claimed.has_choice())
     }
 
-    /// The earlier the alternatives that the node offers, the better.
+    /// Nodes that can satisfy earlier alternatives score higher.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         state.get::<Asked>().map_or(0, |Asked(claimed)| claimed.worth(node.id))
     }

@@ -1,4 +1,5 @@
-//! The devices that drivers offer, by pool, and which of them a node can reach (upstream's `GatherPools`).
+//! The devices that drivers publish, grouped into pools, and which of them a node can reach (upstream's
+//! `GatherPools`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -15,21 +16,21 @@ use crate::node::Node;
 /// A device that a driver offers.
 pub(super) struct Offer {
     pub slice: Arc<ResourceSlice>,
-    /// Its place in the slice.
+    /// Its index in the slice.
     index: usize,
-    /// Its place in the inventory.
+    /// Its index in the inventory.
     pub number: usize,
     /// `driver/pool/device`.
     pub id: Arc<str>,
     pub capacity: Vec<Capacity>,
-    /// What it takes of its pool's counters.
+    /// The pool counters that it consumes.
     takes: Vec<(Counter, Quantity)>,
 }
 
-/// Set and name.
+/// The counter set and the counter's name.
 type Counter = (String, String);
 
-/// Who can use a device: one node by name, or those selected.
+/// The nodes that can use a device: one by name, or those that a selector matches.
 pub(super) type Reach<'a> = (Option<&'a str>, Option<&'a NodeSelector>);
 
 impl Offer {
@@ -70,7 +71,7 @@ pub(super) struct Pool {
     /// The devices that the node can reach.
     pub offers: Vec<Arc<Offer>>,
     counters: BTreeMap<Counter, Quantity>,
-    /// All devices that take from them, also those that only other nodes reach.
+    /// All devices that consume these counters, including those that only other nodes reach.
     takers: Vec<Arc<Offer>>,
     /// Some device must be prepared before its pod can be bound.
     waits: bool,
@@ -80,18 +81,18 @@ pub(super) struct Pool {
 pub(super) enum State {
     #[default]
     Good,
-    /// Its driver is writing it.
+    /// Its driver has not published all slices yet.
     Incomplete,
-    /// It contradicts itself.
+    /// Its slices are inconsistent.
     Invalid,
 }
 
 type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 
-/// All that drivers offer.
+/// All devices that drivers publish.
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// Each has another one.
+    /// Unique for each inventory.
     pub version: u64,
     /// By driver and name.
     pools: Vec<((String, String), Vec<Slice>)>,
@@ -99,9 +100,9 @@ pub(super) struct Inventory {
     of_node: Map<String, BTreeSet<usize>>,
     /// Pools that several nodes may reach.
     shared: Vec<usize>,
-    /// Each pool as all nodes see it that it has no devices for; nothing if it makes no difference to them.
+    /// Each pool as seen by the nodes that it has no devices for. `None` if it does not affect them.
     afar: Vec<OnceLock<Option<Arc<Pool>>>>,
-    /// What was found for nodes, as long as they do not change.
+    /// The cached pools of each node, valid until the node changes.
     near: Mutex<Map<String, Near>>,
 }
 
@@ -149,7 +150,7 @@ impl Slice {
         self.slice.spec.shared_counters.as_ref().is_some_and(|sets| !sets.is_empty())
     }
 
-    /// Whether it is needed to know what a node can use: counters always are.
+    /// Whether the slice is needed to determine what a node can use. Slices with counters always are.
     fn concerns(&self, node: &Node) -> bool {
         let spec = &self.slice.spec;
         let each = spec.per_device_node_selection == Some(true);
@@ -209,7 +210,9 @@ impl Inventory {
         pools
     }
 
-    /// Counters concern every node. Where each node has a pool with some, no node must work out and keep them all.
+    /// The pool as a node sees it. Counters concern every node, so the view from nodes without devices in the
+    /// pool is shared. Otherwise, with one such pool per node, every node would compute and cache all of
+    /// them.
     fn seen(&self, at: usize, node: &Node) -> Option<Arc<Pool>> {
         let (_, slices) = &self.pools[at];
         if slices.iter().any(|slice| !slice.has_counters() && slice.concerns(node)) {
@@ -219,7 +222,8 @@ impl Inventory {
         self.afar[at].get_or_init(faulty).clone()
     }
 
-    /// A pool, if it has something for the node. Old generations count where nothing newer is known to concern the node.
+    /// Builds a pool, if it has anything for the node. An old generation counts where no newer slice is known
+    /// to concern the node.
     fn pool(&self, at: usize, node: &Node) -> Option<Pool> {
         let ((driver, name), slices) = &self.pools[at];
         let near = || slices.iter().filter(|slice| slice.concerns(node));
@@ -260,7 +264,7 @@ impl Inventory {
 }
 
 impl Pool {
-    /// The names of the sets; nothing when two have the same.
+    /// Adds the slices' counters. Returns the names of the counter sets, or `None` if one is duplicated.
     fn add_counters<'a>(&mut self, slices: &[&'a Slice]) -> Option<BTreeSet<&'a str>> {
         let mut sets = BTreeSet::new();
         for set in slices.iter().flat_map(|slice| slice.slice.spec.shared_counters.iter().flatten()) {
@@ -274,14 +278,14 @@ impl Pool {
         Some(sets)
     }
 
-    /// Whether there are the counters that a device takes from.
+    /// Whether the counters that a device consumes exist.
     fn serves(&self, offer: &Offer, sets: &BTreeSet<&str>) -> bool {
         let mut named = offer.device().consumes_counters.iter().flatten();
         named.all(|taken| sets.contains(taken.counter_set.as_str()))
             && offer.takes.iter().all(|(counter, _)| self.counters.contains_key(counter))
     }
 
-    /// What is left of the counters when these devices are in use.
+    /// The remaining counters when these devices are in use.
     pub fn counters(&self, in_use: impl Fn(&Offer) -> bool) -> Counters {
         let mut left = Counters(self.counters.clone());
         self.takers.iter().filter(|offer| in_use(offer)).for_each(|offer| left.change(offer, Quantity::sub));
@@ -289,7 +293,7 @@ impl Pool {
     }
 }
 
-/// What is left of a pool's counters.
+/// The remaining counters of a pool.
 pub(super) struct Counters(BTreeMap<Counter, Quantity>);
 
 impl Counters {
@@ -301,7 +305,7 @@ impl Counters {
         }
     }
 
-    /// Takes what a device needs; false, and nothing, when there is not enough.
+    /// Consumes a device's counters. If there are not enough, returns false and changes nothing.
     pub fn take(&mut self, offer: &Offer) -> bool {
         self.change(offer, Quantity::sub);
         let enough = self.0.values().all(|left| left.sign() >= 0);

@@ -1,4 +1,4 @@
-//! What a claim asks for.
+//! The device requests of a claim, prepared for the allocator.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use client::key_of;
 use super::capacity::{Amounts, amount};
 use super::selectors::{Expression, Expressions};
 
-/// The first alternative of a request is worth this much, each further one less by one.
+/// The score of a request's first alternative. Each further one scores one less.
 const ALTERNATIVES: usize = 8;
 
 /// A claim that is to be allocated.
@@ -20,15 +20,15 @@ pub(super) struct Wanted {
     pub requests: Vec<Alternatives>,
 }
 
-/// A request, or several of which one will do, the best first.
+/// A request, or its alternatives in order of preference.
 pub(super) struct Alternatives {
     pub all: Vec<Request>,
-    /// The claim names several, even if it is only one.
+    /// Whether the claim uses `firstAvailable`, even with only one alternative.
     pub listed: bool,
 }
 
 pub(super) struct Request {
-    /// As results name it: `request` or `request/alternative`.
+    /// The name in allocation results: `request` or `request/alternative`.
     pub name: String,
     /// The request that it is an alternative of, or itself.
     pub parent: String,
@@ -37,25 +37,25 @@ pub(super) struct Request {
     pub tolerations: Option<Vec<DeviceToleration>>,
     pub capacity: Option<Amounts>,
     pub count: Count,
-    /// An administrator looks at devices that others use.
+    /// Admin access, which may include devices that others use.
     pub admin: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Count {
     Exactly(usize),
-    /// All that match.
+    /// All matching devices.
     All,
 }
 
-/// An expression, and where it stands.
+/// A selector expression, and its location for error messages.
 pub(super) struct Selecting {
     pub of_class: bool,
     pub index: usize,
     pub expression: Arc<Expression>,
 }
 
-/// The parts that requests and alternatives have alike.
+/// The fields that requests and alternatives have in common.
 struct Parts<'a> {
     class: &'a str,
     selectors: &'a Option<Vec<DeviceSelector>>,
@@ -140,7 +140,7 @@ impl Request {
         self.name.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Whether a taint of the device is not tolerated. Unknown effects keep nobody out.
+    /// Whether the device has an untolerated taint. Taints with unknown effects are ignored.
     pub fn is_kept_out(&self, taints: Option<&Vec<DeviceTaint>>) -> bool {
         taints.into_iter().flatten().any(|taint| {
             let tolerated =
@@ -149,7 +149,7 @@ impl Request {
         })
     }
 
-    /// Whether a list of names means this request; an empty one means all.
+    /// Whether a list of names includes this request. An empty list means all.
     pub fn is_in(&self, names: Option<&Vec<String>>) -> bool {
         let names = names.map(Vec::as_slice).unwrap_or_default();
         names.is_empty() || names.contains(&self.name) || names.contains(&self.parent)
@@ -203,7 +203,7 @@ impl Wanted {
     }
 }
 
-/// What an allocation is worth: the earlier the alternatives, the more (upstream's `computeScore`).
+/// Scores an allocation, preferring earlier alternatives (upstream's `computeScore`).
 pub(super) fn worth(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
     let results = || allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
     let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
@@ -217,7 +217,7 @@ pub(super) fn worth(claim: &ResourceClaim, allocation: &AllocationResult) -> i64
     chosen.map(|(place, _)| i64::try_from(ALTERNATIVES.saturating_sub(place)).unwrap_or(0)).sum()
 }
 
-/// Whether some allocations of the claim are worth more than others.
+/// Whether different allocations of the claim can have different scores.
 pub(super) fn has_choice(claim: &ResourceClaim) -> bool {
     let mut requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
     requests.any(|request| request.first_available.as_ref().is_some_and(|all| all.len() > 1))

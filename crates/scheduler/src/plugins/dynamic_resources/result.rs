@@ -1,4 +1,4 @@
-//! What was found, as the status of a claim says it.
+//! Converts the chosen devices into the allocation results for a claim's status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use apimachinery::clock::Entropy;
 use super::allocator::Picked;
 use super::request::{Request, Wanted};
 
-/// The most entries of configuration that the API takes in an allocation.
+/// The maximum number of configuration entries that the API accepts in an allocation.
 const MOST_CONFIG: usize = 64;
 
-/// The allocation of each claim, not yet [`configured`]. `share` makes the ids of shares.
+/// The allocation of each claim, not yet [`configured`]. `share` generates share IDs.
 pub(super) fn results(
     claims: &[Arc<Wanted>],
     picked: &[Picked<'_>],
@@ -38,7 +38,7 @@ pub(super) fn results(
     (0..claims.len()).map(result).collect()
 }
 
-/// With the configuration for its drivers. That may be large, so it is made for the chosen node alone.
+/// Adds the configuration for the drivers. It may be large, so this is done only for the chosen node.
 pub(super) fn configured(wanted: &Wanted, mut allocation: AllocationResult) -> AllocationResult {
     if let Some(devices) = &mut allocation.devices {
         let config = config(wanted, devices.results.as_deref().unwrap_or_default());
@@ -91,7 +91,8 @@ fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<Dev
         true => 1,
         false => used.iter().filter(|request| request.is_in(config.requests.as_ref())).count(),
     };
-    // As upstream, what is for several requests is there once for each: but only if that can be stored.
+    // Like upstream, repeat an entry for each request that it applies to, but only if the result is within
+    // the limit.
     let repeats = all.len() + own().map(users).sum::<usize>() <= MOST_CONFIG;
     for config in own() {
         let times = if repeats { users(config) } else { users(config).min(1) };
@@ -104,7 +105,7 @@ fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<Dev
     all
 }
 
-/// From where all the devices can be used; `None` for everywhere.
+/// The nodes that can use all the devices. `None` means all nodes.
 fn nodes(picked: &[&Picked<'_>], node: &str) -> Option<NodeSelector> {
     let selector = |term: NodeSelectorTerm| NodeSelector { node_selector_terms: vec![term] };
     let mut all = NodeSelectorTerm::default();
@@ -144,7 +145,7 @@ fn join(into: &mut Option<Vec<NodeSelectorRequirement>>, more: Option<&Vec<NodeS
     }
 }
 
-/// A random UUID: tells the claims apart that share a device.
+/// A random UUID that distinguishes the claims that share a device.
 pub(super) fn share_id(entropy: &dyn Entropy) -> String {
     let mut bytes = [0; 16];
     entropy.fill(&mut bytes);

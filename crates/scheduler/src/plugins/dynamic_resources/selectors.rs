@@ -1,4 +1,4 @@
-//! Expressions that select devices: compiled once, and asked once for each device.
+//! CEL device selectors. Each is compiled once, and evaluated once per device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,10 +6,10 @@ use kinds::device_selector::Selector;
 
 use super::pools::Offer;
 
-/// So many expressions are remembered.
+/// The number of cached expressions.
 const REMEMBERED: usize = 64;
 
-/// The last expressions.
+/// A cache of recently used expressions.
 #[derive(Default)]
 pub(super) struct Expressions {
     known: Mutex<Vec<(Box<str>, Arc<Expression>)>>,
@@ -17,11 +17,11 @@ pub(super) struct Expressions {
 
 pub(super) struct Expression {
     program: Result<Selector, String>,
-    /// For which inventory they hold, and the answers by the numbers of its offers.
+    /// The inventory version, and the cached results by offer index.
     answers: Mutex<(u64, Vec<Option<bool>>)>,
 }
 
-/// Why an expression has no answer, as upstream begins the sentence.
+/// A compile or runtime error of an expression, with upstream's message prefix.
 pub(super) enum Fault {
     Compile(String),
     Run(String),

@@ -1,4 +1,4 @@
-//! What drivers offer now, and how much of an extended resource that makes on a node.
+//! The current device inventory, and the amount of an extended resource that it provides on a node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +14,10 @@ use crate::framework::Handle;
 use crate::node::Node;
 use crate::resources::Resources;
 
-/// An inventory that follows the slices.
+/// An inventory that is rebuilt when ResourceSlices change.
 pub(crate) struct Offered {
     slices: Informer<ResourceSlice>,
-    /// How often slices have changed.
+    /// The number of slice changes so far.
     changes: Arc<AtomicU64>,
     inventory: Mutex<Arc<Inventory>>,
 }
@@ -29,7 +29,7 @@ impl Offered {
 
     fn new(handle: &Handle) -> Offered {
         let slices = handle.informers.get::<ResourceSlice>();
-        // The first inventory is made when it is needed.
+        // The first inventory is built on demand.
         let changes = Arc::new(AtomicU64::new(1));
         let counter = changes.clone();
         slices.add_handler(move |_| {
@@ -48,7 +48,7 @@ impl Offered {
     }
 }
 
-/// Counts devices for a plugin that ranks nodes by extended resources, which classes may give.
+/// Counts devices for plugins that score nodes by extended resources, which DeviceClasses may provide.
 pub(crate) struct Stock {
     resources: Vec<Box<str>>,
     given: DeviceClasses,
@@ -59,7 +59,7 @@ pub(crate) struct Stock {
 }
 
 impl Stock {
-    /// None if no class can give any of these resources.
+    /// `None` if no DeviceClass can provide any of these resources.
     pub(crate) fn new<'a>(handle: &Handle, resources: impl Iterator<Item = &'a str>) -> Option<Stock> {
         let resources: Vec<Box<str>> = resources.filter(|name| name.contains('/')).map(Into::into).collect();
         if resources.is_empty() {
@@ -75,13 +75,13 @@ impl Stock {
         })
     }
 
-    /// Whether devices count for a pod that asks for this.
+    /// Whether devices count for a pod with these requests.
     pub(crate) fn concerns(&self, wanted: &Resources) -> bool {
         self.resources.iter().any(|name| wanted.get(name) != 0 && self.given.of(name).is_some())
     }
 
-    /// How many devices of the resource's class the node reaches, and how many of them are in use. Nothing if it reaches
-    /// none, or a selector fails.
+    /// How many devices of the resource's class the node can reach, and how many of them are in use. `None`
+    /// if it reaches none, or a selector fails.
     pub(crate) fn on(&self, resource: &str, node: &Arc<Node>) -> Option<(i64, i64)> {
         let class = self.classes.store().get("", &self.given.of(resource)?)?;
         let selectors = class.spec.selectors.iter().flatten().filter_map(|selector| selector.cel.as_ref());

@@ -1,4 +1,4 @@
-//! Objects as the scheduler has decided that they will be, until the API says something newer.
+//! An assume cache: objects as the scheduler has decided they will be, until the API reports a newer version.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use client::{Informer, Key, Kind, key_of};
 
 type Held<K> = Arc<Mutex<BTreeMap<Key, Arc<K>>>>;
 
-/// An informer's objects, with the decisions on top.
+/// An informer's objects, overlaid with the assumed ones.
 pub(super) struct Assumed<K> {
     informer: Informer<K>,
     held: Held<K>,
@@ -28,7 +28,7 @@ impl<K: Kind> Assumed<K> {
         informer.add_handler(move |event| {
             let key = key_of(&**event.object());
             let mut held = lock(&also);
-            // The event may be older than the decision: what counts is the newest object.
+            // The event may be older than the assumed object, so compare with the store's newest version.
             let is_old =
                 |assumed: &Arc<K>| !store.get_key(&key).is_some_and(|it| same_version(&*it, &**assumed));
             if held.get(&key).is_some_and(is_old) {
@@ -42,12 +42,12 @@ impl<K: Kind> Assumed<K> {
         &self.informer
     }
 
-    /// As it will be.
+    /// The assumed object, or else the informer's.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.informer.store().get(namespace, name).map(|object| self.decided(object))
     }
 
-    /// The decision about an object of the informer, if there is one.
+    /// Replaces an informer's object with its assumed version, if there is one.
     pub fn decided(&self, object: Arc<K>) -> Arc<K> {
         let held = lock(&self.held);
         if held.is_empty() {
@@ -57,10 +57,10 @@ impl<K: Kind> Assumed<K> {
         assumed.cloned().unwrap_or(object)
     }
 
-    /// Holds a changed object, made from the newest one.
+    /// Assumes a modified object, which must be based on the newest version.
     ///
     /// # Errors
-    /// When it was made from an older one.
+    /// It is based on an older version.
     pub fn assume(&self, object: &Arc<K>) -> Result<(), String> {
         let key = key_of(&**object);
         let mut held = lock(&self.held);
@@ -72,7 +72,7 @@ impl<K: Kind> Assumed<K> {
         Ok(())
     }
 
-    /// Takes a decision back, unless the API has something newer anyway.
+    /// Drops an assumed object, unless the API has already replaced it.
     pub fn restore(&self, object: &K) {
         let key = key_of(object);
         let mut held = lock(&self.held);

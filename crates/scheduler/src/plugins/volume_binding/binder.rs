@@ -1,4 +1,4 @@
-//! Has the API bind what was decided, and waits until it has.
+//! Writes the chosen volume bindings to the API, and waits until they are complete.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,10 +20,11 @@ pub(super) struct Binder {
     pub awaited: Arc<Awaited>,
 }
 
-/// Claims and volumes that somebody waits for. Only claims have a namespace.
+/// The claims and volumes that bindings are waiting for. Only claims have a namespace.
 pub(super) type Awaited = Mutex<BTreeMap<Key, watch::Sender<()>>>;
 
-/// Hears of one of them. It leaves [`Awaited`] with the last who waits for it, also when the wait is given up.
+/// A subscription to changes of one object. Its entry in [`Awaited`] is removed with the last subscriber,
+/// even on cancellation.
 struct Waiting<'a> {
     awaited: &'a Awaited,
     key: Key,
@@ -37,7 +38,7 @@ impl<'a> Waiting<'a> {
         Waiting { changes: Some(all.entry(key.clone()).or_default().subscribe()), awaited, key }
     }
 
-    /// Since it was made, or since the last time.
+    /// Waits for a change since the subscription began or since the last call.
     async fn changed(&mut self) {
         if let Some(changes) = &mut self.changes {
             let _ = changes.changed().await;
@@ -55,16 +56,16 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What is held for a pod on its node.
+/// The volumes and claims that are assumed for a pod on its node.
 pub(super) struct Held {
     node: Arc<Node>,
-    /// Volumes as they will be, each with the key of its claim.
+    /// The assumed volumes, each with the key of its claim.
     volumes: Vec<(Arc<PersistentVolume>, Key)>,
-    /// Claims as they will be.
+    /// The assumed claims.
     claims: Vec<Arc<PersistentVolumeClaim>>,
 }
 
-/// What was written for a claim, in which version: its volume, by name, or the claim itself.
+/// The object that was written for a claim, with its version: the volume, by name, or the claim itself.
 enum Written {
     Volume(String, u64),
     Claim(u64),
@@ -100,10 +101,10 @@ impl Binder {
         Binder { client, claims, volumes, awaited }
     }
 
-    /// Keeps what the plan needs from other pods.
+    /// Assumes the plan's volumes and claims, so that other pods cannot take them.
     ///
     /// # Errors
-    /// When something of it has changed.
+    /// One of them has changed.
     pub fn hold(&self, plan: Plan, node: Arc<Node>) -> Result<Held, String> {
         let mut held = Held { node, volumes: Vec::new(), claims: Vec::new() };
         let all = || -> Result<(), String> {
@@ -136,7 +137,7 @@ impl Binder {
         held.claims.iter().for_each(|claim| self.claims.restore(claim));
     }
 
-    /// Writes what was held, and waits until the claims are bound.
+    /// Writes the assumed objects, and waits until the claims are bound.
     pub async fn bind(&self, held: &Held, longest: Duration) -> Result<(), String> {
         let mut written = Vec::new();
         for (volume, claim) in &held.volumes {
@@ -156,7 +157,7 @@ impl Binder {
 
     async fn until_bound(&self, claim: &Key, written: &Written, node: &Node) -> Result<(), String> {
         let mut waits = vec![Waiting::new(&self.awaited, claim.clone())];
-        // One that has lost its `claimRef` does not tell whose it was.
+        // Watch the volume too, because one that has lost its `claimRef` no longer identifies the claim.
         if let Written::Volume(name, _) = written {
             waits.push(Waiting::new(&self.awaited, Key { namespace: String::new(), name: name.clone() }));
         }
@@ -166,10 +167,10 @@ impl Binder {
         Ok(())
     }
 
-    /// Whether the API has done all for a claim.
+    /// Whether the binding of a claim is complete.
     ///
     /// # Errors
-    /// When it has been undone, and the pod must look for a node again.
+    /// The binding was undone, and the pod must be rescheduled.
     fn is_bound(&self, key: &Key, written: &Written, node: &Node) -> Result<bool, String> {
         let volumes = self.volumes.informer().store();
         let claim = self.claims.informer().store().get_key(key);
@@ -205,7 +206,7 @@ impl Binder {
                 if version(&*claim) < *written {
                     return Ok(false);
                 }
-                // Who cannot make the volume takes the node's name away.
+                // A provisioner that cannot create the volume removes the selected-node annotation.
                 if annotation(&claim.metadata, SELECTED_NODE) != Some(node.name()) {
                     return Err(format!("provisioning failed for PVC {:?}", key.name));
                 }

@@ -1,4 +1,5 @@
-//! VolumeBinding: a pod goes where its volumes can be reached, and claims that have waited for it get theirs.
+//! VolumeBinding: places a pod where its volumes are reachable, and binds the claims that waited for their
+//! first consumer.
 
 mod assumed;
 mod binder;
@@ -58,15 +59,15 @@ pub struct VolumeBinding {
     capacities: Informer<CSIStorageCapacity>,
 }
 
-/// What PreFilter has found out for a pod.
+/// The cycle state with the pod's claims, from PreFilter.
 #[derive(Clone)]
 struct Asked(Arc<Wanted>);
 
-/// What Reserve has kept for it.
+/// The cycle state with the bindings that Reserve has assumed.
 #[derive(Clone)]
 struct Kept(Arc<Held>);
 
-/// The class of a claim that is bound when its pod has a node.
+/// The claim's class, if its binding mode is WaitForFirstConsumer.
 fn delaying(
     classes: &Store<StorageClass>,
     claim: &PersistentVolumeClaim,
@@ -82,7 +83,7 @@ fn delaying(
     }
 }
 
-/// How large a volume may be where this capacity is.
+/// The maximum volume size that this capacity object allows.
 fn limit(capacity: &CSIStorageCapacity) -> Option<Quantity> {
     let limit = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref())?;
     Quantity::parse(&limit.0).ok()
@@ -187,7 +188,7 @@ impl VolumeBinding {
         Delayed { claim, candidates, provision }
     }
 
-    /// The nodes where a driver has room for a volume; `None` when it does not say.
+    /// The nodes where a driver has capacity for a volume. `None` if the driver does not report capacity.
     fn room(&self, driver: &str, class: &str, size: &Quantity) -> Option<Vec<Selector>> {
         let driver = self.drivers.store().get("", driver)?;
         if size.is_zero() || driver.spec.storage_capacity != Some(true) {
@@ -214,7 +215,7 @@ impl Plugin for VolumeBinding {
         NAME
     }
 
-    /// It has scores only behind a feature gate that is off.
+    /// Upstream's Score is behind a feature gate that is off.
     fn points(&self) -> &'static [Point] {
         &[Point::PreFilter, Point::Filter, Point::PreScore, Point::Score, Point::Reserve, Point::PreBind]
     }

@@ -11,7 +11,7 @@ use crate::framework::Enabled;
 use crate::plugins::test::check_hint;
 use crate::trial::{self, Trial};
 
-/// Answers what it is sent, in a newer version, and keeps it.
+/// Echoes each object with a newer version, and records it.
 #[derive(Default)]
 struct Server {
     written: Mutex<tree::List>,
@@ -52,7 +52,7 @@ fn merge(into: &mut Value, more: &Value) {
     }
 }
 
-/// On the machine of this name.
+/// Node affinity for this host.
 fn on(host: &str) -> Value {
     let term =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}]});
@@ -68,8 +68,8 @@ fn put<K: Kind>(handle: &Handle, object: Value) {
     handle.informers.get::<K>().store().put(Arc::new(object));
 }
 
-/// Classes: `late` waits for a pod and has no provisioner, `made` has one, for zones `a` and `b`, `small` one whose
-/// driver says where there is room; `now` does not wait.
+/// The classes: `late` waits for a pod and has no provisioner. `made` has one, for zones `a` and `b`. `small`
+/// has one whose driver reports capacity. `now` binds immediately.
 fn cluster(claims: &[Value], volumes: &[Value]) -> Handle {
     let handle = trial::handle();
     let class = |name: &str, provisioner: &str, mode: &str, topologies: Value| {
@@ -146,12 +146,12 @@ fn claims_that_cannot_be_used() {
     check(&[], &[], "c", "persistentvolumeclaim \"c\" not found.");
     let waiting = "waiting for ephemeral volume controller to create the persistentvolumeclaim \"p-own\".";
     check(&[], &[], "ephemeral:own", waiting);
-    let stranger = "PVC n/p-own was not created for pod n/p (pod is not owner).";
-    check(&[claim("p-own", &none)], &[], "ephemeral:own", stranger);
+    let not_owner = "PVC n/p-own was not created for pod n/p (pod is not owner).";
+    check(&[claim("p-own", &none)], &[], "ephemeral:own", not_owner);
     let unbound = "pod has unbound immediate PersistentVolumeClaims.";
     check(&one(json!({"spec": {"storageClassName": "now"}})), &[], "c", unbound);
     check(&one(json!({"spec": {"storageClassName": ""}})), &[], "c", unbound);
-    // Bound by its user, and not yet by the controller.
+    // Pre-bound by the user, and not yet bound by the controller.
     check(&one(json!({"spec": {"volumeName": "v"}})), &[volume("v", "5Gi", &none)], "c", unbound);
     let deleting = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     check(&one(deleting), &[], "c", "persistentvolumeclaim \"c\" is being deleted.");
@@ -183,15 +183,15 @@ fn claims_that_wait_for_a_node() {
     check(&late, &[volume("v", "5Gi", &on("a")), volume("w", "9Gi", &on("c"))], "c", "a c");
     check(&late, &[volume("v", "4Gi", &on("a")), volume("w", "9Gi", &json!({}))], "c", "a b c");
     check(&late, &[volume("v", "5Gi", &json!({"spec": {"storageClassName": "now"}}))], "c", no_volume);
-    // What is reserved for the claim settles it.
+    // A volume that is pre-bound to the claim takes precedence.
     let mut mine = volume("v", "9Gi", &on("b"));
     mine["spec"]["claimRef"] = json!({"namespace": "n", "name": "c"});
     check(&late, &[mine, volume("w", "5Gi", &on("a"))], "c", "b");
-    // Two claims want two volumes.
+    // Two claims need two volumes.
     let two = [of("late"), claim("d", &json!({}))];
     check(&two, &[volume("v", "5Gi", &on("a")), volume("w", "5Gi", &on("b"))], "c d", no_volume);
     check(&two, &[volume("v", "5Gi", &on("a")), volume("w", "5Gi", &json!({}))], "c d", "a");
-    // Volumes that can be made: where the class and its driver's room allow it.
+    // Volumes can be provisioned where the class and the driver's capacity allow it.
     check(&[of("made")], &[], "c", "a b");
     check(&[of("small")], &[], "c", "a");
     let large = claim(
@@ -220,7 +220,7 @@ fn too_many_claims_that_wait() {
     check(&made, &[], &"c ".repeat(257), "the pod has more than 256 unbound claims.");
 }
 
-/// A pod that has its place on node `a`.
+/// A pod that is reserved on node `a`.
 struct Reserved {
     handle: Handle,
     trial: Trial,
@@ -250,7 +250,7 @@ impl Reserved {
         self.trial.profile.plugins().next().unwrap()
     }
 
-    /// The claim is bound, as its informer tells.
+    /// Makes the informer show the claim as bound.
     fn bind(&self, name: &str, volume: &str, selected: &Value) {
         let mut claim = claim(name, &bound_to(volume));
         merge(&mut claim, &json!({"metadata": {"resourceVersion": "30", "annotations": selected}}));
@@ -259,7 +259,7 @@ impl Reserved {
     }
 }
 
-/// What one pod has been promised, no other gets, until it is given back.
+/// A volume that is assumed for one pod is not given to another until it is released.
 #[test]
 fn promises() {
     let claims = [claim("c", &json!({})), claim("d", &json!({}))];
@@ -279,7 +279,7 @@ async fn binding() {
         let step = reserved.plugin().pre_bind(&reserved.state, &reserved.pod, "a").unwrap();
         (reserved, step)
     };
-    // Nobody binds them.
+    // The claims are never bound.
     let (reserved, step) = begin();
     let late = Err(Rejection::error(NAME, "binding volumes: context deadline exceeded"));
     assert_eq!(step.await, late);
@@ -290,7 +290,7 @@ async fn binding() {
     assert_eq!(written[1]["metadata"]["name"], "d");
     assert_eq!(written[1]["metadata"]["annotations"][SELECTED_NODE], "a");
 
-    // The controller does, later; or the provisioner gives up.
+    // The controller binds them later, or the provisioner gives up.
     let gives_up = Err(Rejection::error(NAME, "binding volumes: provisioning failed for PVC \"d\""));
     for (selected, expect) in [(json!({SELECTED_NODE: "a"}), Ok(())), (json!({}), gives_up)] {
         let (reserved, step) = begin();

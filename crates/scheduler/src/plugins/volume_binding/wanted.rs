@@ -1,4 +1,4 @@
-//! What a pod's claims ask of a node. Pure: everything was looked up before.
+//! Checks a pod's claims against a node. It is pure, because all objects were looked up beforehand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,23 +25,23 @@ pub(super) struct Wanted {
 pub(super) struct Delayed {
     pub claim: Arc<PersistentVolumeClaim>,
     pub candidates: Candidates,
-    /// Absent when nobody makes volumes of its class.
+    /// `None` if its class has no provisioner.
     pub provision: Option<Provision>,
 }
 
-/// Volumes that could serve a claim. Those of one machine are found by its name, so that a node does not look at the
-/// disks of all others.
+/// The volumes that could serve a claim. Local volumes are indexed by host name, so that a node does not
+/// check the disks of all others.
 #[derive(Default)]
 pub(super) struct Candidates {
     anywhere: Vec<Arc<PersistentVolume>>,
     by_host: BTreeMap<String, Vec<Arc<PersistentVolume>>>,
 }
 
-/// What it takes to make a volume for a node.
+/// The conditions for provisioning a volume for a node.
 pub(super) struct Provision {
     /// The class's `allowedTopologies`.
     pub topologies: Vec<TopologySelectorTerm>,
-    /// The nodes with enough room; `None` when the driver does not say.
+    /// The nodes with enough storage capacity. `None` if the driver does not report it.
     pub room: Option<Vec<Selector>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Plan {
     pub provisions: Vec<Arc<PersistentVolumeClaim>>,
 }
 
-/// The one machine that a volume is on.
+/// The single host that a volume is on.
 fn host(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let [term] = required.node_selector_terms.as_slice() else { return None };
@@ -68,7 +68,7 @@ impl Candidates {
     pub fn new(volumes: impl Iterator<Item = Arc<PersistentVolume>>) -> Candidates {
         let mut all = Candidates::default();
         for volume in volumes {
-            // One that is reserved for the claim settles it for every node.
+            // A volume that is pre-bound to the claim decides the outcome on every node.
             let reserved = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some());
             match host(&volume).filter(|_| !reserved).map(str::to_owned) {
                 Some(host) => all.by_host.entry(host).or_default().push(volume),
@@ -94,7 +94,7 @@ impl Candidates {
     }
 }
 
-/// Whether a node is where a class may have volumes.
+/// Whether a node is within a class's allowed topologies.
 fn allows(topologies: &[TopologySelectorTerm], node: &Node) -> bool {
     topologies.is_empty()
         || topologies.iter().any(|term| {
@@ -148,7 +148,7 @@ impl Wanted {
         }
         let mut taken = BTreeSet::new();
         for it in &self.delayed {
-            // One whose volume is being made for this node is not given another.
+            // A claim whose volume is being provisioned for this node gets no other.
             let found = match selected(it) {
                 Some(_) => None,
                 None => it.candidates.best(&it.claim, node, &taken),

@@ -1,4 +1,4 @@
-//! The subjects of upstream's `allocatortesting`, as far as their feature gates are on.
+//! Cases from upstream's `allocatortesting`, as far as their feature gates are on.
 
 use super::*;
 use crate::plugins::dynamic_resources::pools::Inventory;
@@ -35,7 +35,7 @@ fn devices_for_requests() {
         |why: &str| format!("running \"DynamicResources\" filter plugin: claim n/c: selector #0: {why}");
     let absent = format!(r#"device.attributes["{DRIVER}"].model == "big""#);
     check(&three, &selected(&absent), &error("CEL runtime error: no such key: model"));
-    // Several requests and claims do not get the same.
+    // Different requests and claims do not get the same device.
     let two = claim("c", &["r", "s"]);
     check(&three, &[two.clone(), claim("d", &["r"])], "b: x+y z");
     check(&[slice("p", &["x"])], &[two], NOWHERE);
@@ -81,7 +81,7 @@ fn administrators() {
     check(&two, &[claim("c", &["r"]), other.clone()], "b: y");
     check(&two, &[claim("c", &["r admin"]), other.clone()], "b: x");
     check(&two, &[claim("c", &["r admin 2"]), other], "b: x+y");
-    // What they look at is free for others, and for them again in another claim.
+    // Devices with admin access remain free for other claims, including other admin claims.
     check(&two, &[claim("c", &["r"]), allocated(&claim("other", &[]), "p", &["x!"], &["q"])], "b: x");
     check(&two, &[claim("c", &["r admin"]), claim("d", &["r admin"])], "b: x x");
     check(&two, &[claim("c", &["r"]), claim("d", &["r admin"])], "b: x x");
@@ -195,19 +195,19 @@ fn pools() {
     check(&[slice("p", &["x", "x"])], &one(), invalid);
     check(&[slice("p", &["x", "x"]), slice("q", &["y"])], &one(), "b: y");
     check(&[slice("p of=2", &["x"])], &one(), NOWHERE);
-    // A newer generation replaces the older one, once it is there.
+    // A newer generation replaces the older one once it appears.
     check(&[slice("p", &["x"]), slice("p gen=2", &["y"])], &one(), "b: y");
     check(&[slice("p of=2", &["x"]), slice("p of=2 gen=2", &["y"])], &one(), NOWHERE);
     check(&[slice("p of=2", &["x"]), slice("p of=2 gen=2 node=far", &["y"])], &one(), NOWHERE);
     check(&[slice("p", &["x"]), slice("p gen=2 node=far", &["y"])], &one(), "b: x");
-    // Who reaches them.
+    // Which nodes can reach the devices.
     check(&[slice("p node=*", &["x"])], &one(), "a: x");
     check(&[slice("p node=zone:b", &["x"])], &one(), "b: x");
     check(&[slice("p node=zone:c", &["x"])], &one(), NOWHERE);
     let each = [slice("p node=each", &["x node=far", "y node=b", "z node=a"])];
     check(&each, &[claim("c", &["r all"]), claim("d", &[])], "a: z ");
     check(&each, &[claim("c", &["r 2"])], NOWHERE);
-    // Those that wait for something come last.
+    // Devices with binding conditions come last.
     check(&[slice("p", &["x waits=ready"]), slice("q", &["y"])], &one(), "b: y");
     check(&[slice("p", &["x waits=ready"])], &one(), "b: x");
 }
@@ -225,11 +225,11 @@ fn shares() {
     check(&shared(), &[wants("c", "2"), other("x=3")], "b: y=2");
     check(&shared(), &[wants("c", "2"), other("x")], "b: y=2");
     check(&shared(), &[claim("c", &["r all mem=2"]), other("x=3")], "b: y=2");
-    // What is taken at least, and in which steps.
+    // The minimum and the step of a capacity request.
     let steps = [slice("p", &["x shared mem=10 policy=2/2/2/4"])];
     check(&steps, &[claim("c", &["r"]), wants("d", "3"), wants("e", "1")], "b: x=2 x=4 x=2");
     check(&steps, &[wants("c", "6")], NOWHERE);
-    // A device that is not shared is large enough or not.
+    // An exclusive device only needs enough capacity.
     let whole = [slice("p", &["x mem=2", "y mem=4"])];
     check(&whole, &[wants("c", "3"), wants("d", "1")], "b: y x");
     check(&[slice("p", &["x"])], &[wants("c", "1")], NOWHERE);
@@ -237,7 +237,7 @@ fn shares() {
     let same = [slice("p", &["x shared mem=4 it=a"])];
     check(&same, &[claim("c", &["r mem=1", "s mem=1"])], "b: x=1+x=1");
     check(&same, &[claim("c", &["r mem=1", "s mem=1", "distinct it"])], NOWHERE);
-    // Counters are taken once for all who share a device.
+    // A shared device consumes its counters only once.
     let parts = [slice("p of=2", &["x shared mem=4 takes=g:2"]), slice("p of=2 has=g:2", &[])];
     check(&parts, &[wants("c", "1"), wants("d", "1")], "b: x=1 x=1");
     check(&parts, &[wants("c", "1"), other("x=1")], "b: x=1");

@@ -1,4 +1,4 @@
-//! Devices, claims and pods as short lines of text, and what becomes of them.
+//! A compact text notation for devices, claims and pods, and functions that check their allocation.
 
 mod allocation;
 mod plugin;
@@ -25,7 +25,7 @@ fn merge(into: &mut Value, more: Value) {
     into.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
 }
 
-/// The type of an attribute as its text shows it.
+/// Infers an attribute's type from its text.
 fn attribute(text: &str) -> Value {
     match (text.parse::<i64>(), text) {
         (Ok(number), _) => json!({ "int": number }),
@@ -155,7 +155,8 @@ fn claim(name: &str, lines: &[&str]) -> Value {
         "spec": {"devices": {"requests": requests, "constraints": constraints}}})
 }
 
-/// Devices of a pool that others have: `device` or `device=share`; `!` at the end if only to look at.
+/// Allocates devices of a pool to another claim: `device` or `device=share`, with a trailing `!` for admin
+/// access.
 fn allocated(claim: &Value, pool: &str, devices: &[&str], users: &[&str]) -> Value {
     let result = |text: &&str| {
         let (name, share) = text.split_once('=').unwrap_or((text, ""));
@@ -207,7 +208,7 @@ fn cluster(handle: &Handle, slices: &[Value], claims: &[Value]) -> Trial {
     trial
 }
 
-/// What is found for a pod on a node.
+/// The allocations for a pod on a node.
 fn find(trial: &mut Trial, pod: &PodInfo, node: &str) -> Result<Vec<AllocationResult>, Rejection> {
     let plugin = trial.profile.plugins().next().unwrap();
     let (mut state, id) = (CycleState::default(), trial.cluster.find(node).unwrap().id);
@@ -220,7 +221,8 @@ fn find(trial: &mut Trial, pod: &PodInfo, node: &str) -> Result<Vec<AllocationRe
     Ok(claimed.take(id).unwrap().iter().filter_map(|taken| taken.allocation.clone()).collect())
 }
 
-/// What each claim has: `device+device device …`, with the alternative before it and the share behind it.
+/// Formats each claim's devices as `device+device device …`, with the alternative before and the share after
+/// each.
 fn shown(results: &[AllocationResult]) -> String {
     let devices = |found: &AllocationResult| {
         let results = found.devices.iter().flat_map(|devices| devices.results.iter().flatten());
@@ -241,7 +243,7 @@ fn pod_with(trial: &Trial, claims: &[Value]) -> Arc<PodInfo> {
     trial.pod(pod("p", &names))
 }
 
-/// Where such a pod fits, and what its claims then have; or why nowhere.
+/// Checks where such a pod fits and what its claims get, or why it fits nowhere.
 fn check(slices: &[Value], claims: &[Value], expect: &str) {
     let handle = trial::handle();
     let mut trial = cluster(&handle, slices, claims);

@@ -1,10 +1,10 @@
-//! What the plugin says of pods, and when it wants them tried again.
+//! The plugin's results for pods, and its queueing hints.
 
 use super::*;
 use crate::cycle::Failure;
 use crate::plugins::test::check_hint;
 
-/// What is said of a pod that fits nowhere, then by PostFilter.
+/// The scheduling message and the PostFilter message for a pod that fits nowhere.
 fn refused(slices: &[Value], claims: &[Value], pod: Value) -> (String, String) {
     let handle = trial::handle();
     let mut trial = cluster(&handle, slices, claims);
@@ -35,8 +35,8 @@ fn claims_that_cannot_be_used() {
     made["spec"]["resourceClaims"] = json!([{"name": "own", "resourceClaimTemplateName": "t"}]);
     check(&[], made.clone(), "pod \"n/p\": ResourceClaim not created yet.");
     made["status"] = json!({"resourceClaimStatuses": [{"name": "own", "resourceClaimName": "c"}]});
-    let stranger = "ResourceClaim n/c was not created for Pod n/p (Pod is not owner).";
-    check(&[claim("c", &[])], made, stranger);
+    let not_owner = "ResourceClaim n/c was not created for Pod n/p (Pod is not owner).";
+    check(&[claim("c", &[])], made, not_owner);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn devices_in_the_way() {
     check(waits(now, "broken"), (far, "deallocation of ResourceClaim completed"));
 }
 
-/// What one pod has been promised no other gets.
+/// A device that is assumed for one pod is not given to another.
 #[test]
 fn decided_devices() {
     let handle = trial::handle();
@@ -130,7 +130,7 @@ fn a_claim_that_is_gone_when_its_write_is_answered_has_no_devices() {
     assert!(!claims.known().ledger.is_taken(&format!("{DRIVER}/p/x")));
 }
 
-/// A search that takes too long ends, also when each node took little of it.
+/// A search times out, even if each node takes only a small part of the time.
 #[test]
 fn long_searches() {
     let handle = trial::handle();
@@ -147,7 +147,7 @@ fn long_searches() {
     );
 }
 
-/// This one would fail if it were asked.
+/// This selector would fail if it were evaluated.
 #[test]
 fn no_selector_is_asked_when_the_time_is_over() {
     let handle = trial::handle();
@@ -191,7 +191,7 @@ fn hints() {
     check(Some(&own), &with(&own), true);
     check(Some(&other), &with(&other), false);
     check(Some(&with(&other)), &other, true);
-    // The pod itself learns of its claim; others do not care.
+    // The hint fires for the pod's own claim, but not for those of other pods.
     let changed = |name: &str, claim: &str, expect| {
         let mut after = pod(name, &[claim]);
         after["metadata"]["uid"] = name.into();
@@ -202,7 +202,7 @@ fn hints() {
     changed("q", "c", false);
 }
 
-/// The earlier alternatives count more, also those of claims that have their devices.
+/// Earlier alternatives score higher, even for claims that are already allocated.
 #[test]
 fn scores() {
     let handle = trial::handle();
@@ -228,7 +228,8 @@ fn scores() {
     assert_eq!(scores, [8, 7, 7]);
 }
 
-/// Resources that a class gives: devices on nodes without them, and nothing to do on others.
+/// Resources that a class provides: devices are allocated on nodes that lack the resource, and nothing on
+/// others.
 #[test]
 fn extended_resources() {
     let asks = |name: &str| {
@@ -260,7 +261,7 @@ fn extended_resources() {
     check(&two(), &[], json!({}), "deviceclass.resource.kubernetes.io/gpu", given);
     check(&[], &[], json!({"example.com/gpu": "2"}), "example.com/gpu", "a: ");
     check(&[], &[], json!({}), "example.com/gpu", "2 cannot allocate all claims.");
-    // None of its business.
+    // No class provides this resource.
     check(&[], &[], json!({}), "example.com/other", "a: ");
     let mut old = claim("old", &["r"]);
     old["metadata"]["annotations"] = json!({"resource.kubernetes.io/extended-resource-claim": "true"});
@@ -302,7 +303,7 @@ fn devices_count_where_nodes_are_ranked_by_an_extended_resource() {
     assert_eq!(scores["NodeResourcesFit"], [25, 75]);
     assert_eq!(scores["NodeResourcesBalancedAllocation"], [68, 68]);
     assert_eq!(trial.schedule(&pod, 0).as_deref(), Ok("b"));
-    // No node changes when devices are let go. Now both are as good, and the first is taken.
+    // Deallocating devices changes no node. Both nodes now score the same, and the first is taken.
     Claims::of(&handle).known().ledger.show("other", None);
     assert_eq!(trial.schedule(&pod, 0).as_deref(), Ok("a"));
 }

@@ -1,4 +1,4 @@
-//! What upstream's allocator (v1.36.2) finds for claims that were made up at random.
+//! Compares with the results of upstream's allocator (v1.36.2) for randomly generated claims.
 
 use serde::Deserialize;
 
@@ -10,10 +10,10 @@ struct Case {
     slices: Vec<Vec<String>>,
     /// As for [`claim`].
     claims: Vec<Vec<String>>,
-    /// A pool and a device that another claim has of it.
+    /// A pool, and a device in it that another claim uses.
     #[serde(default)]
     others: Vec<[String; 2]>,
-    /// What the claims have on node `b`, or why nothing.
+    /// The claims' devices on node `b`, or why there are none.
     expect: String,
 }
 
