@@ -6,7 +6,7 @@ use api::core::v1::{NamespaceCondition, NamespaceStatus};
 use api::meta::v1::Time;
 use client::Gvr;
 
-/// What one pass over the content found.
+/// The result of one pass over the content.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) discovery_error: Option<String>,

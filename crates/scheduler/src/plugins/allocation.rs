@@ -41,7 +41,7 @@ pub struct Share {
     /// Never 0.
     pub allocatable: i64,
     pub allocated: i64,
-    /// What would be allocated with the pod.
+    /// The allocated amount, including the pod.
     pub with_pod: i64,
 }
 

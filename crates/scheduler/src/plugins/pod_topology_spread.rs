@@ -147,7 +147,7 @@ impl Owners {
         }
     }
 
-    /// What the pod's Services and its owner select, together (upstream's `helper.DefaultSelector`).
+    /// The combined selector of the pod's Services and its owner (upstream's `helper.DefaultSelector`).
     fn selector(&self, pod: &PodInfo) -> Selector {
         let (namespace, labels) = (pod.namespace(), &pod.group.labels);
         let mut set: BTreeMap<String, String> = BTreeMap::new();

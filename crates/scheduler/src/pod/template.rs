@@ -29,7 +29,7 @@ pub struct Parts {
     pub priority: i32,
     pub preemption_policy: Option<Box<str>>,
     pub scheduler_name: Box<str>,
-    /// What must be free on a node: containers, sidecars and overhead.
+    /// The total requests of containers, sidecars and overhead.
     pub requests: Resources,
     /// The requests for scoring. Containers without a CPU or memory request count with a default.
     pub ranked: Resources,
@@ -37,7 +37,7 @@ pub struct Parts {
     /// containers only, even if it has pod-level requests.
     pub ranked_new: Resources,
     pub host_ports: Vec<HostPort>,
-    /// Of containers, init containers and image volumes, as written.
+    /// The image references of containers, init containers and image volumes, as written.
     pub images: Vec<Box<str>>,
     /// How many containers and init containers there are.
     pub containers: usize,
@@ -50,7 +50,7 @@ pub struct Parts {
     pub resource_claims: Vec<PodResourceClaim>,
     /// Names of the scheduling gates.
     pub gates: Vec<Box<str>>,
-    /// What a node must declare to run it.
+    /// The features that a node must declare to run it.
     pub features: Vec<&'static str>,
 }
 

@@ -234,7 +234,7 @@ fn a_status_names_a_limited_number_of_pods() {
 
 #[test]
 fn replacement() {
-    // One that is being deleted has failed…
+    // A pod that is being deleted counts as failed…
     let pods = ["a Running deleted", "b Running"];
     let (before, after) = ("active=1 terminating=1 failing=a", "active=1 terminating=1 failed=1");
     fresh(json!({})).check(&pods, "right again 9", before, after);

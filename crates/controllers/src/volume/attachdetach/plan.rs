@@ -18,7 +18,7 @@ use crate::volume::{claim_phase, is_over};
 /// How long an unresponsive node keeps a volume after its last pod is gone (upstream's
 /// `maxWaitForUnmountDuration`).
 pub(super) const FORCE_DETACH_TIMEOUT: Duration = Duration::from_secs(6 * 60);
-/// What a [`unique_name`] begins with.
+/// The prefix of every [`unique_name`].
 const CSI: &str = "kubernetes.io/csi/";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 

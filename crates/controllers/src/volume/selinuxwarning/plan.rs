@@ -71,7 +71,7 @@ fn label(options: &SELinuxOptions) -> String {
     if label == ":::" { String::new() } else { label }
 }
 
-/// What each container of a pod mounts, and its own security context.
+/// The mounts and the security context of each container of a pod.
 fn containers(pod: &Pod) -> Vec<(&[VolumeMount], Option<&SecurityContext>)> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     fn one<'a>(

@@ -17,7 +17,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 pub(super) struct Wanted {
     /// The volumes of those that are bound; `None` for one that does not exist.
     pub bound: Vec<Option<Arc<PersistentVolume>>>,
-    /// Those that wait for the pod to have a node, the smallest first.
+    /// The claims that wait for their first consumer, smallest first.
     pub delayed: Vec<Delayed>,
 }
 

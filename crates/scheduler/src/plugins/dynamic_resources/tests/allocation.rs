@@ -44,7 +44,7 @@ fn devices_for_requests() {
     let (any, big) = (format!("r ? {}", large("1Gi")), format!("s ? {}", large("2Gi")));
     check(&large_first, &[claim("c", &[&any, &big])], "b: small+big");
     check(&large_first, &[claim("c", &[&any]), claim("d", &[&big])], "b: small big");
-    // In the order of the pools' names, whatever they are made of.
+    // Pools are tried in order of their names, however they are split into slices.
     let pools = [slice("q", &["x"]), slice("p of=2", &["z"]), slice("p of=2", &["y", "x"])];
     check(&pools, &[claim("c", &["r 4"])], "b: z+y+x+x");
 }
