@@ -9,7 +9,7 @@ use kinds::jwt::SigningKey;
 use tokio::sync::watch;
 
 use crate::certificates::signer::Signers;
-use crate::tuning::Concurrency;
+use crate::concurrency::Concurrency;
 use crate::{AutoscalerConfig, EndpointsConfig};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);

@@ -19,19 +19,19 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::{Config, Error, Metrics, Result};
 
 /// The shortest retry delay while an informer lags behind a write. Usually it catches up sooner, and its
 /// event requeues the key.
-const BEHIND: Duration = Duration::from_millis(100);
-const FAR_BEHIND: Duration = Duration::from_secs(5);
+const MIN_LAG_RETRY: Duration = Duration::from_millis(100);
+const MAX_LAG_RETRY: Duration = Duration::from_secs(5);
 
 /// When each item began to wait for an informer. The retry delay grows with the wait, because some syncs send
 /// a request each time.
-struct Waits<T>(Mutex<BTreeMap<T, Instant>>);
+struct InformerWaits<T>(Mutex<BTreeMap<T, Instant>>);
 
-impl<T: Ord + Clone> Waits<T> {
+impl<T: Ord + Clone> InformerWaits<T> {
     /// Records the result of a sync. Returns the retry delay if the item is waiting for an informer.
     fn after(&self, item: &T, synced: &Result<()>) -> Option<Duration> {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,7 +39,10 @@ impl<T: Ord + Clone> Waits<T> {
             since.remove(item);
             return None;
         }
-        Some((since.entry(item.clone()).or_insert_with(Instant::now).elapsed() / 4).clamp(BEHIND, FAR_BEHIND))
+        Some(
+            (since.entry(item.clone()).or_insert_with(Instant::now).elapsed() / 4)
+                .clamp(MIN_LAG_RETRY, MAX_LAG_RETRY),
+        )
     }
 }
 
@@ -98,7 +101,7 @@ impl Context {
         if let Some(metrics) = &self.queues {
             queue.measure(metrics, name);
         }
-        let waits = Arc::new(Waits(Mutex::default()));
+        let waits = Arc::new(InformerWaits(Mutex::default()));
         for _ in 0..workers {
             let sync = sync.clone();
             let sync: SyncFn<T> = Box::new(move |item| Box::pin(sync(item)));
@@ -106,8 +109,13 @@ impl Context {
         }
     }
 
-    async fn worker<T>(self, name: &'static str, queue: WorkQueue<T>, waits: Arc<Waits<T>>, sync: SyncFn<T>)
-    where
+    async fn worker<T>(
+        self,
+        name: &'static str,
+        queue: WorkQueue<T>,
+        waits: Arc<InformerWaits<T>>,
+        sync: SyncFn<T>,
+    ) where
         T: Ord + Clone + std::fmt::Debug,
     {
         if !self.informers.wait_for_sync(&self.shutdown).await {
@@ -142,7 +150,7 @@ impl Context {
                         // Conflicts stop once the informer catches up, but not every handler requeues the key
                         // then.
                         None if error.is_conflict() => {
-                            queue.add_rate_limited_within(item.clone(), FAR_BEHIND)
+                            queue.add_rate_limited_within(item.clone(), MAX_LAG_RETRY)
                         }
                         None => queue.add_rate_limited(item.clone()),
                     }
@@ -280,9 +288,9 @@ mod tests {
     use super::*;
 
     /// A stub transport, clock and entropy source: no responses, a fixed time and no randomness.
-    struct Still;
+    struct StubEnvironment;
 
-    impl Transport for Still {
+    impl Transport for StubEnvironment {
         fn send(
             &self,
             _request: http::Request<bytes::Bytes>,
@@ -291,25 +299,25 @@ mod tests {
         }
     }
 
-    impl Clock for Still {
+    impl Clock for StubEnvironment {
         fn now(&self) -> jiff::Timestamp {
             jiff::Timestamp::UNIX_EPOCH
         }
     }
 
-    impl Entropy for Still {
+    impl Entropy for StubEnvironment {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(0);
         }
     }
 
     fn context() -> Context {
-        let client = Client::new(Arc::new(Still), "test");
+        let client = Client::new(Arc::new(StubEnvironment), "test");
         Context {
-            informers: SharedInformers::new(client.clone(), Arc::new(Still)),
+            informers: SharedInformers::new(client.clone(), Arc::new(StubEnvironment)),
             client,
-            clock: Arc::new(Still),
-            entropy: Arc::new(Still),
+            clock: Arc::new(StubEnvironment),
+            entropy: Arc::new(StubEnvironment),
             config: Arc::default(),
             shutdown: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -350,7 +358,7 @@ mod tests {
             std::future::ready(Err(client::Error::Status(status.into())).doing(String::new))
         });
         queue.add(());
-        let mut next = async || tokio::time::timeout(2 * FAR_BEHIND, told.recv()).await;
+        let mut next = async || tokio::time::timeout(2 * MAX_LAG_RETRY, told.recv()).await;
         while next().await.expect("a try after a conflict") == Some(true) {}
         assert!(next().await.is_ok());
         assert!(next().await.is_err(), "other failures do add up");

@@ -8,9 +8,9 @@ use api::meta::v1::Time;
 use client::{Client, Patch};
 use tree::{Map, Value, json};
 
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Result, pods};
 pub(crate) use controller::start;
 

@@ -13,27 +13,27 @@ use std::time::Duration;
 use client::{Key, Object, Receipt, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
 
 /// After this time an expectation expires and its event is assumed lost, unless the informer is known to lag.
-const EXPIRES: Duration = Duration::from_secs(5 * 60);
+const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How often to check whether the informer still lags.
-const AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// Expectations by the key of the object that is synced.
 pub(crate) struct Expectations {
     pods: Store<Pod>,
-    by_key: Mutex<BTreeMap<Key, Expected>>,
+    by_key: Mutex<BTreeMap<Key, ExpectationRecord>>,
 }
 
-struct Expected {
+struct ExpectationRecord {
     creations: usize,
     deletions: BTreeSet<Key>,
     since: Instant,
     last_created: Option<Receipt>,
 }
 
-impl Expected {
+impl ExpectationRecord {
     fn is_open(&self) -> bool {
         self.creations > 0 || !self.deletions.is_empty()
     }
@@ -63,7 +63,7 @@ impl Expectations {
     }
 
     fn set(&self, key: &Key, creations: usize, deletions: BTreeSet<Key>) {
-        let expected = Expected { creations, deletions, since: Instant::now(), last_created: None };
+        let expected = ExpectationRecord { creations, deletions, since: Instant::now(), last_created: None };
         self.lock().insert(key.clone(), expected);
     }
 
@@ -90,8 +90,9 @@ impl Expectations {
 
     /// Records that a pod is gone. Returns the keys that expected its deletion.
     pub(crate) fn gone(&self, deleted: &Key) -> Vec<Key> {
-        let wanted =
-            |(key, expected): (&Key, &mut Expected)| expected.deletions.remove(deleted).then(|| key.clone());
+        let wanted = |(key, expected): (&Key, &mut ExpectationRecord)| {
+            expected.deletions.remove(deleted).then(|| key.clone())
+        };
         self.lock().iter_mut().filter_map(wanted).collect()
     }
 
@@ -104,8 +105,8 @@ impl Expectations {
     pub(crate) fn satisfied(&self, key: &Key) -> bool {
         let mut all = self.lock();
         let Some(open) = all.get(key).filter(|expected| expected.is_open()) else { return true };
-        let is_lost =
-            open.since.elapsed() >= EXPIRES && open.last_created.is_none_or(|write| self.pods.is_past(write));
+        let is_lost = open.since.elapsed() >= EXPECTATION_TIMEOUT
+            && open.last_created.is_none_or(|write| self.pods.is_past(write));
         // Expire entries only here, so that `remind` keeps requeueing until a sync has seen the expiry.
         is_lost && all.remove(key).is_some()
     }
@@ -115,11 +116,11 @@ impl Expectations {
     pub(crate) fn remind(&self, key: Key, queue: &WorkQueue<Key>) {
         let since = self.lock().get(&key).filter(|expected| expected.is_open()).map(|open| open.since);
         if let Some(since) = since {
-            queue.add_after(key, EXPIRES.saturating_sub(since.elapsed()).max(AGAIN));
+            queue.add_after(key, EXPECTATION_TIMEOUT.saturating_sub(since.elapsed()).max(RECHECK_PERIOD));
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Expected>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, ExpectationRecord>> {
         self.by_key.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
@@ -166,11 +167,11 @@ mod tests {
         expectations.expect_creations(&key, 1);
         let queue = WorkQueue::new();
         expectations.remind(key.clone(), &queue);
-        assert_eq!(tokio::time::timeout(2 * EXPIRES, queue.get()).await, Ok(Some(key.clone())));
+        assert_eq!(tokio::time::timeout(2 * EXPECTATION_TIMEOUT, queue.get()).await, Ok(Some(key.clone())));
         // It has expired while a sync ran.
         queue.done(&key);
         expectations.remind(key.clone(), &queue);
-        assert!(tokio::time::timeout(2 * AGAIN, queue.get()).await.is_ok());
+        assert!(tokio::time::timeout(2 * RECHECK_PERIOD, queue.get()).await.is_ok());
         assert!(expectations.satisfied(&key));
     }
 }

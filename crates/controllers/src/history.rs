@@ -16,7 +16,7 @@ use serde::Serialize;
 use tree::Value;
 
 use crate::context::{name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::workloads::{ControllerRevision, Json};
 use crate::{Error, Result, owners};
 

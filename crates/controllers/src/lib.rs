@@ -34,9 +34,11 @@
 //! - `volume` binds claims and never creates volumes. Provisioners do that.
 
 mod bootstrap;
+mod cached_pod;
 mod certificates;
 mod clock_jumps;
 mod clusterroleaggregation;
+mod concurrency;
 mod config;
 mod context;
 mod cronjob;
@@ -56,7 +58,6 @@ mod metrics;
 mod namespace;
 mod nodeipam;
 mod nodelifecycle;
-mod observed;
 mod owners;
 mod pod_control;
 mod podautoscaler;
@@ -80,13 +81,13 @@ mod subsets;
 mod tainteviction;
 mod ttl;
 mod ttlafterfinished;
-mod tuning;
 mod validatingadmissionpolicystatus;
 mod volume;
 mod workloads;
-mod written;
+mod write_tracker;
 
 pub use certificates::signer::{AuthorityFiles, Signers};
+pub use concurrency::Concurrency;
 pub use config::{Config, ConfigError, RootCa};
 pub use error::{Error, Result};
 pub use metrics::Metrics;
@@ -94,4 +95,3 @@ pub use podautoscaler::AutoscalerConfig;
 pub use registry::{help, names};
 pub use service_pods::EndpointsConfig;
 pub use start::Controllers;
-pub use tuning::Concurrency;

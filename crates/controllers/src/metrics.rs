@@ -15,11 +15,11 @@ use tokio::time::Instant;
 pub(crate) struct Metric {
     name: &'static str,
     help: &'static str,
-    sort: Sort,
+    sort: MetricType,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Sort {
+enum MetricType {
     Counter,
     Gauge,
     /// Exponential buckets: the first bound, the factor and the count.
@@ -30,11 +30,11 @@ enum Sort {
 
 impl Metric {
     pub(crate) const fn counter(name: &'static str, help: &'static str) -> Metric {
-        Metric { name, help, sort: Sort::Counter }
+        Metric { name, help, sort: MetricType::Counter }
     }
 
     pub(crate) const fn gauge(name: &'static str, help: &'static str) -> Metric {
-        Metric { name, help, sort: Sort::Gauge }
+        Metric { name, help, sort: MetricType::Gauge }
     }
 
     /// A histogram with `count` exponential buckets, starting at `first` and growing by `factor`.
@@ -43,21 +43,23 @@ impl Metric {
         help: &'static str,
         (first, factor, count): (f64, f64, i32),
     ) -> Metric {
-        Metric { name, help, sort: Sort::Histogram(first, factor, count) }
+        Metric { name, help, sort: MetricType::Histogram(first, factor, count) }
     }
 
     pub(crate) const fn bounds(name: &'static str, help: &'static str, bounds: &'static [f64]) -> Metric {
-        Metric { name, help, sort: Sort::Bounds(bounds) }
+        Metric { name, help, sort: MetricType::Bounds(bounds) }
     }
 }
 
-impl Sort {
+impl MetricType {
     /// The bucket bounds of a histogram. The last is infinite.
     fn upper_bounds(self) -> Vec<f64> {
         let mut bounds: Vec<f64> = match self {
-            Sort::Counter | Sort::Gauge => return Vec::new(),
-            Sort::Histogram(first, factor, count) => (0..count).map(|n| first * factor.powi(n)).collect(),
-            Sort::Bounds(bounds) => bounds.to_vec(),
+            MetricType::Counter | MetricType::Gauge => return Vec::new(),
+            MetricType::Histogram(first, factor, count) => {
+                (0..count).map(|n| first * factor.powi(n)).collect()
+            }
+            MetricType::Bounds(bounds) => bounds.to_vec(),
         };
         bounds.push(f64::INFINITY);
         bounds
@@ -70,18 +72,18 @@ pub(crate) type Labels<'a> = &'a [(&'static str, &'a str)];
 /// The metrics registry of all controllers in a process. Clones are cheap and share the values. A disabled
 /// registry records nothing.
 #[derive(Clone, Default)]
-pub struct Metrics(Option<Arc<Mutex<BTreeMap<&'static str, Shown>>>>);
+pub struct Metrics(Option<Arc<Mutex<BTreeMap<&'static str, MetricValues>>>>);
 
 /// Computes values at scrape time, keyed by labels as [`text`] formats them.
-type Read = Arc<dyn Fn() -> Vec<(String, f64)> + Send + Sync>;
+type Collector = Arc<dyn Fn() -> Vec<(String, f64)> + Send + Sync>;
 
 /// A registered metric and its values.
 #[derive(Clone)]
-struct Shown {
+struct MetricValues {
     metric: &'static Metric,
     /// By formatted labels.
     values: BTreeMap<String, Value>,
-    read: Option<Read>,
+    read: Option<Collector>,
 }
 
 #[derive(Clone)]
@@ -102,9 +104,9 @@ impl Metrics {
         self.0.is_some()
     }
 
-    fn with(&self, metric: &'static Metric, change: impl FnOnce(&mut Shown)) {
+    fn with(&self, metric: &'static Metric, change: impl FnOnce(&mut MetricValues)) {
         if let Some(all) = &self.0 {
-            let empty = || Shown { metric, values: BTreeMap::new(), read: None };
+            let empty = || MetricValues { metric, values: BTreeMap::new(), read: None };
             change(lock(all).entry(metric.name).or_insert_with(empty));
         }
     }
@@ -183,9 +185,9 @@ impl Metrics {
                 continue;
             }
             let mut family = match sort {
-                Sort::Counter => Samples::counter(&mut out, name, help),
-                Sort::Gauge => Samples::gauge(&mut out, name, help),
-                Sort::Histogram(..) | Sort::Bounds(_) => Samples::histogram(&mut out, name, help),
+                MetricType::Counter => Samples::counter(&mut out, name, help),
+                MetricType::Gauge => Samples::gauge(&mut out, name, help),
+                MetricType::Histogram(..) | MetricType::Bounds(_) => Samples::histogram(&mut out, name, help),
             };
             for (labels, value) in shown.values.iter().chain(&read) {
                 match value {

@@ -10,9 +10,9 @@ use apimachinery::labels::Selector;
 use client::{BySelector, Client, Event, Kind, Patch, Store, selection};
 use tree::json;
 
+use crate::cached_pod::HasLabels;
 use crate::context::{name, namespace, selector, sibling, uid};
-use crate::error::Doing;
-use crate::observed::Labelled;
+use crate::error::ErrorContext;
 use crate::workloads::{Deployment, Job, ReplicaSet};
 use crate::{Error, Result};
 
@@ -37,7 +37,7 @@ pub(crate) fn controller_ref<K: Kind>(owner: &K) -> OwnerReference {
 const INDEX: &str = "controller";
 
 /// Prepares a store for [`owned`], [`siblings`] and [`candidates`].
-pub(crate) fn index<K: Kind + Labelled>(store: &Store<K>) {
+pub(crate) fn index<K: Kind + HasLabels>(store: &Store<K>) {
     store.add_index(INDEX, |object| {
         let namespace = namespace(object);
         match controller_of(object.metadata()) {
@@ -109,7 +109,7 @@ impl Owner for ReplicationController {
 
 /// The owners that might adopt an orphan. The index for this is built when the first orphan appears, which in
 /// many clusters is never.
-pub(crate) fn adopters<K: Owner, O: Kind + Labelled>(orphan: &O, store: &Store<K>) -> Vec<Arc<K>> {
+pub(crate) fn adopters<K: Owner, O: Kind + HasLabels>(orphan: &O, store: &Store<K>) -> Vec<Arc<K>> {
     let owners = BySelector::new(store, |owner| match owner.selector() {
         all if all.is_everything() => Selector::nothing(),
         some => some,
@@ -125,7 +125,7 @@ pub(crate) fn owner_of<K: Kind>(meta: &ObjectMeta, store: &Store<K>) -> Option<A
 
 /// The owners to sync after an event: the object's current owner, its previous owner and, for an orphan, all
 /// that might adopt it.
-pub(crate) fn concerned<K: Owner, O: Kind + Labelled>(event: &Event<O>, store: &Store<K>) -> Vec<Arc<K>> {
+pub(crate) fn affected<K: Owner, O: Kind + HasLabels>(event: &Event<O>, store: &Store<K>) -> Vec<Arc<K>> {
     let meta = event.object().metadata();
     let mut found: Vec<Arc<K>> = owner_of(meta, store).into_iter().collect();
     // A deleted orphan may have been adopted while the informer was disconnected.
@@ -177,19 +177,19 @@ pub(crate) fn claim(owner: &ObjectMeta, object: &ObjectMeta, matches: bool) -> C
 }
 
 /// Keeps, adopts and releases objects. Returns those that the owner controls afterwards, in the given order.
-pub(crate) async fn claim_all<O: Kind, K: Kind + Labelled>(
+pub(crate) async fn claim_all<O: Kind, K: Kind + HasLabels>(
     client: &Client,
     owner: &O,
     selector: &Selector,
     candidates: Vec<Arc<K>>,
 ) -> Result<Vec<Arc<K>>> {
     let matches = |object: &K| selector.matches_map(object.labels());
-    claim_those(client, owner, matches, candidates, None).await
+    claim_matching(client, owner, matches, candidates, None).await
 }
 
 /// [`claim_all`] for an owner that matches on more than labels, or whose objects carry a finalizer that is
 /// added and removed with the reference.
-pub(crate) async fn claim_those<O: Kind, K: Kind>(
+pub(crate) async fn claim_matching<O: Kind, K: Kind>(
     client: &Client,
     owner: &O,
     matches: impl Fn(&K) -> bool,
@@ -307,7 +307,7 @@ mod tests {
         let sets = Store::new();
         sets.put(Arc::new(set()));
         for (app, expect) in [("db", 1), ("web", 0)] {
-            let found = concerned(&Event::Deleted(pod("a", app, None)), &sets);
+            let found = affected(&Event::Deleted(pod("a", app, None)), &sets);
             assert_eq!(found.len(), expect);
         }
     }

@@ -8,10 +8,10 @@ use api::meta::v1::DeleteOptions;
 use client::{Client, Event, EventType, Key, Kind, Recorder, Store, key_of};
 use futures::future::join_all;
 
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::expectations::Expectations;
-use crate::observed::Pod;
 use crate::{Result, owners};
 
 /// Creates and deletes pods for one controller. The controller first records its requests in `expectations`,

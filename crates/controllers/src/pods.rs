@@ -10,7 +10,7 @@ use api::meta::v1::{ObjectMeta, OwnerReference};
 use client::{Event, Informer};
 use jiff::Timestamp;
 
-use crate::observed::{Condition, Pod, Status};
+use crate::cached_pod::{Condition, Pod, Status};
 
 /// The index that [`index_by_node`] adds.
 pub(crate) const BY_NODE: &str = "spec.nodeName";
@@ -60,7 +60,7 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
 
 /// Whether an event leaves the pod unchanged for its controller's counts, as a binding or a container status
 /// update does.
-pub(crate) fn counts_as_before(event: &Event<Pod>) -> bool {
+pub(crate) fn leaves_counts_unchanged(event: &Event<Pod>) -> bool {
     let Event::Updated { old, new } = event else { return false };
     fn parts(pod: &Pod) -> impl PartialEq + '_ {
         let ObjectMeta { uid, owner_references, deletion_timestamp, .. } = &*pod.metadata;
@@ -218,7 +218,7 @@ mod tests {
         let old = pod(json!({"uid": "u", "resourceVersion": "1"}), spec(), json!({"phase": "Pending"}));
         let check = |meta: Value, spec: Value, status: Value, expect: bool| {
             let event = Event::Updated { old: old.clone(), new: pod(meta, spec, status) };
-            assert_eq!(counts_as_before(&event), expect, "{:?}", event.object());
+            assert_eq!(leaves_counts_unchanged(&event), expect, "{:?}", event.object());
         };
         let pending = || json!({"phase": "Pending"});
         let ready = json!({"phase": "Pending", "conditions": [{"type": "Ready", "status": "False"}]});
@@ -234,6 +234,6 @@ mod tests {
         check(json!({"uid": "v"}), spec(), pending(), false);
         check(json!({"uid": "u", "labels": {"a": "b"}}), spec(), pending(), false);
         check(json!({"uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z"}), spec(), pending(), false);
-        assert!(!counts_as_before(&Event::Added(old.clone())));
+        assert!(!leaves_counts_unchanged(&Event::Added(old.clone())));
     }
 }

@@ -20,10 +20,15 @@ pub(crate) struct Entry {
 
 /// The token controller issues the tokens that other controllers may need. It runs regardless of the
 /// selection, with the controller manager's own identity.
-const FIRST: &str = "serviceaccount-token-controller";
+const TOKEN_CONTROLLER: &str = "serviceaccount-token-controller";
 
 const ALL: &[Entry] = &[
-    Entry { name: FIRST, alias: "serviceaccount-token", account: "", start: serviceaccount::tokens::start },
+    Entry {
+        name: TOKEN_CONTROLLER,
+        alias: "serviceaccount-token",
+        account: "",
+        start: serviceaccount::tokens::start,
+    },
     Entry {
         name: "endpoints-controller",
         alias: "endpoint",
@@ -113,7 +118,7 @@ const ALL: &[Entry] = &[
         name: "replicationcontroller-controller",
         alias: "replicationcontroller",
         account: "replication-controller",
-        start: replicaset::start_old,
+        start: replicaset::start_replication_controller,
     },
     Entry {
         name: "cronjob-controller",
@@ -275,14 +280,14 @@ const ALL: &[Entry] = &[
 ];
 
 /// Controllers that are off by default.
-const OFF: &[&str] =
+const DISABLED_BY_DEFAULT: &[&str] =
     &["bootstrap-signer-controller", "token-cleaner-controller", "selinux-warning-controller"];
 
 /// Upstream controllers that do not start there either: their feature gates are off in v1.36, or they need a
 /// cloud provider.
 const GATED: &[(&str, &str)] = &[
     ("cloud-node-lifecycle-controller", "cloud-node-lifecycle"),
-    (TRUST, TRUST),
+    (TRUST_BUNDLE_PUBLISHER, TRUST_BUNDLE_PUBLISHER),
     ("node-route-controller", "route"),
     ("podcertificaterequest-cleaner-controller", "podcertificaterequest-cleaner-controller"),
     ("podgroup-protection-controller", "podgroup-protection-controller"),
@@ -290,7 +295,7 @@ const GATED: &[(&str, &str)] = &[
     ("service-lb-controller", "service"),
     ("storage-version-migrator-controller", "svm"),
 ];
-const TRUST: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
+const TRUST_BUNDLE_PUBLISHER: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
 
 /// The names of all controllers, in order.
 pub fn names() -> impl Iterator<Item = &'static str> {
@@ -301,7 +306,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn help() -> String {
     let mut all: Vec<&str> = names().chain(GATED.iter().map(|(name, _)| *name)).collect();
     all.sort_unstable();
-    let mut off = OFF.to_vec();
+    let mut off = DISABLED_BY_DEFAULT.to_vec();
     off.sort_unstable();
     format!(
         "A list of controllers to enable. '*' enables all on-by-default controllers, 'foo' enables the controller named \
@@ -337,7 +342,7 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
             None => (text.as_str(), true),
         });
         let word = words.find(|(name, _)| entry.goes_by(name)).map(|(_, wanted)| wanted);
-        entry.name == FIRST || word.unwrap_or(all && !OFF.contains(&entry.name))
+        entry.name == TOKEN_CONTROLLER || word.unwrap_or(all && !DISABLED_BY_DEFAULT.contains(&entry.name))
     };
     Ok(ALL.iter().filter(runs).collect())
 }
@@ -345,7 +350,7 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
 impl Entry {
     /// Whether the controller's own flag or feature gate, if any, enables it. Otherwise it does not start and
     /// gets no service account.
-    pub(crate) fn is_switched_on(&self, config: &Config) -> bool {
+    pub(crate) fn is_enabled(&self, config: &Config) -> bool {
         match self.name {
             "garbage-collector-controller" => config.enable_garbage_collector,
             "storageversion-garbage-collector-controller" => config.storage_version_api,
@@ -370,20 +375,21 @@ mod tests {
             assert_eq!(got, expect, "{selection:?}");
         };
         let (deployment, namespace) = ("deployment-controller", "namespace-controller");
-        check(&["replicaset", deployment], Some(vec![FIRST, deployment, "replicaset-controller"]));
+        check(&["replicaset", deployment], Some(vec![TOKEN_CONTROLLER, deployment, "replicaset-controller"]));
         let without = |out: &[&str]| Some(names().filter(|name| !out.contains(name)).collect::<Vec<_>>());
-        let [signer, cleaner, selinux] = [OFF[0], OFF[1], OFF[2]];
+        let [signer, cleaner, selinux] =
+            [DISABLED_BY_DEFAULT[0], DISABLED_BY_DEFAULT[1], DISABLED_BY_DEFAULT[2]];
         check(&["*"], without(&[signer, cleaner, selinux]));
         check(&["*", "-namespace"], without(&[signer, cleaner, selinux, namespace]));
         check(&["-namespace", "*", "namespace"], without(&[signer, cleaner, selinux, namespace]));
-        check(&["namespace", "-namespace"], Some(vec![FIRST, namespace]));
+        check(&["namespace", "-namespace"], Some(vec![TOKEN_CONTROLLER, namespace]));
         // kubeadm's selection.
         check(&["*", "bootstrapsigner", "tokencleaner"], without(&[selinux]));
         check(
             &["*", "podgroup-protection-controller", "-ttl"],
             without(&[signer, cleaner, selinux, "ttl-controller"]),
         );
-        check(&["-serviceaccount-token"], Some(vec![FIRST]));
+        check(&["-serviceaccount-token"], Some(vec![TOKEN_CONTROLLER]));
         check(&["nonsense"], None);
         check(&["-nonsense", "*"], None);
     }

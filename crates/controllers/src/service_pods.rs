@@ -11,8 +11,8 @@ use api::meta::v1::ObjectMeta;
 use client::{ByLabels, BySelector, Event, Informer, Key, WorkQueue, key_of, service_selector};
 use jiff::Timestamp;
 
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::observed::Pod;
 use crate::pods;
 
 /// The annotation with the time of the pod or Service change that triggered the last update.
@@ -68,17 +68,17 @@ pub(crate) fn annotate(meta: &mut ObjectMeta, key: &str, value: Option<String>) 
 /// (upstream's `TriggerTimeTracker`).
 #[derive(Default)]
 pub(crate) struct TriggerTimes {
-    seen: Mutex<BTreeMap<Key, Seen>>,
+    seen: Mutex<BTreeMap<Key, TransitionTimes>>,
 }
 
 /// The last readiness transition of each pod of a Service.
-type Seen = BTreeMap<String, Timestamp>;
+type TransitionTimes = BTreeMap<String, Timestamp>;
 
 impl TriggerTimes {
     /// The earliest change since the last call for this Service; at the first call, the Service's creation.
     pub(crate) fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
         let ready = |pod: &Pod| pods::condition(pod.status.as_ref(), "Ready")?.last_transition_time.clone();
-        let now: Seen =
+        let now: TransitionTimes =
             pods.iter().filter_map(|pod| Some((name(&**pod).to_owned(), ready(pod)?.0))).collect();
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(before) = seen.insert(key_of(service), now.clone()) else {
@@ -105,7 +105,7 @@ pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>) -> Option<Vec<Ar
 }
 
 /// Whether a pod should be listed in the endpoints.
-pub(crate) fn has_place(pod: &Pod, while_terminating: bool) -> bool {
+pub(crate) fn belongs_in_endpoints(pod: &Pod, while_terminating: bool) -> bool {
     let addressed = pod.status.as_ref().is_some_and(|status| {
         status.pod_ip.as_deref().is_some_and(|ip| !ip.is_empty())
             || status.pod_ips.iter().flatten().count() > 0

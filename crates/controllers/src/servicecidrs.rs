@@ -14,7 +14,7 @@ use tree::json;
 
 use crate::Result;
 use crate::context::{Context, name};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const WORKERS: usize = 5;
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";

@@ -10,9 +10,9 @@ use apimachinery::names::BASE_MAX;
 use client::{Client, Event, Key, Store, key_of};
 
 use crate::context::{name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Metrics, Result};
 
 /// The label that names a slice's Service.
@@ -55,7 +55,7 @@ impl Changes {
     pub(crate) async fn write(
         self,
         client: &Client,
-        written: &Written,
+        written: &WriteTracker,
         of: &str,
         (metrics, changes): (&Metrics, &'static Metric),
     ) -> Result<()> {
@@ -126,9 +126,9 @@ pub(crate) fn same(a: &Endpoint, b: &Endpoint) -> bool {
 /// How many endpoints are new, changed and gone once these changes of `existing` slices are written.
 pub(crate) fn difference(existing: &[Arc<EndpointSlice>], changes: &[Changes]) -> [usize; 3] {
     // Ports are stored once per group of endpoints, because there may be thousands of both.
-    type All<'a> = BTreeMap<(&'a str, Ports), BTreeMap<EndpointKey, &'a Endpoint>>;
-    fn all<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> All<'a> {
-        let mut all = All::new();
+    type EndpointsByPorts<'a> = BTreeMap<(&'a str, Ports), BTreeMap<EndpointKey, &'a Endpoint>>;
+    fn all<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> EndpointsByPorts<'a> {
+        let mut all = EndpointsByPorts::new();
         for slice in slices {
             let group =
                 all.entry((slice.address_type.as_str(), port_key(slice.ports.as_deref()))).or_default();
@@ -210,7 +210,7 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<Key> {
 }
 
 /// The Services to sync after a slice event. The controller's own writes are ignored.
-pub(crate) fn concerned(event: &Event<EndpointSlice>, written: &Written, manager: &str) -> Vec<Key> {
+pub(crate) fn affected(event: &Event<EndpointSlice>, written: &WriteTracker, manager: &str) -> Vec<Key> {
     let slice = event.object();
     if matches!(event, Event::Deleted(_)) {
         written.gone(&key_of(&**slice));

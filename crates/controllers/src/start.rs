@@ -31,7 +31,7 @@ impl Controllers {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Controllers, ConfigError> {
         let mut chosen = choose(&config.controllers)?;
-        chosen.retain(|entry| entry.is_switched_on(&config));
+        chosen.retain(|entry| entry.is_enabled(&config));
         if chosen.iter().any(|entry| entry.alias == "csrsigning") {
             config.signers.check().map_err(ConfigError)?;
         }

@@ -11,7 +11,7 @@ use client::{Event, Key, Store, WorkQueue, key_of};
 
 use crate::Result;
 use crate::context::{Context, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const SYSTEM: &str = "kube-system";
 

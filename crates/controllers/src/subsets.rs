@@ -15,11 +15,11 @@ type Member = (usize, bool);
 
 /// The maximum number of address and port pairs. More are dropped. Neither input list has a limit, and only a
 /// thousand addresses are kept in the end.
-const MOST_PAIRS: usize = 1_000_000;
+const MAX_PAIRS: usize = 1_000_000;
 
 /// The maximum bytes of repeated addresses. More are dropped. The canonical form can be quadratic: if each
 /// port has one address of its own, all shared addresses are repeated for every port, in slices too.
-const MOST_REPEATED: usize = 32 << 20;
+const MAX_REPEATED_BYTES: usize = 32 << 20;
 
 /// The approximate size of an address as an endpoint. Its target reference is unbounded.
 fn size(address: &EndpointAddress) -> usize {
@@ -68,7 +68,7 @@ impl Subsets {
         let keys =
             ports.iter().map(|p| Some((text(&p.name), text(&p.protocol), p.port, text(&p.app_protocol))));
         for key in keys.chain(ports.is_empty().then_some(None)) {
-            if self.pairs == MOST_PAIRS {
+            if self.pairs == MAX_PAIRS {
                 self.left_out += 1;
                 break;
             }
@@ -99,7 +99,8 @@ impl Subsets {
             });
             by_members.entry(members).or_default().extend(port);
         }
-        let (mut stands, mut room, mut subsets) = (vec![false; addresses.len()], MOST_REPEATED, Vec::new());
+        let (mut stands, mut room, mut subsets) =
+            (vec![false; addresses.len()], MAX_REPEATED_BYTES, Vec::new());
         for (members, ports) in by_members {
             let mut subset = EndpointSubset::default();
             for (place, ready) in members {
@@ -184,7 +185,7 @@ mod tests {
     #[test]
     fn pairs_beyond_the_most_are_left_out() {
         let address = |ip: &str| EndpointAddress { ip: ip.into(), ..EndpointAddress::default() };
-        let mut all = Subsets { pairs: MOST_PAIRS - 2, ..Subsets::default() };
+        let mut all = Subsets { pairs: MAX_PAIRS - 2, ..Subsets::default() };
         for ip in ["1", "2", "3"] {
             all.add(&address(ip), &[], true);
         }
@@ -220,7 +221,7 @@ mod tests {
                 copies.partition(|address| address.ip.starts_with("own"));
             assert_eq!(own.len(), ports.len());
             assert_eq!(copies.len() + left_out, common.len() * ports.len());
-            assert_eq!(copies.len() - common.len(), MOST_REPEATED / size(&common[0]));
+            assert_eq!(copies.len() - common.len(), MAX_REPEATED_BYTES / size(&common[0]));
         };
         let plain = |n: i32| EndpointAddress { ip: n.to_string(), ..EndpointAddress::default() };
         check(&(0..300).map(plain).collect::<Vec<_>>(), 300);

@@ -9,7 +9,7 @@ use client::{Event, Key, Patch, WorkQueue, key_of};
 use tree::json;
 
 use crate::context::Context;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const WORKERS: usize = 5;
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";

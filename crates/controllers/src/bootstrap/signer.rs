@@ -15,9 +15,9 @@ use ring::hmac;
 use super::{data, expiration, is_token};
 use crate::Result;
 use crate::context::{Context, name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
-const SPACE: &str = "kube-public";
+const PUBLIC_NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
 const SIGNATURE: &str = "jws-kubeconfig-";
 
@@ -41,7 +41,10 @@ pub(crate) fn start(context: &Context) {
     let handler_queue = queue.clone();
     maps.add_handler(move |event| {
         let map = event.object();
-        if name(&**map) == NAME && namespace(&**map) == SPACE && !matches!(event, Event::Deleted(_)) {
+        if name(&**map) == NAME
+            && namespace(&**map) == PUBLIC_NAMESPACE
+            && !matches!(event, Event::Deleted(_))
+        {
             handler_queue.add(());
         }
     });
@@ -96,7 +99,7 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self) -> Result<()> {
-        let Some(map) = self.maps.get(SPACE, NAME) else { return Ok(()) };
+        let Some(map) = self.maps.get(PUBLIC_NAMESPACE, NAME) else { return Ok(()) };
         let (secrets, now) = (self.secrets.list(), self.context.clock.now());
         let ends = secrets.iter().filter(|secret| token(secret, now).is_some()).filter_map(|s| expiration(s));
         if let Some(left) = ends.min().and_then(|end| Duration::try_from(end.duration_since(now)).ok()) {
@@ -105,7 +108,7 @@ impl Controller {
         let Some(signed) = plan(&map, &secrets, now) else { return Ok(()) };
         match self.client.update(&signed).await {
             Err(error) if error.is_conflict() || error.is_not_found() => Ok(()),
-            answer => answer.map(|_| ()).doing(|| format!("signing {SPACE}/{NAME}")),
+            answer => answer.map(|_| ()).doing(|| format!("signing {PUBLIC_NAMESPACE}/{NAME}")),
         }
     }
 }

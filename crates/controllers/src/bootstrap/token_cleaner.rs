@@ -10,7 +10,7 @@ use client::{Client, Event, Key, Store, WorkQueue, key_of, with_uid};
 use super::{expiration, is_token};
 use crate::Result;
 use crate::context::{Context, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 pub(crate) fn start(context: &Context) {
     let secrets = super::informer(context);

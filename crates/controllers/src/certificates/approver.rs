@@ -10,7 +10,7 @@ use kinds::certificates::signers::{Asked, KUBELET_CLIENT, fault};
 
 use super::{QUEUE, WORKERS, has, is_issued};
 use crate::context::{Context, enqueue_unless_deleted, name};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::{Error, Result};
 
 pub(crate) fn start(context: &Context) {
@@ -27,14 +27,15 @@ pub(crate) fn start(context: &Context) {
 
 /// A permission that gets a CSR approved: the subresource of `certificatesigningrequests` that the requester
 /// must be allowed to create, and the approval message.
-type Way = (&'static str, &'static str);
+type ApprovalRule = (&'static str, &'static str);
 
-const SELF: Way =
+const SELF_NODE_CLIENT: ApprovalRule =
     ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.");
-const NODE: Way = ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
+const NODE_CLIENT: ApprovalRule =
+    ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
 
 /// The permissions to check, in order. Empty if this controller does not approve the CSR.
-fn plan(request: &CertificateSigningRequest) -> Result<&'static [Way], String> {
+fn plan(request: &CertificateSigningRequest) -> Result<&'static [ApprovalRule], String> {
     let settled = is_issued(request) || has(request, "Approved") || has(request, "Denied");
     if settled || request.spec.signer_name != KUBELET_CLIENT {
         return Ok(&[]);
@@ -45,7 +46,7 @@ fn plan(request: &CertificateSigningRequest) -> Result<&'static [Way], String> {
         return Ok(&[]);
     }
     let for_itself = request.spec.username.as_deref() == Some(asked.common_name());
-    Ok(if for_itself { &[SELF, NODE] } else { &[NODE] })
+    Ok(if for_itself { &[SELF_NODE_CLIENT, NODE_CLIENT] } else { &[NODE_CLIENT] })
 }
 
 struct Controller {

@@ -15,7 +15,7 @@ use yasna::{DERWriterSeq, PCBit, Tag};
 const BACKDATE: i64 = 300;
 /// Certificates with a shorter lifetime (in seconds) expire exactly as requested. For longer ones, the
 /// backdating is subtracted from the lifetime.
-const SHORT: i64 = 8 * 3600;
+const SHORT_LIFETIME: i64 = 8 * 3600;
 
 /// Why a CA cannot be loaded or cannot sign.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub(super) struct Authority {
 }
 
 /// The usages and lifetime of a certificate to issue.
-pub(super) struct Terms<'a> {
+pub(super) struct SigningOptions<'a> {
     pub(super) usages: &'a [String],
     pub(super) seconds: i64,
     pub(super) now: Timestamp,
@@ -111,10 +111,10 @@ impl Authority {
     }
 
     /// Issues the certificate for a CSR, in PEM.
-    pub(super) fn sign(&self, asked: &Asked, terms: &Terms<'_>) -> Result<String, Error> {
+    pub(super) fn sign(&self, asked: &Asked, terms: &SigningOptions<'_>) -> Result<String, Error> {
         let now = terms.now.as_second();
         let from = now - BACKDATE;
-        let ends = if terms.seconds < SHORT { now + terms.seconds } else { from + terms.seconds };
+        let ends = if terms.seconds < SHORT_LIFETIME { now + terms.seconds } else { from + terms.seconds };
         let own_end = || format(Timestamp::from_second(self.not_after).unwrap_or_default());
         if from >= self.not_after {
             return Err(Error::Expired(own_end()));
@@ -298,7 +298,7 @@ mod tests {
     fn sign(authority: &Authority, usages: &[String], seconds: i64, now: i64) -> Result<Vec<u8>, String> {
         let jane = Asked::parse(include_bytes!("../../../kinds/src/certificates/testdata/jane.csr")).unwrap();
         let now = Timestamp::from_second(now).unwrap();
-        let terms = Terms { usages, seconds, now, serial: [0x9f; 16] };
+        let terms = SigningOptions { usages, seconds, now, serial: [0x9f; 16] };
         let text = authority.sign(&jane, &terms).map_err(|error| error.to_string())?;
         Ok(pem::blocks(text.as_bytes()).remove(0).content)
     }

@@ -14,12 +14,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{QUEUE, conditions, is_issued};
 use crate::Result;
 use crate::context::{Context, enqueue_unless_deleted, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 /// How long an issued, denied or failed CSR is kept.
-const SETTLED: SignedDuration = SignedDuration::from_hours(1);
+const FINISHED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a CSR may wait for its approval or its certificate.
-const PENDING: SignedDuration = SignedDuration::from_hours(24);
+const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 
 pub(crate) fn start(context: &Context) {
     let requests = context.informers.get::<CertificateSigningRequest>();
@@ -45,14 +45,14 @@ fn plan(request: &CertificateSigningRequest) -> Option<Timestamp> {
     for condition in conditions(request) {
         let since = condition.last_update_time.as_ref();
         due.push(match (&*condition.type_, issued) {
-            ("Denied" | "Failed", _) => after(since, SETTLED),
-            ("Approved", true) => after(since, SETTLED).into_iter().chain(expiry(request)).min(),
-            ("Approved", false) => after(since, PENDING),
+            ("Denied" | "Failed", _) => after(since, FINISHED_TTL),
+            ("Approved", true) => after(since, FINISHED_TTL).into_iter().chain(expiry(request)).min(),
+            ("Approved", false) => after(since, PENDING_TTL),
             _ => None,
         });
     }
     if conditions(request).is_empty() {
-        due.push(after(request.metadata.creation_timestamp.as_ref(), PENDING));
+        due.push(after(request.metadata.creation_timestamp.as_ref(), PENDING_TTL));
     }
     due.into_iter().flatten().min()
 }

@@ -11,14 +11,14 @@ use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequest
 use client::{Client, Key, Store, WorkQueue};
 use kinds::certificates::signers::{Asked, CLIENT, KUBELET_CLIENT, LEGACY, SERVING, fault};
 
-use super::authority::{self, Authority, Terms};
+use super::authority::{self, Authority, SigningOptions};
 use super::{QUEUE, WORKERS, conditions, has, is_issued};
 use crate::context::{Context, enqueue_unless_deleted, name};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::{Error, Result};
 
 /// The minimum certificate lifetime in seconds, whatever the CSR requests.
-const SHORTEST: i64 = 600;
+const MIN_LIFETIME_SECONDS: i64 = 600;
 
 /// A source for the current certificate and key of a CA, both in PEM.
 #[derive(Clone)]
@@ -117,10 +117,10 @@ pub(crate) fn start(context: &Context) {
 /// A CA's files, and their last valid content.
 struct Signer {
     files: AuthorityFiles,
-    held: Mutex<Option<Held>>,
+    held: Mutex<Option<LoadedCa>>,
 }
 
-struct Held {
+struct LoadedCa {
     texts: [Vec<u8>; 2],
     authority: Arc<Authority>,
 }
@@ -134,7 +134,7 @@ impl Signer {
         let fresh = match (read, &*held) {
             (Ok(texts), Some(held)) if texts == held.texts => return Ok(held.authority.clone()),
             (Ok(texts), _) => Authority::from_pem(&texts[0], &texts[1])
-                .map(|authority| Held { texts, authority: Arc::new(authority) })
+                .map(|authority| LoadedCa { texts, authority: Arc::new(authority) })
                 .map_err(|error| error.to_string()),
             (Err(error), _) => Err(error),
         };
@@ -177,7 +177,7 @@ fn plan(request: &CertificateSigningRequest) -> Result<Plan, String> {
 /// The lifetime of the certificate, in seconds.
 fn seconds(asked: Option<i32>, longest: Duration) -> i64 {
     let longest = i64::try_from(longest.as_secs()).unwrap_or(i64::MAX);
-    asked.map_or(longest, |asked| i64::from(asked).max(SHORTEST).min(longest))
+    asked.map_or(longest, |asked| i64::from(asked).max(MIN_LIFETIME_SECONDS).min(longest))
 }
 
 struct Controller {
@@ -225,7 +225,7 @@ impl Controller {
     ) -> Result<String, String> {
         let mut serial = [0; 16];
         self.context.entropy.fill(&mut serial);
-        let terms = Terms {
+        let terms = SigningOptions {
             usages: request.spec.usages.as_deref().unwrap_or_default(),
             seconds: seconds(request.spec.expiration_seconds, self.context.config.signing_duration),
             now: self.context.clock.now(),

@@ -10,7 +10,7 @@ use tree::json;
 
 use crate::Result;
 use crate::context::{Context, name, selector};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const WORKERS: usize = 1;
 const MANAGER: &str = "clusterrole-aggregation-controller";

@@ -15,22 +15,22 @@ use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of, 
 use jiff::Timestamp;
 
 use crate::context::{Context, name, namespace, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::workloads::Job;
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, clock_jumps, owners};
-use plan::Next;
+use plan::NextAction;
 use schedule::Schedule;
 
-const LATE: Metric = Metric::histogram(
+const CREATION_SKEW: Metric = Metric::histogram(
     "cronjob_controller_job_creation_skew_duration_seconds",
     "Time between a Job's scheduled start and its creation.",
     (1.0, 2.0, 10),
 );
 
 pub(crate) fn start(context: &Context) {
-    context.metrics.show(&LATE);
+    context.metrics.show(&CREATION_SKEW);
     let jobs = context.informers.get::<Job>();
     let crons = context.informers.get::<CronJob>();
     owners::index(jobs.store());
@@ -41,7 +41,7 @@ pub(crate) fn start(context: &Context) {
         jobs: jobs.store().clone(),
         crons: crons.store().clone(),
         queue: WorkQueue::new(),
-        written: Written::default(),
+        written: WriteTracker::default(),
     });
     let this = controller.clone();
     crons.add_handler(move |event| this.changed(event));
@@ -67,7 +67,7 @@ struct Controller {
     jobs: Store<Job>,
     crons: Store<CronJob>,
     queue: WorkQueue<Key>,
-    written: Written,
+    written: WriteTracker,
 }
 
 impl Controller {
@@ -108,7 +108,7 @@ impl Controller {
         };
         let jobs = owners::owned(&*cron, &self.jobs);
         let mut status = cron.status.clone().unwrap_or_default();
-        if jobs.iter().any(|job| plan::surprises(&status, job)) {
+        if jobs.iter().any(|job| plan::is_unexpected_job(&status, job)) {
             let fresh = self.client.get::<CronJob>(&key.namespace, &key.name).await;
             cron =
                 Arc::new(fresh.doing(|| {
@@ -116,7 +116,7 @@ impl Controller {
                 })?);
             status = cron.status.clone().unwrap_or_default();
         }
-        for job in plan::outdated(&cron, &jobs) {
+        for job in plan::jobs_beyond_history_limit(&cron, &jobs) {
             self.delete(&cron, &mut status, &job).await;
         }
         let outcome = self.advance(&cron, &mut status, &jobs).await;
@@ -140,7 +140,7 @@ impl Controller {
         status: &mut CronJobStatus,
         jobs: &[Arc<Job>],
     ) -> Result<Option<Duration>> {
-        for (event_type, reason, message) in plan::take_in(status, jobs) {
+        for (event_type, reason, message) in plan::update_from_jobs(status, jobs) {
             self.recorder.event(cron, event_type, reason, message);
         }
         for active in status.active.clone().unwrap_or_default() {
@@ -153,7 +153,7 @@ impl Controller {
                 Err(error) if error.is_not_found() => {
                     let message = format!("Active job went missing: {name}");
                     self.recorder.event(cron, EventType::Normal, "MissingJob", message);
-                    plan::retire(status, &uid);
+                    plan::remove_active(status, &uid);
                 }
                 answer => drop(answer.doing(|| format!("getting the active Job {name}"))?),
             }
@@ -165,9 +165,9 @@ impl Controller {
             self.recorder.event(cron, event_type, reason, message);
         }
         match next {
-            Next::Rest => Ok(None),
-            Next::Wait(wait) => Ok(Some(wait)),
-            Next::Start(at) => {
+            NextAction::Rest => Ok(None),
+            NextAction::Wait(wait) => Ok(Some(wait)),
+            NextAction::Start(at) => {
                 self.begin(cron, status, at).await?;
                 let since = plan::last_start(cron, status).max(at);
                 Ok(Schedule::of(cron, zone).ok().map(|schedule| schedule.wait(since, now)))
@@ -202,7 +202,11 @@ impl Controller {
                 let message = format!("Created job {}", name(&made));
                 self.recorder.event(cron, EventType::Normal, "SuccessfulCreate", message);
                 if let Some(created) = &made.metadata.creation_timestamp {
-                    self.context.metrics.observe(&LATE, &[], created.0.duration_since(at).as_secs_f64());
+                    self.context.metrics.observe(
+                        &CREATION_SKEW,
+                        &[],
+                        created.0.duration_since(at).as_secs_f64(),
+                    );
                 }
                 made
             }
@@ -224,7 +228,7 @@ impl Controller {
                 return Err(error).doing(|| format!("creating the Job {}", name(&wanted)));
             }
         };
-        plan::started(status, reference(&made), at);
+        plan::record_start(status, reference(&made), at);
         Ok(())
     }
 
@@ -244,7 +248,7 @@ impl Controller {
                 return false;
             }
         }
-        plan::retire(status, uid(job));
+        plan::remove_active(status, uid(job));
         true
     }
 }

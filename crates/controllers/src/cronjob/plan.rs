@@ -18,13 +18,13 @@ use crate::workloads::Job;
 use crate::{job, owners};
 
 /// The Job annotation that holds its scheduled start time.
-const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// Type, reason and message.
-pub(crate) type Said = (EventType, &'static str, String);
+pub(crate) type EventRecord = (EventType, &'static str, String);
 
 /// The finished Jobs that exceed the history limits.
-pub(crate) fn outdated(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
+pub(crate) fn jobs_beyond_history_limit(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let spec = &cron.spec;
     let limits =
         [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
@@ -50,7 +50,7 @@ pub(crate) fn is_active(status: &CronJobStatus, uid: &str) -> bool {
 }
 
 /// Removes a Job from `status.active`.
-pub(crate) fn retire(status: &mut CronJobStatus, uid: &str) {
+pub(crate) fn remove_active(status: &mut CronJobStatus, uid: &str) {
     if let Some(active) = &mut status.active {
         active.retain(|active| active.uid.as_deref() != Some(uid));
         if active.is_empty() {
@@ -60,21 +60,21 @@ pub(crate) fn retire(status: &mut CronJobStatus, uid: &str) {
 }
 
 /// Whether a Job is running but missing from the status, which may then be stale.
-pub(crate) fn surprises(status: &CronJobStatus, job: &Job) -> bool {
+pub(crate) fn is_unexpected_job(status: &CronJobStatus, job: &Job) -> bool {
     job::finished(job).is_none() && !is_active(status, uid(job))
 }
 
 /// Updates the status from the state of the Jobs. Returns the events to record.
-pub(crate) fn take_in(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Said> {
+pub(crate) fn update_from_jobs(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<EventRecord> {
     let mut said = Vec::new();
     for job in jobs {
-        if surprises(status, job) {
+        if is_unexpected_job(status, job) {
             let message = format!("Saw a job that the controller did not create or forgot: {}", name(&**job));
             said.push((EventType::Warning, "UnexpectedJob", message));
         }
         let Some(end) = job::finished(job) else { continue };
         if is_active(status, uid(&**job)) {
-            retire(status, uid(&**job));
+            remove_active(status, uid(&**job));
             let message = format!("Saw completed job: {}, condition: {}", name(&**job), end.type_);
             said.push((EventType::Normal, "SawCompletedJob", message));
         }
@@ -89,7 +89,7 @@ pub(crate) fn take_in(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Said
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextAction {
     /// Nothing until the CronJob is changed.
     Rest,
     /// Sync again after this delay.
@@ -105,7 +105,7 @@ pub(crate) fn next(
     jobs: &[Arc<Job>],
     local: &TimeZone,
     now: Timestamp,
-) -> (Next, Vec<Said>) {
+) -> (NextAction, Vec<EventRecord>) {
     let mut said = Vec::new();
     let decision = decide(cron, status, jobs, local, now, &mut said);
     (decision, said)
@@ -117,21 +117,21 @@ fn decide(
     jobs: &[Arc<Job>],
     local: &TimeZone,
     now: Timestamp,
-    said: &mut Vec<Said>,
-) -> Next {
+    said: &mut Vec<EventRecord>,
+) -> NextAction {
     let spec = &cron.spec;
     if cron.metadata.deletion_timestamp.is_some() {
-        return Next::Rest;
+        return NextAction::Rest;
     }
     let mut warn = |reason, message| said.push((EventType::Warning, reason, message));
     if let Some(zone) = spec.time_zone.as_deref().filter(|zone| !zone.is_empty())
         && cron::time_zone(zone).is_none()
     {
         warn("UnknownTimeZone", format!("invalid timeZone: {}: unknown time zone {zone}", quote(zone)));
-        return Next::Rest;
+        return NextAction::Rest;
     }
     if spec.suspend == Some(true) {
-        return Next::Rest;
+        return NextAction::Rest;
     }
     if spec.schedule.contains("TZ") {
         let message = format!(
@@ -145,7 +145,7 @@ fn decide(
         Ok(schedule) => schedule,
         Err(error) => {
             warn("UnparseableSchedule", format!("unparseable schedule: {} : {error}", quote(&spec.schedule)));
-            return Next::Rest;
+            return NextAction::Rest;
         }
     };
     let since = last_start(cron, status);
@@ -156,10 +156,10 @@ fn decide(
         Ok(due) => due,
         Err(error) => {
             warn("InvalidSchedule", format!("invalid schedule: {} : {error}", spec.schedule));
-            return Next::Rest;
+            return NextAction::Rest;
         }
     };
-    let wait = || Next::Wait(schedule.wait(since, now));
+    let wait = || NextAction::Wait(schedule.wait(since, now));
     let Some(due) = due else { return wait() };
     if due.many_missed {
         let message =
@@ -178,7 +178,7 @@ fn decide(
         return wait();
     }
     // The key is requeued when that Job finishes.
-    if is_held_back(cron, status, jobs, due.at) { Next::Rest } else { Next::Start(due.at) }
+    if is_held_back(cron, status, jobs, due.at) { NextAction::Rest } else { NextAction::Start(due.at) }
 }
 
 /// Whether `Forbid` blocks a run because of an earlier Job whose start was never recorded in the status. Such
@@ -187,7 +187,7 @@ fn decide(
 fn is_held_back(cron: &CronJob, status: &CronJobStatus, jobs: &[Arc<Job>], at: Timestamp) -> bool {
     let unrecorded = minute(last_start(cron, status)) + 1..minute(at);
     let prefix = format!("{}-", name(cron));
-    let running = jobs.iter().filter(|job| surprises(status, job));
+    let running = jobs.iter().filter(|job| is_unexpected_job(status, job));
     let mut minutes =
         running.filter_map(|job| name(&**job).strip_prefix(prefix.as_str())?.parse::<i64>().ok());
     cron.spec.concurrency_policy.as_deref() == Some("Forbid") && minutes.any(|own| unrecorded.contains(&own))
@@ -216,7 +216,7 @@ pub(crate) fn job(cron: &CronJob, at: Timestamp) -> v1::Job {
     let format = if local.offset().is_zero() { "%Y-%m-%dT%H:%M:%SZ" } else { "%Y-%m-%dT%H:%M:%S%:z" };
     let template = spec.job_template.metadata.unwrap_or_default();
     let mut annotations = template.annotations.unwrap_or_default();
-    annotations.insert(SCHEDULED.into(), local.strftime(format).to_string());
+    annotations.insert(SCHEDULED_ANNOTATION.into(), local.strftime(format).to_string());
     v1::Job {
         metadata: ObjectMeta {
             name: Some(job_name(cron, at)),
@@ -232,7 +232,7 @@ pub(crate) fn job(cron: &CronJob, at: Timestamp) -> v1::Job {
 }
 
 /// Records a newly started Job in the status.
-pub(crate) fn started(status: &mut CronJobStatus, job: ObjectReference, at: Timestamp) {
+pub(crate) fn record_start(status: &mut CronJobStatus, job: ObjectReference, at: Timestamp) {
     status.active.get_or_insert_default().push(job);
     status.last_schedule_time = Some(api::meta::v1::Time(at));
 }

@@ -10,7 +10,7 @@ use kinds::cron;
 /// The sync runs this long after the scheduled time, to allow for clock skew.
 const PADDING: Duration = Duration::from_millis(100);
 /// More missed starts than this cause a warning event.
-const MANY: i64 = 100;
+const MAX_MISSED_STARTS: i64 = 100;
 
 /// A cron schedule and its time zone.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Schedule {
 
 /// The most recent scheduled time that is not in the future.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Due {
+pub(crate) struct DueRun {
     pub(crate) at: Timestamp,
     /// Too many earlier starts were missed.
     pub(crate) many_missed: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Due {
 /// The schedule names days that never occur, or occur only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("time difference between two schedules is less than 1 second")]
-pub(crate) struct Never;
+pub(crate) struct InvalidScheduleError;
 
 impl Schedule {
     /// Parses a CronJob's schedule. `local` is the default time zone.
@@ -45,18 +45,22 @@ impl Schedule {
     }
 
     /// The latest scheduled time after `since` and not after `now`.
-    pub(crate) fn due(&self, since: Timestamp, now: Timestamp) -> Result<Option<Due>, Never> {
-        let first = self.next(since).ok_or(Never)?;
+    pub(crate) fn due(
+        &self,
+        since: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<DueRun>, InvalidScheduleError> {
+        let first = self.next(since).ok_or(InvalidScheduleError)?;
         if now < first {
             return Ok(None);
         }
-        let second = self.next(first).ok_or(Never)?;
+        let second = self.next(first).ok_or(InvalidScheduleError)?;
         if now < second {
-            return Ok(Some(Due { at: first, many_missed: false }));
+            return Ok(Some(DueRun { at: first, many_missed: false }));
         }
         let apart = second.duration_since(first).as_secs();
         if apart < 1 {
-            return Err(Never);
+            return Err(InvalidScheduleError);
         }
         // There may be millions of scheduled times, so do not iterate over all. Estimate their number from
         // the interval between the first two, and iterate only from shortly before the last.
@@ -68,7 +72,7 @@ impl Schedule {
             last = Some(at);
             next = self.next(at);
         }
-        Ok(last.map(|at| Due { at, many_missed: missed > MANY }))
+        Ok(last.map(|at| DueRun { at, many_missed: missed > MAX_MISSED_STARTS }))
     }
 
     /// The time until the next start, given that the last was at `since`.
@@ -76,7 +80,7 @@ impl Schedule {
         let from = match self.due(since, now) {
             Ok(Some(due)) => due.at,
             Ok(None) if self.next(since).is_some_and(|next| next > now) => since,
-            Ok(None) | Err(Never) => now,
+            Ok(None) | Err(InvalidScheduleError) => now,
         };
         let next = self.next(from).map(|next| next.duration_since(now));
         next.map_or(Duration::ZERO, |left| {
@@ -103,7 +107,7 @@ mod tests {
     fn last_due() {
         let check = |text: &str, since: &str, now: &str, expect: Option<(&str, bool)>| {
             let got = schedule(text, "UTC").due(at(since), at(now)).unwrap();
-            let expect = expect.map(|(time, many_missed)| Due { at: at(time), many_missed });
+            let expect = expect.map(|(time, many_missed)| DueRun { at: at(time), many_missed });
             assert_eq!(got, expect, "{text} {since} {now}");
         };
         check("0 * * * *", "02T10:00:00", "02T10:59:59", None);
@@ -118,7 +122,7 @@ mod tests {
         check("30 6-16/4 * * 1-5", "05T10:00:00", "06T14:35:00", Some(("06T14:30:00", false)));
         check("@every 1h", "02T10:20:00", "02T13:30:00", Some(("02T13:20:00", false)));
         let never = schedule("59 23 31 2 *", "UTC").due(at("02T10:00:00"), at("03T10:00:00"));
-        assert_eq!(never, Err(Never));
+        assert_eq!(never, Err(InvalidScheduleError));
     }
 
     /// Cases from upstream's `TestNextScheduleTimeDuration`.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(15 * 60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// The last failure per DaemonSet and node, and the back-off after it.
 #[derive(Debug, Default)]
@@ -21,11 +21,11 @@ impl Failures {
         let since = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
         // If the clock was set back, the back-off would otherwise last until it catches up.
         self.by_key.values_mut().for_each(|(_, at)| *at = now.min(*at));
-        self.by_key.retain(|_, (_, at)| since(*at) <= LONGEST * 2);
+        self.by_key.retain(|_, (_, at)| since(*at) <= MAX_BACKOFF * 2);
         let next = match self.by_key.get(&key) {
             Some((pause, at)) if since(*at) < *pause => return Some(*pause),
-            Some((pause, _)) => LONGEST.min(*pause * 2),
-            None => FIRST,
+            Some((pause, _)) => MAX_BACKOFF.min(*pause * 2),
+            None => INITIAL_BACKOFF,
         };
         self.by_key.insert(key, (next, now));
         None

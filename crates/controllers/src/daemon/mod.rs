@@ -17,15 +17,15 @@ use api::core::v1::Node;
 use api::meta::v1::LabelSelector;
 use client::{Event, EventType, Key, Store, WorkQueue, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid, write_shared_status};
-use crate::observed::Pod;
 use crate::owners::Owner;
 use crate::pod_control::PodControl;
 use crate::workloads::ControllerRevision;
 use crate::{Result, history, owners, pods};
 use failures::Failures;
 use placement::{Daemon, Verdict};
-use plan::{Plan, Seen};
+use plan::{Plan, SyncInput};
 
 const WORKERS: usize = 2;
 /// The maximum number of pod creations, and of deletions, in one sync.
@@ -115,14 +115,14 @@ impl Controller {
         if matches!(event, Event::Added(_)) && owned {
             return;
         }
-        for ds in owners::concerned(event, &self.sets) {
+        for ds in owners::affected(event, &self.sets) {
             self.queue.add(key_of(&*ds));
         }
     }
 
     fn pod_changed(&self, event: &Event<Pod>) {
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
-        for ds in owners::concerned(event, &self.sets) {
+        for ds in owners::affected(event, &self.sets) {
             let min_ready = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
                 // Timestamps have a resolution of one second.
@@ -175,7 +175,7 @@ impl Controller {
 
         let nodes: BTreeMap<String, Arc<Node>> =
             self.nodes.list().into_iter().map(|node| (name(&*node).to_owned(), node)).collect();
-        let seen = Seen {
+        let seen = SyncInput {
             ds: &ds,
             daemon: &Daemon::new(&ds),
             nodes: &nodes,
@@ -211,7 +211,7 @@ impl Controller {
     }
 
     /// Creates missing pods and deletes misplaced ones. Once all are in place, continues the rolling update.
-    async fn update(&self, key: &Key, seen: &Seen<'_>) -> Result<()> {
+    async fn update(&self, key: &Key, seen: &SyncInput<'_>) -> Result<()> {
         let mut plan = {
             let mut failures = self.failures.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
             plan::manage(seen, &mut failures)
@@ -228,7 +228,7 @@ impl Controller {
         if plan.is_empty() { Ok(()) } else { self.apply(key, seen, plan).await }
     }
 
-    async fn apply(&self, key: &Key, seen: &Seen<'_>, mut plan: Plan) -> Result<()> {
+    async fn apply(&self, key: &Key, seen: &SyncInput<'_>, mut plan: Plan) -> Result<()> {
         plan.create.truncate(BURST);
         plan.delete.truncate(BURST);
         self.control.expectations.expect(key, plan.create.len(), &plan.delete);

@@ -10,9 +10,9 @@ use api::core::v1::{
 };
 use kinds::pod::scheduling::{accepts_node, untolerated};
 
+use crate::cached_pod::Pod;
 use crate::context::name;
 use crate::history::REVISION_HASH;
-use crate::observed::Pod;
 use crate::{owners, pods};
 
 /// The DaemonSet annotation and the pod label that hold the template generation. They predate
@@ -22,7 +22,7 @@ const POD_GENERATION: &str = "pod-template-generation";
 const NAME: &str = "metadata.name";
 
 /// Taints that every daemon pod tolerates.
-const TOLERATED: [(&str, &str); 6] = [
+const DEFAULT_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -31,7 +31,7 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// An additional taint that daemon pods in the host network tolerate.
-const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const HOST_NETWORK_TOLERATION: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// Pods by the node that they are bound to or target.
 pub(super) type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
@@ -58,7 +58,8 @@ impl Daemon {
         let mut spec = ds.spec.as_ref().and_then(|spec| spec.template.spec.clone()).unwrap_or_default();
         let network = spec.host_network == Some(true);
         let tolerations = spec.tolerations.get_or_insert_default();
-        for (key, effect) in TOLERATED.into_iter().chain(network.then_some(NETWORK)) {
+        for (key, effect) in DEFAULT_TOLERATIONS.into_iter().chain(network.then_some(HOST_NETWORK_TOLERATION))
+        {
             let wanted = Toleration {
                 key: Some(key.into()),
                 operator: Some("Exists".into()),

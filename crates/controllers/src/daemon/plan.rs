@@ -14,12 +14,12 @@ use jiff::Timestamp;
 
 use super::failures::Failures;
 use super::placement::{ByNode, Daemon, Verdict, is_updated, target};
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid, unless_zero};
-use crate::observed::Pod;
 use crate::pods;
 
 /// The observed state that a plan is computed from.
-pub(super) struct Seen<'a> {
+pub(super) struct SyncInput<'a> {
     pub(super) ds: &'a DaemonSet,
     pub(super) daemon: &'a Daemon,
     /// By name.
@@ -74,7 +74,7 @@ fn leaves(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-impl Seen<'_> {
+impl SyncInput<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
         pods::is_available(pod, min_ready(self.ds), self.now)
     }
@@ -102,7 +102,7 @@ pub(super) fn min_ready(ds: &DaemonSet) -> i32 {
 }
 
 /// Plans for exactly one pod on each eligible node, and none elsewhere.
-pub(super) fn manage(seen: &Seen, failures: &mut Failures) -> Plan {
+pub(super) fn manage(seen: &SyncInput, failures: &mut Failures) -> Plan {
     let mut plan = Plan::default();
     for (at, node) in seen.nodes {
         let there = seen.by_node.get(at);
@@ -122,7 +122,7 @@ pub(super) fn manage(seen: &Seen, failures: &mut Failures) -> Plan {
 
 /// Deletes the terminal and the surplus pods on a node.
 fn keep(
-    seen: &Seen,
+    seen: &SyncInput,
     node: &str,
     pods: &[Arc<Pod>],
     verdict: Verdict,
@@ -208,7 +208,7 @@ pub(super) fn is_rolling(ds: &DaemonSet) -> bool {
 }
 
 /// The next step of a rolling update.
-pub(super) fn roll(seen: &Seen) -> Plan {
+pub(super) fn roll(seen: &SyncInput) -> Plan {
     let mut by_node = seen.by_node.clone();
     let mut wanted = 0;
     for (at, _) in seen.nodes.iter().filter(|(_, node)| seen.daemon.verdict(node) == Verdict::Run) {
@@ -243,7 +243,7 @@ pub(super) fn roll(seen: &Seen) -> Plan {
 
 /// A rolling update with surge: the new pod is created first, and the old one is deleted once the new one is
 /// available.
-fn roll_over(seen: &Seen, by_node: &ByNode, wanted: usize, most: usize) -> Plan {
+fn roll_over(seen: &SyncInput, by_node: &ByNode, wanted: usize, most: usize) -> Plan {
     let mut plan = Plan::default();
     let (mut surging, mut available) = (0, 0);
     let (mut candidates, mut misplaced) = (Vec::new(), Vec::new());
@@ -277,7 +277,7 @@ fn roll_over(seen: &Seen, by_node: &ByNode, wanted: usize, most: usize) -> Plan 
 }
 
 /// Computes the status. `observed` means that the current generation has been processed.
-pub(super) fn status(seen: &Seen, observed: bool) -> DaemonSetStatus {
+pub(super) fn status(seen: &SyncInput, observed: bool) -> DaemonSetStatus {
     let old = seen.ds.status.clone().unwrap_or_default();
     let (mut wanted, mut there, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for (at, node) in seen.nodes {

@@ -10,10 +10,10 @@ use kinds::pod_template;
 use tree::json;
 
 use super::Controller;
+use crate::cached_pod::{HasLabels, Pod};
 use crate::context::{name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::history::REVISION_HASH;
-use crate::observed::{Labelled, Pod};
 use crate::workloads::ControllerRevision;
 use crate::{Error, Result, history, owners};
 
@@ -23,7 +23,7 @@ pub(super) fn hash(revision: &ControllerRevision) -> &str {
 }
 
 /// The revision hash label of a pod or a revision.
-pub(super) fn label(of: &impl Labelled) -> Option<&str> {
+pub(super) fn label(of: &impl HasLabels) -> Option<&str> {
     of.labels()?.get(REVISION_HASH).map(String::as_str)
 }
 

@@ -10,7 +10,7 @@ use tree::json;
 use super::size::{self, Step, size};
 use super::{Controller, Rollout, revision, set_revision, status};
 use crate::context::{name, namespace, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::workloads::{Deployment, ReplicaSet, ReplicaSetSpec};
 use crate::{Result, owners};
 

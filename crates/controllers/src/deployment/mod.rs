@@ -15,14 +15,14 @@ use std::sync::Arc;
 use api::meta::v1::LabelSelector;
 use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::owners::Owner;
 use crate::workloads::{Deployment, ReplicaSet};
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, owners, pods};
-use plan::Way;
+use plan::SyncAction;
 use size::{Step, size, wanted};
 
 pub(crate) fn start(context: &Context) {
@@ -39,7 +39,7 @@ pub(crate) fn start(context: &Context) {
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
         queue: WorkQueue::new(),
-        written: Written::default(),
+        written: WriteTracker::default(),
     });
     let queue = controller.queue.clone();
     deployments.add_handler(move |event| queue.add(key_of(&**event.object())));
@@ -68,7 +68,7 @@ struct Controller {
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
     /// Tracks writes of ReplicaSets, because their sizes are computed from one another.
-    written: Written,
+    written: WriteTracker,
 }
 
 /// A Deployment and its ReplicaSets during one sync.
@@ -105,7 +105,7 @@ impl Controller {
         if let Event::Deleted(set) = event {
             self.written.gone(&key_of(&**set));
         }
-        for d in owners::concerned(event, &self.deployments) {
+        for d in owners::affected(event, &self.deployments) {
             self.queue.add(key_of(&*d));
         }
     }
@@ -151,18 +151,18 @@ impl Controller {
         }
         self.note_pause(&mut rollout).await?;
         self.note_revision(&mut rollout).await?;
-        match plan::way(&spec, &rollout) {
-            Way::RollBack(revision) => self.roll_back(rollout, revision).await,
-            Way::Scale { clean_up } => {
+        match plan::choose_action(&spec, &rollout) {
+            SyncAction::RollBack(revision) => self.roll_back(rollout, revision).await,
+            SyncAction::Scale { clean_up } => {
                 self.scale(&mut rollout).await?;
                 if clean_up {
                     self.clean_up(&rollout).await?;
                 }
                 self.write_status(rollout).await
             }
-            Way::Recreate => self.recreate(rollout).await,
-            Way::Roll => self.roll(rollout).await,
-            Way::Unknown(strategy) => {
+            SyncAction::Recreate => self.recreate(rollout).await,
+            SyncAction::Roll => self.roll(rollout).await,
+            SyncAction::Unknown(strategy) => {
                 Err(Error::NotYet(format!("unexpected deployment strategy type: {strategy}")))
             }
         }
@@ -170,7 +170,7 @@ impl Controller {
 
     /// Records a pause in the status, so that the paused time does not count towards the progress deadline.
     async fn note_pause(&self, rollout: &mut Rollout) -> Result<()> {
-        let Some((reason, message)) = plan::pause_note(&rollout.d) else { return Ok(()) };
+        let Some((reason, message)) = plan::pause_condition(&rollout.d) else { return Ok(()) };
         self.progress(rollout, "Unknown", reason, message.into());
         self.write_rollout(rollout).await
     }

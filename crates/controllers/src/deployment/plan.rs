@@ -6,7 +6,7 @@ use crate::workloads::{Deployment, DeploymentSpec};
 
 /// The action of one sync.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum SyncAction {
     /// Roll back to this revision.
     RollBack(i64),
     /// Scale without continuing the rollout. With `clean_up`, also delete history beyond the limit.
@@ -20,26 +20,26 @@ pub(super) enum Way {
 }
 
 /// `spec` is the one with which the sync began.
-pub(super) fn way(spec: &DeploymentSpec, rollout: &Rollout) -> Way {
-    let back_to = rollback::wanted(&rollout.d);
+pub(super) fn choose_action(spec: &DeploymentSpec, rollout: &Rollout) -> SyncAction {
+    let back_to = rollback::requested_revision(&rollout.d);
     if spec.paused == Some(true) {
         // A pending rollback needs the history.
-        return Way::Scale { clean_up: back_to.is_none() };
+        return SyncAction::Scale { clean_up: back_to.is_none() };
     }
     if let Some(revision) = back_to {
-        return Way::RollBack(revision);
+        return SyncAction::RollBack(revision);
     }
     // Several active ReplicaSets (adopted ones, for example) are scaled together only in a rolling update.
     // Otherwise the rollout continues until one is left.
     let can_scale =
         size::is_rolling(&rollout.d) || size::active_or_latest(rollout.new.as_ref(), &rollout.old).is_some();
     if can_scale && is_scaled(rollout) {
-        return Way::Scale { clean_up: false };
+        return SyncAction::Scale { clean_up: false };
     }
     match spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) {
-        Some("Recreate") => Way::Recreate,
-        Some("RollingUpdate") => Way::Roll,
-        other => Way::Unknown(other.unwrap_or_default().to_owned()),
+        Some("Recreate") => SyncAction::Recreate,
+        Some("RollingUpdate") => SyncAction::Roll,
+        other => SyncAction::Unknown(other.unwrap_or_default().to_owned()),
     }
 }
 
@@ -52,7 +52,7 @@ fn is_scaled(rollout: &Rollout) -> bool {
 
 /// The reason and message for the Progressing condition, if it does not yet show that the Deployment was
 /// paused or resumed.
-pub(super) fn pause_note(d: &Deployment) -> Option<(&'static str, &'static str)> {
+pub(super) fn pause_condition(d: &Deployment) -> Option<(&'static str, &'static str)> {
     status::deadline(d)?;
     let paused = d.spec.as_ref().is_some_and(|spec| spec.paused == Some(true));
     let reason = status::find(d.status.as_ref(), status::PROGRESSING).and_then(|c| c.reason.as_deref());
@@ -83,27 +83,27 @@ mod tests {
 
     #[test]
     fn ways() {
-        let check = |strategy: &str, paused: bool, back_to: &str, old: &[(i32, &str)], expect: Way| {
+        let check = |strategy: &str, paused: bool, back_to: &str, old: &[(i32, &str)], expect: SyncAction| {
             let d = json!({"metadata": {"annotations": {"deprecated.deployment.rollback.to": back_to}},
                 "spec": {"replicas": 3, "paused": paused, "selector": {}, "template": {},
                     "strategy": {"type": strategy}}});
             let d = tree::from_value(d).unwrap();
             let rollout = Rollout { d, new: None, old: old.iter().copied().map(set).collect() };
-            let got = way(rollout.d.spec.as_ref().unwrap(), &rollout);
+            let got = choose_action(rollout.d.spec.as_ref().unwrap(), &rollout);
             assert_eq!(got, expect, "{strategy} {paused} {back_to:?} {old:?}");
         };
-        check("RollingUpdate", false, "", &[], Way::Roll);
-        check("Recreate", false, "", &[(3, "3")], Way::Recreate);
-        check("Other", false, "", &[], Way::Unknown("Other".into()));
+        check("RollingUpdate", false, "", &[], SyncAction::Roll);
+        check("Recreate", false, "", &[(3, "3")], SyncAction::Recreate);
+        check("Other", false, "", &[], SyncAction::Unknown("Other".into()));
         // Scaling takes precedence over the rollout. Empty ReplicaSets do not indicate a scaling event.
-        check("RollingUpdate", false, "", &[(1, "2"), (1, "2")], Way::Scale { clean_up: false });
-        check("RollingUpdate", false, "", &[(0, "2"), (3, "3")], Way::Roll);
-        check("Recreate", false, "", &[(2, "2")], Way::Scale { clean_up: false });
-        check("Recreate", false, "", &[(1, "2"), (1, "2")], Way::Recreate);
+        check("RollingUpdate", false, "", &[(1, "2"), (1, "2")], SyncAction::Scale { clean_up: false });
+        check("RollingUpdate", false, "", &[(0, "2"), (3, "3")], SyncAction::Roll);
+        check("Recreate", false, "", &[(2, "2")], SyncAction::Scale { clean_up: false });
+        check("Recreate", false, "", &[(1, "2"), (1, "2")], SyncAction::Recreate);
         // A rollback takes precedence over scaling, and a pause over everything.
-        check("RollingUpdate", false, "4", &[(2, "2")], Way::RollBack(4));
-        check("RollingUpdate", true, "4", &[(3, "3")], Way::Scale { clean_up: false });
-        check("RollingUpdate", true, "", &[(3, "3")], Way::Scale { clean_up: true });
+        check("RollingUpdate", false, "4", &[(2, "2")], SyncAction::RollBack(4));
+        check("RollingUpdate", true, "4", &[(3, "3")], SyncAction::Scale { clean_up: false });
+        check("RollingUpdate", true, "", &[(3, "3")], SyncAction::Scale { clean_up: true });
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
                 "spec": {"progressDeadlineSeconds": deadline, "paused": paused, "selector": {}, "template": {}},
                 "status": {"conditions": [{"type": "Progressing", "status": "Unknown", "reason": reason}]}});
             let d: Deployment = tree::from_value(d).unwrap();
-            assert_eq!(pause_note(&d).map(|note| note.0), expect, "{deadline} {paused} {reason}");
+            assert_eq!(pause_condition(&d).map(|note| note.0), expect, "{deadline} {paused} {reason}");
         };
         check(600, false, NEW_AVAILABLE, None);
         check(600, true, NEW_AVAILABLE, Some(PAUSED));

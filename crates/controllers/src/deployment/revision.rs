@@ -23,7 +23,7 @@ pub(super) const NOT_COPIED: [&str; 6] = [
 ];
 
 /// The maximum length of the revision history annotation.
-const HISTORY: usize = 2000;
+const MAX_HISTORY_LENGTH: usize = 2000;
 
 /// The new ReplicaSet (the oldest whose template is the Deployment's) and the others.
 pub(super) fn split(d: &Deployment, mut sets: Vec<ReplicaSet>) -> (Option<ReplicaSet>, Vec<ReplicaSet>) {
@@ -78,7 +78,7 @@ pub(super) fn annotate_new(d: &Deployment, rs: &mut ReplicaSet, new_revision: i6
 }
 
 fn extend_history(history: &str, revision: &str) -> Option<String> {
-    let mut room = HISTORY.checked_sub(revision.len())?;
+    let mut room = MAX_HISTORY_LENGTH.checked_sub(revision.len())?;
     let mut parts = vec![revision];
     // Keep the newest entries that fit. A user may have written a hundred thousand.
     for part in history.rsplit(',').filter(|part| !part.is_empty()) {
@@ -182,7 +182,7 @@ mod tests {
         assert!(next.starts_with("1001,") && next.ends_with(",1400"));
         // The maximum size of an annotation.
         assert_eq!(extend_history(&"1,".repeat(130_000), "22"), Some("1,".repeat(999) + "22"));
-        assert_eq!(extend_history("1", &"0".repeat(HISTORY + 1)), None);
+        assert_eq!(extend_history("1", &"0".repeat(MAX_HISTORY_LENGTH + 1)), None);
     }
 
     /// Cases from upstream's `TestDeploymentController_cleanupDeployment`.

@@ -8,13 +8,13 @@ use super::revision::{NOT_COPIED, revision};
 use super::{Controller, Rollout};
 use crate::Result;
 use crate::context::name;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::workloads::{Deployment, ReplicaSet};
 
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
 /// The requested revision. 0 means the previous one.
-pub(super) fn wanted(d: &Deployment) -> Option<i64> {
+pub(super) fn requested_revision(d: &Deployment) -> Option<i64> {
     d.metadata.annotations.as_ref()?.get(ROLLBACK_TO)?.parse().ok()
 }
 
@@ -87,7 +87,7 @@ mod tests {
                 "deployment.kubernetes.io/revision": "3"}},
             "spec": {"selector": {}, "template": {"metadata": {"labels": {"v": "3"}}}}}))
         .unwrap();
-        assert_eq!(wanted(&d), Some(1));
+        assert_eq!(requested_revision(&d), Some(1));
         let set = |number: i64| -> ReplicaSet {
             tree::from_value(json!({
                 "metadata": {"name": format!("d-{number}"), "annotations": {"cause": format!("old {number}"),

@@ -13,28 +13,28 @@ use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 use kinds::pod::claims;
 
 use crate::Result;
+use crate::cached_pod::Pod;
 use crate::context::{Context, sibling, uid};
 use crate::disruption::{self, Disruption};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use plan::{evict_at, is_tainted, pool, pools};
 
 const NAME: &str = "device-taint-eviction-controller";
 const BY_POOL: &str = "pool";
 
-const DELETED: Metric = Metric::counter(
+const POD_DELETIONS: Metric = Metric::counter(
     "device_taint_eviction_controller_pod_deletions_total",
     "Number of pods evicted because of a taint.",
 );
-const LATE: Metric = Metric::bounds(
+const DELETION_LATENCY: Metric = Metric::bounds(
     "device_taint_eviction_controller_pod_deletion_duration_seconds",
     "Time between a pod's eviction becoming due and its deletion.",
     &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0],
 );
 
 pub(crate) fn start(context: &Context) {
-    [&DELETED, &LATE].into_iter().for_each(|metric| context.metrics.show(metric));
+    [&POD_DELETIONS, &DELETION_LATENCY].into_iter().for_each(|metric| context.metrics.show(metric));
     let pods = context.informers.get::<Pod>();
     let all = context.informers.get::<ResourceClaim>();
     let slices = context.informers.get::<ResourceSlice>();
@@ -135,9 +135,9 @@ impl Controller {
         let options = client::with_uid(DeleteOptions::default(), uid(&*pod));
         let answer = self.client.delete::<Pod>(&key.namespace, &key.name, &options).await;
         if answer.is_ok() {
-            self.context.metrics.add(&DELETED, &[], 1);
+            self.context.metrics.add(&POD_DELETIONS, &[], 1);
             self.context.metrics.observe(
-                &LATE,
+                &DELETION_LATENCY,
                 &[],
                 self.context.clock.now().duration_since(at).as_secs_f64(),
             );

@@ -6,7 +6,7 @@ use api::dynamic_resources::v1::{DeviceTaint, DeviceToleration, ResourceClaim, R
 use jiff::{SignedDuration, Timestamp};
 use kinds::pod::claims::{self, Name};
 
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
 use crate::pods;
 
 const NO_EXECUTE: &str = "NoExecute";

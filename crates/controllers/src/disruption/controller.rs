@@ -16,9 +16,9 @@ use client::{
 use jiff::SignedDuration;
 
 use super::plan;
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, selector, selector_text, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::scales::{ScaleError, Scales};
 use crate::workloads::{Deployment, ReplicaSet};
 use crate::{Result, owners};
@@ -82,7 +82,7 @@ struct Controller {
 
 /// Why the expected number of pods cannot be determined. The text appears in events and in the condition.
 #[derive(Debug, thiserror::Error)]
-enum Unknown {
+enum ExpectedPodsError {
     #[error(transparent)]
     Scale(#[from] ScaleError),
     #[error(transparent)]
@@ -95,7 +95,7 @@ enum Unknown {
 
 /// The total desired scale of the controllers of a budget's pods.
 #[derive(Default)]
-struct Wanted {
+struct ExpectedScale {
     sum: i32,
     /// Pods without a controller.
     unmanaged: Vec<String>,
@@ -130,7 +130,7 @@ impl Controller {
         if pods.is_empty() {
             self.recorder.event(&*budget, EventType::Normal, "NoPods", "No matching pods found");
         }
-        let (expected, desired) = match self.amounts(&budget, &spec, &pods).await {
+        let (expected, desired) = match self.expected_and_desired(&budget, &spec, &pods).await {
             Ok(amounts) => amounts,
             Err(why) => {
                 let message = format!("Failed to calculate the number of expected pods: {why}");
@@ -156,14 +156,19 @@ impl Controller {
         Ok(())
     }
 
-    async fn amounts(
+    async fn expected_and_desired(
         &self,
         budget: &PodDisruptionBudget,
         spec: &PodDisruptionBudgetSpec,
         pods: &[Arc<Pod>],
-    ) -> Result<(i32, i32), Unknown> {
-        let wanted = if plan::is_share(spec) { self.wanted(pods).await? } else { Wanted::default() };
-        let amounts = plan::amounts(spec, i32::try_from(pods.len()).unwrap_or(i32::MAX), wanted.sum)?;
+    ) -> Result<(i32, i32), ExpectedPodsError> {
+        let wanted = if plan::needs_expected_scale(spec) {
+            self.wanted(pods).await?
+        } else {
+            ExpectedScale::default()
+        };
+        let amounts =
+            plan::expected_and_desired(spec, i32::try_from(pods.len()).unwrap_or(i32::MAX), wanted.sum)?;
         if !wanted.unmanaged.is_empty() {
             let message = format!(
                 "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
@@ -178,7 +183,7 @@ impl Controller {
     }
 
     /// Sums the desired replicas of the pods' distinct controllers.
-    async fn wanted(&self, pods: &[Arc<Pod>]) -> Result<Wanted, Unknown> {
+    async fn wanted(&self, pods: &[Arc<Pod>]) -> Result<ExpectedScale, ExpectedPodsError> {
         let mut by_owner: BTreeMap<String, i32> = BTreeMap::new();
         let mut unmanaged = Vec::new();
         for pod in pods {
@@ -193,11 +198,11 @@ impl Controller {
                 Some(found) => Some(found),
                 None => self.asked_scale(owner, namespace(&**pod)).await?,
             };
-            let (uid, replicas) = found.ok_or_else(|| Unknown::NoOwner(name(&**pod).into()))?;
+            let (uid, replicas) = found.ok_or_else(|| ExpectedPodsError::NoOwner(name(&**pod).into()))?;
             by_owner.insert(uid, replicas);
         }
         let sum = by_owner.values().fold(0i32, |sum, replicas| sum.saturating_add(*replicas));
-        Ok(Wanted { sum, unmanaged })
+        Ok(ExpectedScale { sum, unmanaged })
     }
 
     /// The UID and desired replicas of a controller that is in an informer's store. For a ReplicaSet that a
@@ -235,7 +240,7 @@ impl Controller {
         &self,
         owner: &OwnerReference,
         namespace: &str,
-    ) -> Result<Option<(String, i32)>, Unknown> {
+    ) -> Result<Option<(String, i32)>, ExpectedPodsError> {
         let (group, version) = (group(&owner.api_version), owner.api_version.rsplit('/').next());
         let resource = self.scales.resource(group, version.unwrap_or_default(), &owner.kind).await?;
         match self.scales.get(&resource, namespace, &owner.name).await {
@@ -246,8 +251,10 @@ impl Controller {
             }
             Err(error) if error.is_not_found() => match self.scales.has_scale(&resource).await? {
                 true => Ok(None),
-                false if group.is_empty() => Err(Unknown::NoScale(resource.gvr.resource.to_string())),
-                false => Err(Unknown::NoScale(format!("{}.{group}", resource.gvr.resource))),
+                false if group.is_empty() => {
+                    Err(ExpectedPodsError::NoScale(resource.gvr.resource.to_string()))
+                }
+                false => Err(ExpectedPodsError::NoScale(format!("{}.{group}", resource.gvr.resource))),
             },
             Err(error) => Err(error.into()),
         }
@@ -274,7 +281,7 @@ impl Controller {
             self.stale.add_after(key, wait(left));
             return Ok(());
         }
-        let change = Patch::Strategic(plan::stays(&pod, self.context.now()));
+        let change = Patch::Strategic(plan::reset_target_patch(&pod, self.context.now()));
         match self.client.patch_status::<Pod>(&key.namespace, &key.name, &change).await {
             Err(error) if error.is_not_found() => Ok(()),
             answer => {

@@ -9,24 +9,24 @@ use api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptio
 use apimachinery::intstr;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::cached_pod::Pod;
 use crate::context::{name, uid, whole_seconds};
-use crate::observed::Pod;
 use crate::pods;
 
 /// An evicted pod is expected to be deleted within this time. After that it counts again.
-const DELETION: SignedDuration = SignedDuration::from_mins(2);
+const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 /// How long DisruptionTarget may stay true on a pod that is not being deleted.
-const STALE: SignedDuration = SignedDuration::from_mins(2);
-const ALLOWED: &str = "DisruptionAllowed";
+const STALE_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
 /// Whether the budget is relative, and so needs the desired scale of the pods' controllers.
-pub(super) fn is_share(spec: &PodDisruptionBudgetSpec) -> bool {
+pub(super) fn needs_expected_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
 /// The expected number of pods, and how many must stay healthy. `pods` is the number that exist. `wanted` is
-/// their controllers' desired scale, which is used if [`is_share`].
-pub(super) fn amounts(
+/// their controllers' desired scale, which is used if [`needs_expected_scale`].
+pub(super) fn expected_and_desired(
     spec: &PodDisruptionBudgetSpec,
     pods: i32,
     wanted: i32,
@@ -54,7 +54,7 @@ pub(super) struct Plan {
     pub(super) recheck: Option<SignedDuration>,
 }
 
-/// `expected` and `desired` are from [`amounts`].
+/// `expected` and `desired` are from [`expected_and_desired`].
 pub(super) fn plan(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -67,7 +67,7 @@ pub(super) fn plan(
     let mut disrupted = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
         let Some(at) = before.disrupted_pods.as_ref().and_then(|all| all.get(name(&**pod))) else { continue };
-        let left = at.0.saturating_add(DELETION).unwrap_or(at.0).duration_since(now);
+        let left = at.0.saturating_add(DELETION_TIMEOUT).unwrap_or(at.0).duration_since(now);
         if left.is_negative() {
             plan.stayed.push(pod.clone());
         } else {
@@ -77,7 +77,7 @@ pub(super) fn plan(
     }
     let is_going = |pod: &Pod| {
         let evicted = disrupted.get(name(pod));
-        let soon = evicted.is_some_and(|at| at.0.saturating_add(DELETION).unwrap_or(at.0) > now);
+        let soon = evicted.is_some_and(|at| at.0.saturating_add(DELETION_TIMEOUT).unwrap_or(at.0) > now);
         // A pod that the pod garbage collector marked as failed still has the Ready condition.
         !pods::is_active(pod) || soon
     };
@@ -95,7 +95,8 @@ pub(super) fn plan(
             == [healthy, desired, expected, allowed]
             && before.disrupted_pods.clone().unwrap_or_default() == disrupted
             && before.observed_generation.unwrap_or_default() == generation
-            && conditions(&before).any(|c| c.type_ == ALLOWED && c.status == status && c.reason == reason);
+            && conditions(&before)
+                .any(|c| c.type_ == DISRUPTION_ALLOWED && c.status == status && c.reason == reason);
     if !is_same {
         let mut next = PodDisruptionBudgetStatus {
             conditions: before.conditions,
@@ -131,9 +132,9 @@ fn set_allowed(
     message: &str,
     now: Timestamp,
 ) {
-    let current = conditions(status).find(|c| c.type_ == ALLOWED && c.status == value);
+    let current = conditions(status).find(|c| c.type_ == DISRUPTION_ALLOWED && c.status == value);
     let condition = Condition {
-        type_: ALLOWED.into(),
+        type_: DISRUPTION_ALLOWED.into(),
         status: value.into(),
         reason: reason.into(),
         message: message.into(),
@@ -141,7 +142,7 @@ fn set_allowed(
         last_transition_time: current.map_or(whole_seconds(now), |c| c.last_transition_time.clone()),
     };
     let all = status.conditions.get_or_insert_default();
-    match all.iter_mut().find(|c| c.type_ == ALLOWED) {
+    match all.iter_mut().find(|c| c.type_ == DISRUPTION_ALLOWED) {
         Some(place) => *place = condition,
         None => all.push(condition),
     }
@@ -158,11 +159,11 @@ pub(super) fn stale_in(pod: &Pod, now: Timestamp) -> Option<SignedDuration> {
         return None;
     }
     let since = target.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-    Some((STALE - now.duration_since(since)).max(SignedDuration::ZERO))
+    Some((STALE_TIMEOUT - now.duration_since(since)).max(SignedDuration::ZERO))
 }
 
 /// The patch that sets the pod's DisruptionTarget condition to false.
-pub(super) fn stays(pod: &Pod, now: Time) -> tree::Value {
+pub(super) fn reset_target_patch(pod: &Pod, now: Time) -> tree::Value {
     tree::json!({"metadata": {"uid": uid(pod)}, "status": {"conditions": [{
         "type": super::TARGET, "status": "False", "reason": null, "message": null,
         "observedGeneration": pod.metadata.generation, "lastTransitionTime": now}]}})
@@ -190,7 +191,7 @@ mod tests {
     fn shares() {
         let check = |spec: Value, pods: i32, wanted: i32, expect: Option<(i32, i32)>| {
             let spec: PodDisruptionBudgetSpec = tree::from_value(spec.clone()).unwrap();
-            assert_eq!(amounts(&spec, pods, wanted).ok(), expect, "{spec:?}");
+            assert_eq!(expected_and_desired(&spec, pods, wanted).ok(), expect, "{spec:?}");
         };
         check(json!({"minAvailable": 3}), 2, 0, Some((2, 3)));
         check(json!({"minAvailable": "28%"}), 1, 10, Some((10, 3)));

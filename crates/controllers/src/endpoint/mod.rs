@@ -9,11 +9,11 @@ use api::core::v1::{Endpoints, Service};
 use api::meta::v1::DeleteOptions;
 use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::Context;
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::service_pods::{self, TriggerTimes};
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Result};
 
 /// Old leader elections keep their state in Endpoints that have no Service.
@@ -30,7 +30,7 @@ pub(crate) fn start(context: &Context) {
         pods: Pod::by_labels(&pods),
         endpoints: endpoints.store().clone(),
         queue: WorkQueue::new(),
-        written: Written::default(),
+        written: WriteTracker::default(),
         triggers: TriggerTimes::default(),
     });
     let config = &context.config.endpoints;
@@ -69,7 +69,7 @@ struct Controller {
     pods: ByLabels<Pod>,
     endpoints: Store<Endpoints>,
     queue: WorkQueue<Key>,
-    written: Written,
+    written: WriteTracker,
     triggers: TriggerTimes,
 }
 

@@ -7,8 +7,8 @@ use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
 use kinds::core::service::HEADLESS;
 
+use crate::cached_pod::Pod;
 use crate::context::name;
-use crate::observed::Pod;
 use crate::pods;
 use crate::service_pods::{self, LAST_CHANGE, annotate};
 use crate::subsets::Subsets;
@@ -77,7 +77,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Subsets {
     let publish = service_pods::publishes_not_ready(service);
     let ports = spec.ports.as_deref().unwrap_or_default();
     let mut subsets = Subsets::default();
-    for pod in pods.iter().filter(|pod| service_pods::has_place(pod, publish)) {
+    for pod in pods.iter().filter(|pod| service_pods::belongs_in_endpoints(pod, publish)) {
         let Some(ip) = address(service, pod) else { continue };
         let address = EndpointAddress {
             ip,

@@ -91,7 +91,7 @@ pub(super) struct Topology {
 }
 
 /// An event about a Service.
-pub(super) type Said = (EventType, &'static str, String);
+pub(super) type EventRecord = (EventType, &'static str, String);
 
 impl Topology {
     /// Updates the zones' shares from the nodes. Returns the Services whose endpoints are now overloaded.
@@ -121,9 +121,9 @@ impl Topology {
         service: &Service,
         family: &str,
         slices: &mut Slices,
-    ) -> Option<Said> {
+    ) -> Option<EventRecord> {
         const DISABLED: &str = "TopologyAwareHintsDisabled";
-        if asks_for_shares(service) {
+        if uses_auto_topology(service) {
             return match share_out(slices, self.shares.as_ref()) {
                 Ok(zones) => {
                     self.given.entry(key.clone()).or_default().insert(family.to_owned(), zones);
@@ -153,7 +153,7 @@ impl Topology {
 }
 
 /// Whether a Service asks for proportional allocation among the zones.
-pub(super) fn asks_for_shares(service: &Service) -> bool {
+pub(super) fn uses_auto_topology(service: &Service) -> bool {
     let annotations = service.metadata.annotations.as_ref();
     let get = |key: &str| annotations.and_then(|annotations| annotations.get(key));
     let value = get("service.kubernetes.io/topology-aware-hints");

@@ -12,19 +12,19 @@ use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
 use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue};
 
+use crate::cached_pod::Pod;
 use crate::context::Context;
 use crate::metrics::{Metric, text};
-use crate::observed::Pod;
 use crate::service_pods::{self, TriggerTimes};
 use crate::slices::{self, Changes};
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Metrics, Result};
 use hints::Topology;
 use plan::MANAGER;
 
 const BY_SERVICE: &str = "service";
 /// The minimum delay before reverting another client's change to a slice.
-const OTHERS: Duration = Duration::from_secs(1);
+const EXTERNAL_CHANGE_DELAY: Duration = Duration::from_secs(1);
 
 const SYNCS: Metric = Metric::counter("endpoint_slice_controller_syncs", "Number of EndpointSlice syncs.");
 const CHANGES: Metric =
@@ -46,7 +46,7 @@ const CHANGED: Metric = Metric::bounds(
 );
 const SLICES: Metric = Metric::gauge("endpoint_slice_controller_num_endpoint_slices", "Slices.");
 const ENDPOINTS: Metric = Metric::gauge("endpoint_slice_controller_endpoints_desired", "Endpoints.");
-const WANTED: Metric = Metric::gauge(
+const DESIRED_SLICES: Metric = Metric::gauge(
     "endpoint_slice_controller_desired_endpoint_slices",
     "Number of EndpointSlices that would exist with perfect packing.",
 );
@@ -72,13 +72,13 @@ pub(crate) fn start(context: &Context) {
         nodes: nodes.store().clone(),
         slices: all_slices.store().clone(),
         queue: WorkQueue::new(),
-        written: Written::default(),
+        written: WriteTracker::default(),
         triggers: TriggerTimes::default(),
         topology: Mutex::default(),
         max: config.max_endpoints_per_slice,
         metrics: context.metrics.clone(),
     });
-    let gauges = [&SLICES, &ENDPOINTS, &WANTED];
+    let gauges = [&SLICES, &ENDPOINTS, &DESIRED_SLICES];
     slices::show_sizes(&context.metrics, gauges, &controller.slices, MANAGER, controller.max);
     let all = services.store().clone();
     context.metrics.read(&BY_DISTRIBUTION, move || {
@@ -95,8 +95,8 @@ pub(crate) fn start(context: &Context) {
     service_pods::follow(&services, &pods, &controller.queue, batch);
     let this = controller.clone();
     all_slices.add_handler(move |event| {
-        for key in slices::concerned(event, &this.written, MANAGER) {
-            this.queue.add_after(key, batch.max(OTHERS));
+        for key in slices::affected(event, &this.written, MANAGER) {
+            this.queue.add_after(key, batch.max(EXTERNAL_CHANGE_DELAY));
         }
     });
     let looks = WorkQueue::new();
@@ -128,14 +128,14 @@ pub(crate) fn start(context: &Context) {
 
 /// The Services to sync after a node has changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Concerned {
+enum ResyncScope {
     /// A node's zone appears in many slices, and pods may have been waiting for their node.
     All,
     /// Services whose hints overload some endpoints.
     Overloaded,
 }
 
-fn concerned_by(event: &Event<Node>) -> Option<Concerned> {
+fn concerned_by(event: &Event<Node>) -> Option<ResyncScope> {
     let zone = |node: &Node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned();
     let ready = |node: &Node| {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -143,9 +143,9 @@ fn concerned_by(event: &Event<Node>) -> Option<Concerned> {
     };
     match event {
         Event::Updated { old, new } if zone(old) == zone(new) => {
-            (ready(old) != ready(new)).then_some(Concerned::Overloaded)
+            (ready(old) != ready(new)).then_some(ResyncScope::Overloaded)
         }
-        _ => Some(Concerned::All),
+        _ => Some(ResyncScope::All),
     }
 }
 
@@ -157,7 +157,7 @@ struct Controller {
     nodes: Store<Node>,
     slices: Store<EndpointSlice>,
     queue: WorkQueue<Key>,
-    written: Written,
+    written: WriteTracker,
     triggers: TriggerTimes,
     topology: Mutex<Topology>,
     max: usize,
@@ -169,9 +169,9 @@ impl Controller {
         self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn look_at_nodes(&self, concerned: &Concerned) {
+    fn look_at_nodes(&self, concerned: &ResyncScope) {
         let overloaded = self.topology().set_nodes(&self.nodes.list());
-        let keys = if *concerned == Concerned::All { self.services.keys() } else { overloaded };
+        let keys = if *concerned == ResyncScope::All { self.services.keys() } else { overloaded };
         keys.into_iter().for_each(|key| self.queue.add(key));
     }
 
@@ -182,7 +182,7 @@ impl Controller {
         let [added, _, removed] = slices::difference(existing, all);
         self.metrics.observe(&ADDED, &[], added as f64);
         self.metrics.observe(&REMOVED, &[], removed as f64);
-        let by_zones = hints::asks_for_shares(service);
+        let by_zones = hints::uses_auto_topology(service);
         let topology = if by_zones { "Auto" } else { "Disabled" };
         let distribution = service.spec.as_ref().and_then(|spec| spec.traffic_distribution.as_deref());
         let distribution = distribution.filter(|_| !by_zones).unwrap_or_default();

@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use kinds::core::service::HEADLESS;
 
 use super::hints::Slices;
+use crate::cached_pod::Pod;
 use crate::context::{name, uid};
-use crate::observed::Pod;
 use crate::service_pods::{self, LAST_CHANGE};
 use crate::slices::{Changes, EndpointKey, MANAGED_BY, Ports, SERVICE_NAME, endpoint_key, port_key, same};
 use crate::{owners, pods};
@@ -58,7 +58,7 @@ pub(super) fn plan(
     plan.delete = gone.cloned().collect();
     let placed: Vec<(&Arc<Pod>, Option<Arc<Node>>)> = pods
         .iter()
-        .filter(|pod| service_pods::has_place(pod, true))
+        .filter(|pod| service_pods::belongs_in_endpoints(pod, true))
         .map(|pod| (pod, node(pods::node_name(pod))))
         .collect();
     let unknown = |(_, node): &&(&Arc<Pod>, Option<Arc<Node>>)| {

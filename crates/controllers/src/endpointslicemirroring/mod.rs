@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::metrics::Metric;
 use crate::slices::{self, Changes};
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Metrics, Result};
 use plan::MANAGER;
 
@@ -49,7 +49,7 @@ const SYNC_TIME: Metric = Metric::histogram(
 const SLICES: Metric = Metric::gauge("endpoint_slice_mirroring_controller_num_endpoint_slices", "Slices.");
 const ENDPOINTS: Metric =
     Metric::gauge("endpoint_slice_mirroring_controller_endpoints_desired", "Endpoints.");
-const WANTED: Metric = Metric::gauge(
+const DESIRED_SLICES: Metric = Metric::gauge(
     "endpoint_slice_mirroring_controller_desired_endpoint_slices",
     "Number of EndpointSlices that would exist with perfect packing.",
 );
@@ -68,11 +68,11 @@ pub(crate) fn start(context: &Context) {
         services: services.store().clone(),
         endpoints: endpoints.store().clone(),
         slices: all_slices.store().clone(),
-        written: Written::default(),
+        written: WriteTracker::default(),
         max: config.mirroring_max_endpoints_per_subset,
         metrics: context.metrics.clone(),
     });
-    let gauges = [&SLICES, &ENDPOINTS, &WANTED];
+    let gauges = [&SLICES, &ENDPOINTS, &DESIRED_SLICES];
     slices::show_sizes(&context.metrics, gauges, &controller.slices, MANAGER, controller.max);
     let queue = WorkQueue::new();
     let into = queue.clone();
@@ -95,7 +95,7 @@ pub(crate) fn start(context: &Context) {
     let (into, this, batch) =
         (queue.clone(), controller.clone(), config.mirroring_endpointslice_updates_batch_period);
     all_slices.add_handler(move |event| {
-        for key in slices::concerned(event, &this.written, MANAGER) {
+        for key in slices::affected(event, &this.written, MANAGER) {
             into.add_after(key, batch);
         }
     });
@@ -121,7 +121,7 @@ struct Controller {
     services: Store<Service>,
     endpoints: Store<Endpoints>,
     slices: Store<EndpointSlice>,
-    written: Written,
+    written: WriteTracker,
     max: usize,
     metrics: Metrics,
 }

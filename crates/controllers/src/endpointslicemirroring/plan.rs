@@ -21,7 +21,7 @@ const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The maximum total bytes of labels and annotations, of which every slice has a copy.
-const MOST_COPIED: usize = 16 << 20;
+const MAX_COPIED_BYTES: usize = 16 << 20;
 
 /// What to write, and what could not be mirrored.
 #[derive(Debug, Default)]
@@ -41,13 +41,13 @@ pub(super) fn is_mirrored(endpoints: &Endpoints) -> bool {
 }
 
 /// Endpoints by their identity.
-type Wanted = BTreeMap<EndpointKey, Endpoint>;
+type DesiredEndpoints = BTreeMap<EndpointKey, Endpoint>;
 
 /// `existing` are this controller's slices of the object; of a subset at most `max` addresses are mirrored.
 pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: usize) -> Plan {
     let (subsets, skipped) = Subsets::read(endpoints.subsets.as_deref().unwrap_or_default()).pack();
     let mut plan = Plan { skipped, ..Plan::default() };
-    let mut wanted: BTreeMap<(&str, Ports), (Vec<EndpointPort>, Wanted)> = BTreeMap::new();
+    let mut wanted: BTreeMap<(&str, Ports), (Vec<EndpointPort>, DesiredEndpoints)> = BTreeMap::new();
     let most = most_slices(&endpoints.metadata);
     for subset in subsets {
         let ports: Vec<EndpointPort> = subset
@@ -81,7 +81,7 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>], max: 
                 continue;
             }
             mirrored += 1;
-            let group = wanted.entry(place).or_insert_with(|| (ports.clone(), Wanted::new()));
+            let group = wanted.entry(place).or_insert_with(|| (ports.clone(), DesiredEndpoints::new()));
             group.1.insert(endpoint_key(&endpoint), endpoint);
         }
     }
@@ -122,7 +122,7 @@ fn most_slices(meta: &ObjectMeta) -> usize {
     // Each entry has some overhead besides its text.
     let bytes: usize =
         all.filter(|(key, _)| *key != LAST_APPLIED).map(|(key, value)| key.len() + value.len() + 64).sum();
-    (MOST_COPIED / bytes.max(1)).max(2)
+    (MAX_COPIED_BYTES / bytes.max(1)).max(2)
 }
 
 /// The family of an address, and its endpoint.
@@ -160,7 +160,7 @@ fn mirror(endpoints: &Endpoints, family: &str, ports: Vec<EndpointPort>) -> Endp
     }
 }
 
-fn is_right(old: &EndpointSlice, new: &EndpointSlice, wanted: &Wanted) -> bool {
+fn is_right(old: &EndpointSlice, new: &EndpointSlice, wanted: &DesiredEndpoints) -> bool {
     let there = old.endpoints.as_deref().unwrap_or_default();
     let mut owners = old.metadata.owner_references.iter().flatten();
     let owner = new.metadata.owner_references.iter().flatten().next();

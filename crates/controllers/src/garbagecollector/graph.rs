@@ -10,14 +10,14 @@ use client::{Event, Gvr};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
 
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) const ORPHAN: &str = "orphan";
 
 /// The ownership data of an object, deserialized from its metadata.
 #[derive(Debug, Default, PartialEq, Deserialize)]
-#[serde(from = "Read")]
+#[serde(from = "PartialObject")]
 pub(super) struct Object {
     pub(super) uid: Arc<str>,
     pub(super) namespace: Box<str>,
@@ -43,7 +43,7 @@ struct Owner {
 
 /// `PartialObjectMetadata`, reduced to the fields that the graph needs.
 #[derive(Deserialize)]
-struct Read {
+struct PartialObject {
     metadata: Metadata,
 }
 
@@ -60,8 +60,8 @@ struct Metadata {
     finalizers: Option<Vec<Box<str>>>,
 }
 
-impl From<Read> for Object {
-    fn from(Read { metadata }: Read) -> Object {
+impl From<PartialObject> for Object {
+    fn from(PartialObject { metadata }: PartialObject) -> Object {
         let deleting = metadata.deletion_timestamp.is_some();
         let has = |finalizer: &str| metadata.finalizers.iter().flatten().any(|f| **f == *finalizer);
         Object {
@@ -85,7 +85,7 @@ impl From<&ObjectMeta> for Object {
             name: owner.name.as_str().into(),
             block_owner_deletion: owner.block_owner_deletion,
         };
-        Object::from(Read {
+        Object::from(PartialObject {
             metadata: Metadata {
                 uid: text(&meta.uid),
                 namespace: text(&meta.namespace),
@@ -148,7 +148,7 @@ impl client::Object for Object {
 impl Object {
     /// Whether a reference with this name, from this namespace, can refer to this object. References across
     /// namespaces are invalid.
-    pub(super) fn is_meant(&self, name: &str, namespace: &str) -> bool {
+    pub(super) fn matches_reference(&self, name: &str, namespace: &str) -> bool {
         *self.name == *name && (self.namespace.is_empty() || *self.namespace == *namespace)
     }
 
@@ -200,8 +200,8 @@ impl Graph {
     }
 
     /// An owner that exists but is not in the graph.
-    pub(super) fn unseen<'a>(&self, owners: &'a [(String, Standing)]) -> Option<&'a str> {
-        let mut solid = owners.iter().filter(|(_, standing)| *standing == Standing::Solid);
+    pub(super) fn unseen<'a>(&self, owners: &'a [(String, OwnerState)]) -> Option<&'a str> {
+        let mut solid = owners.iter().filter(|(_, standing)| *standing == OwnerState::Solid);
         solid.find(|(uid, _)| !self.nodes.contains_key(&**uid)).map(|(uid, _)| &**uid)
     }
 
@@ -248,7 +248,8 @@ impl Graph {
             }
             self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
             // If an owner is missing or being deleted, this object may have to be deleted too.
-            let stays = |o: &Node| !o.deleting_dependents && o.is_meant(&owner.name, &object.namespace);
+            let stays =
+                |o: &Node| !o.deleting_dependents && o.matches_reference(&owner.name, &object.namespace);
             let leaving = !self.nodes.get(&*owner.uid).is_some_and(stays);
             if leaving && !tasks.contains(&Task::Delete(uid.clone())) {
                 tasks.push(Task::Delete(uid.clone()));
@@ -278,7 +279,7 @@ impl Graph {
 
     /// Whether the deletion of the referenced owner was observed.
     pub(super) fn was_deleted(&self, owner: &OwnerReference, namespace: &str) -> bool {
-        self.gone.get(owner.uid.as_str()).is_some_and(|node| node.is_meant(&owner.name, namespace))
+        self.gone.get(owner.uid.as_str()).is_some_and(|node| node.matches_reference(&owner.name, namespace))
     }
 
     /// Removes an object that was deleted or is no longer watched.
@@ -318,7 +319,7 @@ impl Graph {
 
 /// The state of an owner, from the point of view of a dependent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum OwnerState {
     /// It exists and is not waiting for its dependents.
     Solid,
     /// It does not exist.
@@ -341,17 +342,17 @@ pub(super) enum Verdict {
 
 /// Decides what to do with an object. `meta` is the live object's, `owners` are its references with their
 /// states, and `dependents` come from the graph.
-pub(super) fn judge(meta: &ObjectMeta, owners: &[(String, Standing)], dependents: &[Node]) -> Verdict {
+pub(super) fn decide(meta: &ObjectMeta, owners: &[(String, OwnerState)], dependents: &[Node]) -> Verdict {
     let with =
-        |standing: Standing| owners.iter().filter(move |(_, s)| *s == standing).map(|(uid, _)| uid.clone());
-    if with(Standing::Solid).next().is_some() {
-        let gone: Vec<String> = with(Standing::Absent).chain(with(Standing::Waiting)).collect();
+        |standing: OwnerState| owners.iter().filter(move |(_, s)| *s == standing).map(|(uid, _)| uid.clone());
+    if with(OwnerState::Solid).next().is_some() {
+        let gone: Vec<String> = with(OwnerState::Absent).chain(with(OwnerState::Waiting)).collect();
         return if gone.is_empty() { Verdict::Keep } else { Verdict::Forget(gone) };
     }
     if owners.is_empty() {
         return Verdict::Keep;
     }
-    if with(Standing::Waiting).next().is_some() && !dependents.is_empty() {
+    if with(OwnerState::Waiting).next().is_some() && !dependents.is_empty() {
         let circle = dependents.iter().any(|node| node.deleting_dependents);
         return Verdict::Delete { policy: "Foreground", unblock: circle };
     }
@@ -426,14 +427,14 @@ mod tests {
     fn owners_that_were_not_seen() {
         let mut graph = Graph::default();
         graph.put(&Arc::new(Gvr::new("", "v1", "things")), &object(&meta("a", &[], None)));
-        let check = |owners: &[(&str, Standing)], expect: Option<&str>| {
+        let check = |owners: &[(&str, OwnerState)], expect: Option<&str>| {
             let owners: Vec<_> =
                 owners.iter().map(|(uid, standing)| ((*uid).to_owned(), *standing)).collect();
             assert_eq!(graph.unseen(&owners), expect);
         };
-        check(&[("a", Standing::Solid)], None);
-        check(&[("a", Standing::Solid), ("b", Standing::Solid)], Some("b"));
-        check(&[("a", Standing::Solid), ("b", Standing::Absent)], None);
+        check(&[("a", OwnerState::Solid)], None);
+        check(&[("a", OwnerState::Solid), ("b", OwnerState::Solid)], Some("b"));
+        check(&[("a", OwnerState::Solid), ("b", OwnerState::Absent)], None);
     }
 
     /// Cases from upstream's `TestConflictingData`.
@@ -503,10 +504,10 @@ mod tests {
 
     #[test]
     fn verdicts() {
-        use Standing::*;
+        use OwnerState::*;
         let gone = |policy| Verdict::Delete { policy, unblock: false };
         let check = |finalizer: Option<&str>,
-                     owners: &[(&str, Standing)],
+                     owners: &[(&str, OwnerState)],
                      dependents: &[Option<&str>],
                      expect: Verdict| {
             let owners: Vec<_> =
@@ -515,7 +516,7 @@ mod tests {
                 .iter()
                 .map(|f| Node { gvr: Arc::new(Gvr::new("", "v1", "x")), object: object(&meta("d", &[], *f)) })
                 .collect();
-            assert_eq!(judge(&meta("x", &[], finalizer), &owners, &dependents), expect);
+            assert_eq!(decide(&meta("x", &[], finalizer), &owners, &dependents), expect);
         };
         check(None, &[], &[], Verdict::Keep);
         check(None, &[("a", Solid)], &[], Verdict::Keep);

@@ -2,7 +2,7 @@
 //! maintains the ownership graph, and carries out background, foreground and orphaning deletion.
 
 mod graph;
-mod questions;
+mod owner_lookups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,31 +17,31 @@ use client::{
 use tokio::time::Instant;
 use tree::{Value, json};
 
+use crate::cached_pod::Pod;
 use crate::context::Context;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::{Error, Result};
-use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, Standing, Task, Verdict, judge};
-use questions::Questions;
+use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, OwnerState, Task, Verdict, decide};
+use owner_lookups::OwnerLookups;
 
 /// How often discovery runs to find new kinds.
-const DISCOVER: Duration = Duration::from_secs(30);
+const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// How long startup waits for informers to sync.
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before deleting a new dependent of a deleted owner. A controller that has not yet seen the
 /// owner's deletion recreates the dependent at once, and nothing else would slow that loop down.
-const REPRIEVE: Duration = Duration::from_millis(500);
+const NEW_DEPENDENT_DELAY: Duration = Duration::from_millis(500);
 /// The capacity of the cache of absent owners.
-const ABSENT: usize = 500;
+const ABSENT_CACHE_SIZE: usize = 500;
 
-const FAILED: Metric = Metric::counter(
+const DISCOVERY_ERRORS: Metric = Metric::counter(
     "garbagecollector_controller_resources_sync_error_total",
     "Number of failed resource discoveries.",
 );
 
 pub(crate) fn start(context: &Context) {
-    context.metrics.show(&FAILED);
+    context.metrics.show(&DISCOVERY_ERRORS);
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("garbage-collector-controller"),
@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context) {
         kinds: Mutex::default(),
         followed: Mutex::default(),
         absent: Mutex::default(),
-        questions: Questions::default(),
+        questions: OwnerLookups::default(),
     });
     // Reuse the shared pod informer: pods are the most numerous kind, and other controllers watch them
     // anyway.
@@ -79,7 +79,7 @@ pub(crate) fn start(context: &Context) {
             async move { this.sync(task).await }
         });
         loop {
-            tokio::time::sleep(DISCOVER).await;
+            tokio::time::sleep(DISCOVERY_PERIOD).await;
             controller.follow(&informers, &run).await;
         }
     });
@@ -94,18 +94,18 @@ struct Controller {
     kinds: Mutex<BTreeMap<(String, String), ApiResource>>,
     /// The resources that have an informer.
     followed: Mutex<BTreeSet<Gvr>>,
-    absent: Mutex<Absent>,
-    questions: Questions,
+    absent: Mutex<AbsentOwnerCache>,
+    questions: OwnerLookups,
 }
 
 /// An owner's resource, UID, namespace and name. A reference with the wrong kind must not affect the real
 /// owner's entry.
-type Place = (Gvr, String, String, String);
+type OwnerKey = (Gvr, String, String, String);
 
 /// A cache of owners that a lookup did not find. They cannot return, because UIDs are never reused.
 #[derive(Default)]
-struct Absent {
-    known: BTreeSet<Place>,
+struct AbsentOwnerCache {
+    known: BTreeSet<OwnerKey>,
 }
 
 /// Whether to watch a resource. Each is watched once, in the server's preferred version.
@@ -147,7 +147,7 @@ impl Controller {
                 Ok(found) => break found,
                 Err(error) => {
                     tracing::warn!(error = %error.chain(), "discovery failed");
-                    context.metrics.add(&FAILED, &[], 1);
+                    context.metrics.add(&DISCOVERY_ERRORS, &[], 1);
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             }
@@ -221,7 +221,9 @@ impl Controller {
         };
         drop(graph);
         match event {
-            Event::Added(_) => tasks.into_iter().for_each(|task| self.queue.add_after(task, REPRIEVE)),
+            Event::Added(_) => {
+                tasks.into_iter().for_each(|task| self.queue.add_after(task, NEW_DEPENDENT_DELAY))
+            }
             _ => self.queue_all(tasks),
         }
     }
@@ -269,7 +271,9 @@ impl Controller {
             }
             let waiting = blocking.into_iter().filter(|dependent| !dependent.deleting_dependents);
             // Dependents that existed when the deletion began are already queued.
-            waiting.for_each(|dependent| self.queue.add_after(Task::Delete(dependent.uid.clone()), REPRIEVE));
+            waiting.for_each(|dependent| {
+                self.queue.add_after(Task::Delete(dependent.uid.clone()), NEW_DEPENDENT_DELAY)
+            });
             return Ok(());
         }
         let usual = asked.elapsed();
@@ -282,7 +286,7 @@ impl Controller {
             }
         }
         let dependents = self.graph().dependents(uid);
-        match judge(&meta, &owners, &dependents) {
+        match decide(&meta, &owners, &dependents) {
             Verdict::Keep => self.have_been_seen(&owners),
             Verdict::Forget(gone) => {
                 self.set_owners(&node, &meta, |owner| (!gone.contains(&owner.uid)).then_some(owner)).await?;
@@ -314,7 +318,7 @@ impl Controller {
 
     /// Fails if an owner exists that no informer has shown. No event may report its deletion, so its
     /// dependent must be checked again.
-    fn have_been_seen(&self, owners: &[(String, Standing)]) -> Result<()> {
+    fn have_been_seen(&self, owners: &[(String, OwnerState)]) -> Result<()> {
         match self.graph().unseen(owners) {
             Some(owner) => Err(Error::Expected(format!("owner {owner} has not been seen yet"))),
             None => Ok(()),
@@ -329,7 +333,7 @@ impl Controller {
         node: &Node,
         owner: &OwnerReference,
         usual: Duration,
-    ) -> Result<Option<Standing>> {
+    ) -> Result<Option<OwnerState>> {
         let found = lock(&self.kinds).get(&(owner.api_version.clone(), owner.kind.clone())).cloned();
         let Some(resource) = found else { return self.unserved(node, owner) };
         let elsewhere = self
@@ -345,23 +349,23 @@ impl Controller {
             return Ok(None);
         }
         if let Some(known) = self.graph().get(&owner.uid)
-            && known.is_meant(&owner.name, &namespace)
+            && known.matches_reference(&owner.name, &namespace)
             && known.gvr.resource == resource.gvr.resource
             && !known.deleting_dependents
         {
             // If the owner is deleted later, its removal requeues this object.
-            return Ok(Some(Standing::Solid));
+            return Ok(Some(OwnerState::Solid));
         }
         let place = (resource.gvr.clone(), owner.uid.clone(), namespace.clone(), owner.name.clone());
         let _question = self.questions.open(&place, usual).await?;
         if lock(&self.absent).known.contains(&place) {
-            return Ok(Some(Standing::Absent));
+            return Ok(Some(OwnerState::Absent));
         }
         match self.client.dynamic(&resource.gvr).get_metadata(&namespace, &owner.name).await {
             Ok(object) if object.metadata.uid.as_deref() == Some(&owner.uid) => {
                 let waits = object.metadata.deletion_timestamp.is_some()
                     && object.metadata.finalizers.iter().flatten().any(|f| f == FOREGROUND);
-                Ok(Some(if waits { Standing::Waiting } else { Standing::Solid }))
+                Ok(Some(if waits { OwnerState::Waiting } else { OwnerState::Solid }))
             }
             Err(error) if !error.is_not_found() => {
                 Err(error).doing(|| format!("getting owner {} {}", owner.kind, owner.name))
@@ -369,20 +373,20 @@ impl Controller {
             Err(error) if !is_missing(&error, &owner.name) => self.unserved(node, owner),
             _ => {
                 let mut absent = lock(&self.absent);
-                if absent.known.len() >= ABSENT {
+                if absent.known.len() >= ABSENT_CACHE_SIZE {
                     absent.known.clear();
                 }
                 absent.known.insert(place.clone());
-                Ok(Some(Standing::Absent))
+                Ok(Some(OwnerState::Absent))
             }
         }
     }
 
     /// An owner whose kind is not served counts as gone only if its deletion was observed, as happens to
     /// custom resources before their CRD is removed.
-    fn unserved(&self, node: &Node, owner: &OwnerReference) -> Result<Option<Standing>> {
+    fn unserved(&self, node: &Node, owner: &OwnerReference) -> Result<Option<OwnerState>> {
         if self.graph().was_deleted(owner, &node.namespace) {
-            return Ok(Some(Standing::Absent));
+            return Ok(Some(OwnerState::Absent));
         }
         Err(Error::Expected(format!("kind {} of {} is not known", owner.kind, owner.api_version)))
     }

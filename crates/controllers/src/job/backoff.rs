@@ -5,12 +5,12 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 
 use super::facts;
-use crate::observed::{Container, Pod};
+use crate::cached_pod::{Container, Pod};
 use crate::pods;
 
 /// The delay after the first failure. Each further failure doubles it, up to the maximum.
-const SHORTEST: Duration = Duration::from_secs(10);
-const LONGEST: Duration = Duration::from_secs(10 * 60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
 
 /// The failures of a Job since a pod last succeeded. They are kept only in memory, so a restart resets the
 /// back-off.
@@ -35,7 +35,7 @@ impl Failures {
     pub(crate) fn wait(self, now: Timestamp) -> Duration {
         let (Some(last), 1..) = (self.last, self.count) else { return Duration::ZERO };
         let doubled = 2u32.saturating_pow(u32::try_from(self.count - 1).unwrap_or_default());
-        let delay = SHORTEST.saturating_mul(doubled).min(LONGEST);
+        let delay = INITIAL_BACKOFF.saturating_mul(doubled).min(MAX_BACKOFF);
         let due = SignedDuration::try_from(delay).unwrap_or_default() - now.duration_since(last);
         Duration::try_from(due).unwrap_or_default()
     }

@@ -12,10 +12,10 @@ use api::batch::v1::{JobCondition, JobStatus};
 use jiff::Timestamp;
 
 use super::facts::{has_failed, index, index_below, is_tracked, suspended, true_condition};
-use super::plan::{Change, Plan, Seen, condition};
-use super::pod_failure_policy::{Verdict, judge};
+use super::plan::{Change, Plan, SyncInput, condition};
+use super::pod_failure_policy::{Verdict, evaluate};
+use crate::cached_pod::Pod;
 use crate::context::{uid, unless_zero, whole_seconds};
-use crate::observed::Pod;
 use crate::pods;
 
 /// The maximum number of UIDs in a status, which keeps them below 20 KB.
@@ -23,7 +23,7 @@ const MAX_UNCOUNTED: usize = 500;
 
 /// The pod creations and deletions that were carried out.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct PodChanges {
     pub(crate) created: i32,
     pub(crate) deleted: i32,
     /// How many of the deleted pods were ready.
@@ -45,7 +45,7 @@ pub(crate) struct Count {
 }
 
 /// Computes the status after the pod creations and deletions, including newly finished pods.
-pub(crate) fn count(seen: &Seen<'_>, plan: &Plan, done: Done, now: Timestamp) -> Count {
+pub(crate) fn count(seen: &SyncInput<'_>, plan: &Plan, done: PodChanges, now: Timestamp) -> Count {
     let spec = seen.spec;
     let mut status = seen.status.clone();
     status.start_time = plan.start_time.map(whole_seconds);
@@ -143,7 +143,7 @@ impl Count {
 
     /// Records pods that have finished, or that the Job's end terminates. Returns false if some are left for
     /// the next sync.
-    fn take_in(&mut self, seen: &Seen<'_>, plan: &Plan) -> bool {
+    fn take_in(&mut self, seen: &SyncInput<'_>, plan: &Plan) -> bool {
         let spec = seen.spec;
         let mut pods: Vec<&Arc<Pod>> =
             seen.pods.iter().filter(|pod| self.tracked.contains(uid(&***pod))).collect();
@@ -182,7 +182,7 @@ impl Count {
             } else if (has_failed || fails)
                 && !known_failed.contains(uid)
                 && (by_index.is_none() || index.is_some())
-                && judge(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore
+                && evaluate(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore
             {
                 failed.push(uid.to_owned());
             }

@@ -3,7 +3,7 @@
 use api::batch::v1::{JobCondition, JobStatus};
 use api::meta::v1::ObjectMeta;
 
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
 use crate::pods;
 use crate::workloads::{Job, JobSpec};
 

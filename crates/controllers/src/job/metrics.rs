@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::indexes::Indexes;
 use super::plan::Change;
 use super::{Controller, facts, pod_failure_policy};
+use crate::cached_pod::Pod;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::workloads::{Job, JobSpec};
 use crate::{Error, Result, pods};
 
@@ -46,14 +46,14 @@ const STALE: Metric = Metric::counter(
 );
 
 /// The metric labels of a sync that found a Job to reconcile.
-pub(super) struct Looked {
+pub(super) struct SyncLabels {
     indexed: bool,
     action: &'static str,
 }
 
-impl Looked {
-    pub(super) fn at(spec: &JobSpec) -> Looked {
-        Looked { indexed: facts::indexed(spec).is_some(), action: "reconciling" }
+impl SyncLabels {
+    pub(super) fn at(spec: &JobSpec) -> SyncLabels {
+        SyncLabels { indexed: facts::indexed(spec).is_some(), action: "reconciling" }
     }
 
     pub(super) fn decided(&mut self, change: &Change) {
@@ -75,12 +75,12 @@ fn number(number: i32) -> usize {
 }
 
 impl Controller {
-    pub(super) fn count_sync(&self, begun: Instant, looked: Option<Looked>, done: &Result<()>) {
+    pub(super) fn count_sync(&self, begun: Instant, looked: Option<SyncLabels>, done: &Result<()>) {
         let metrics = &self.context.metrics;
         if let Err(Error::Behind(_)) = done {
             metrics.add(&STALE, &[("group", "batch"), ("resource", "jobs")], 1);
         }
-        if let Some(Looked { indexed, action }) = looked {
+        if let Some(SyncLabels { indexed, action }) = looked {
             let result = if done.is_ok() { "success" } else { "error" };
             let labels = [("action", action), ("completion_mode", mode(indexed)), ("result", result)];
             metrics.add(&SYNCS, &labels, 1);

@@ -8,11 +8,11 @@ mod count;
 mod facts;
 mod indexes;
 mod metrics;
-mod notes;
 mod orphans;
 mod plan;
 mod pod;
 mod pod_failure_policy;
+mod state;
 mod success_policy;
 mod surplus;
 mod sync;
@@ -23,12 +23,12 @@ use std::time::Duration;
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 use tokio::time::Instant;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, namespace, uid};
 use crate::expectations::Expectations;
-use crate::observed::Pod;
 use crate::owners;
 use crate::workloads::Job;
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 
 pub(crate) use facts::finished;
 
@@ -50,8 +50,8 @@ pub(crate) fn start(context: &Context) {
         queue: WorkQueue::with_delays(RETRY.0, RETRY.1),
         orphans: WorkQueue::with_delays(RETRY.0, RETRY.1),
         expectations: Expectations::of(pods.store()),
-        written: Written::default(),
-        notes: notes::Notes::default(),
+        written: WriteTracker::default(),
+        notes: state::JobStates::default(),
     });
     let this = controller.clone();
     jobs.add_handler(move |event| this.job_changed(event));
@@ -86,8 +86,8 @@ struct Controller {
     /// Pods that may have no Job left to remove their finalizer.
     orphans: WorkQueue<Key>,
     expectations: Expectations,
-    written: Written,
-    notes: notes::Notes,
+    written: WriteTracker,
+    notes: state::JobStates,
 }
 
 impl Controller {

@@ -5,8 +5,8 @@ use tree::{Value, json};
 
 use super::{Controller, facts, finished};
 use crate::Result;
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
+use crate::error::ErrorContext;
 use crate::owners;
 use crate::workloads::Job;
 

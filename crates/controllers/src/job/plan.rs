@@ -14,11 +14,11 @@ use super::facts::{
     true_condition,
 };
 use super::indexes::Indexes;
-use super::pod_failure_policy::{Verdict, judge};
+use super::pod_failure_policy::{Verdict, evaluate};
 use super::success_policy;
 use super::surplus::surplus;
+use crate::cached_pod::Pod;
 use crate::context::whole_seconds;
-use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::{Job, JobSpec};
 
@@ -27,7 +27,7 @@ pub(crate) const BURST: usize = 500;
 
 /// The observed state that a plan is computed from.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct SyncInput<'a> {
     pub(crate) job: &'a Job,
     /// The Job's, or an empty one.
     pub(crate) spec: &'a JobSpec,
@@ -55,13 +55,13 @@ pub(crate) enum Change {
     /// Delete these surplus pods without counting them.
     Delete(Vec<Arc<Pod>>),
     /// Create these pods.
-    Create(Vec<Missing>),
+    Create(Vec<NewPod>),
 }
 
 /// The parameters of a pod to create. The pod is built only when it is needed, because a template may be
 /// megabytes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Missing {
+pub(crate) struct NewPod {
     pub(crate) index: Option<i32>,
     /// The last failed pod of the same index.
     pub(crate) replaced: Option<Arc<Pod>>,
@@ -82,14 +82,14 @@ pub(crate) struct Plan {
     pub(super) terminating: i32,
     /// Pods, or indexes, that have succeeded.
     pub(super) succeeded: i32,
-    pub(super) indexes: Option<ByIndex>,
+    pub(super) indexes: Option<IndexState>,
     /// The condition that ends the Job, or the interim one before it.
     pub(super) end: Option<JobCondition>,
 }
 
 /// The additional state of an Indexed Job.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ByIndex {
+pub(crate) struct IndexState {
     pub(super) completions: i32,
     /// The completed indexes according to the status.
     pub(super) counted: Indexes,
@@ -118,10 +118,10 @@ fn count(number: usize) -> i32 {
 
 /// Plans one sync. The checks are in upstream's order: an earlier decision holds, then failure is checked,
 /// then success.
-pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
-    let Seen { spec, status, .. } = *seen;
+pub(crate) fn plan(seen: &SyncInput<'_>, now: Timestamp) -> Plan {
+    let SyncInput { spec, status, .. } = *seen;
     let active: Vec<Arc<Pod>> = seen.pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
-    let ended = Ended::of(seen);
+    let ended = FinishedPods::of(seen);
     let mut plan = Plan {
         change: Change::Unjudged,
         again: None,
@@ -141,7 +141,7 @@ pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
         plan.start_time = Some(whole_seconds(now).0);
     }
     let counted =
-        ended.failed.iter().filter(|pod| judge(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore);
+        ended.failed.iter().filter(|pod| evaluate(spec.pod_failure_policy.as_ref(), pod) != Verdict::Ignore);
     let failed = status.failed.unwrap_or_default().saturating_add(count(counted.count()) + ended.uncounted.1);
     plan.end = decided(seen.pods, spec, status, now);
     if plan.end.is_none() {
@@ -166,16 +166,16 @@ pub(crate) fn plan(seen: &Seen<'_>, now: Timestamp) -> Plan {
 }
 
 /// Finished pods that no status has recorded yet.
-struct Ended<'a> {
+struct FinishedPods<'a> {
     succeeded: Vec<&'a Pod>,
     failed: Vec<&'a Pod>,
     /// The numbers of succeeded and failed pods in `uncountedTerminatedPods`.
     uncounted: (i32, i32),
 }
 
-impl Ended<'_> {
-    fn of<'a>(seen: &Seen<'a>) -> Ended<'a> {
-        let Seen { spec, status, .. } = *seen;
+impl FinishedPods<'_> {
+    fn of<'a>(seen: &SyncInput<'a>) -> FinishedPods<'a> {
+        let SyncInput { spec, status, .. } = *seen;
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
         let (succeeded, failed) =
             (uncounted.succeeded.unwrap_or_default(), uncounted.failed.unwrap_or_default());
@@ -193,7 +193,7 @@ impl Ended<'_> {
             })
             .collect()
         };
-        Ended {
+        FinishedPods {
             succeeded: fresh(&succeeded, &|pod| pods::phase(pod) == "Succeeded"),
             failed: fresh(&failed, &|pod| has_failed(spec, pod)),
             uncounted: (count(succeeded.len()), count(failed.len())),
@@ -212,7 +212,7 @@ fn decided(pods: &[Arc<Pod>], spec: &JobSpec, status: &JobStatus, now: Timestamp
     }
     spec.pod_failure_policy.as_ref()?;
     let mut failed = pods.iter().filter(|pod| has_failed(spec, pod));
-    failed.find_map(|pod| match judge(spec.pod_failure_policy.as_ref(), pod) {
+    failed.find_map(|pod| match evaluate(spec.pod_failure_policy.as_ref(), pod) {
         Verdict::FailJob(message) => Some(condition("FailureTarget", "PodFailurePolicy", &message, now)),
         _ => None,
     })
@@ -259,8 +259,8 @@ fn restarts_exceed(pods: &[Arc<Pod>], spec: &JobSpec, limit: i32) -> bool {
     restarts >= limit.max(1)
 }
 
-fn by_index(seen: &Seen<'_>, completions: i32, active: &[Arc<Pod>]) -> ByIndex {
-    let Seen { spec, status, .. } = *seen;
+fn by_index(seen: &SyncInput<'_>, completions: i32, active: &[Arc<Pod>]) -> IndexState {
+    let SyncInput { spec, status, .. } = *seen;
     let tracked = || seen.pods.iter().filter(|pod| is_tracked(pod));
     let read = |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), completions);
     let counted = read(&status.completed_indexes);
@@ -268,11 +268,11 @@ fn by_index(seen: &Seen<'_>, completions: i32, active: &[Arc<Pod>]) -> ByIndex {
     let succeeded: Indexes = succeeded.filter_map(|pod| index_below(pod, completions)).collect();
     let succeeded = counted.union(&succeeded);
     let Some(limit) = spec.backoff_limit_per_index else {
-        return ByIndex { completions, counted, succeeded, ..ByIndex::default() };
+        return IndexState { completions, counted, succeeded, ..IndexState::default() };
     };
     let gone = |pod: &&Arc<Pod>| {
         has_failed(spec, pod)
-            && match judge(spec.pod_failure_policy.as_ref(), pod) {
+            && match evaluate(spec.pod_failure_policy.as_ref(), pod) {
                 Verdict::FailIndex => true,
                 Verdict::Ignore => false,
                 _ => facts::earlier_failures(pod).0 >= limit,
@@ -299,11 +299,11 @@ fn by_index(seen: &Seen<'_>, completions: i32, active: &[Arc<Pod>]) -> ByIndex {
             last_failed.insert(index, pod.clone());
         }
     }
-    ByIndex { completions, counted, succeeded, failed: Some(failed), last_failed }
+    IndexState { completions, counted, succeeded, failed: Some(failed), last_failed }
 }
 
 /// Whether too many indexes have failed, or all are done, or enough have succeeded.
-fn ended_indexes(spec: &JobSpec, indexes: &ByIndex, now: Timestamp) -> Option<JobCondition> {
+fn ended_indexes(spec: &JobSpec, indexes: &IndexState, now: Timestamp) -> Option<JobCondition> {
     let failed = indexes.failed.as_ref().map_or(0, Indexes::total);
     if spec.max_failed_indexes.is_some_and(|limit| failed > limit) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
@@ -317,7 +317,7 @@ fn ended_indexes(spec: &JobSpec, indexes: &ByIndex, now: Timestamp) -> Option<Jo
 }
 
 /// Plans the pods of a Job that has not finished.
-fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp) -> Change {
+fn change(seen: &SyncInput<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp) -> Change {
     let spec = seen.spec;
     if suspended(spec) {
         return match active {
@@ -349,7 +349,7 @@ fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp)
         return Change::Right;
     }
     let Some(indexes) = &plan.indexes else {
-        return Change::Create(vec![Missing::default(); missing]);
+        return Change::Create(vec![NewPod::default(); missing]);
     };
     let mut taken = indexes.succeeded.union(&active.iter().filter_map(|pod| index(&pod.metadata)).collect());
     if replaces_only_failed(spec) {
@@ -364,7 +364,7 @@ fn change(seen: &Seen<'_>, active: &[Arc<Pod>], plan: &mut Plan, now: Timestamp)
         let last = indexes.last_failed.get(&index);
         let left = last.map_or(Duration::ZERO, |last| backoff::wait_of_index(last, now));
         if left.is_zero() {
-            made.push(Missing { index: Some(index), replaced: last.cloned() });
+            made.push(NewPod { index: Some(index), replaced: last.cloned() });
         } else {
             wait = sooner(wait, left);
         }

@@ -7,14 +7,14 @@ use api::meta::v1::ObjectMeta;
 use apimachinery::names::BASE_MAX;
 
 use super::facts::{self, FAILURES, FINALIZER, IGNORED_FAILURES, INDEX};
-use super::pod_failure_policy::{Verdict, judge};
+use super::pod_failure_policy::{Verdict, evaluate};
+use crate::cached_pod::Pod;
 use crate::context::name;
-use crate::observed::Pod;
 use crate::owners;
 use crate::workloads::Job;
 
 /// The environment variable that holds the completion index.
-const VARIABLE: &str = "JOB_COMPLETION_INDEX";
+const INDEX_ENV_VAR: &str = "JOB_COMPLETION_INDEX";
 
 /// A pod from the template. `index` is the completion index that it is for; `replaced` the pod of that index
 /// that failed last, where an index has a limit of its own.
@@ -61,11 +61,11 @@ fn give_index(pod: &mut v1::Pod, job: &str, index: i32) {
     spec.hostname = Some(format!("{job}-{index}"));
     for container in containers(spec) {
         let env = container.env.get_or_insert_default();
-        if env.iter().all(|variable| variable.name != VARIABLE) {
+        if env.iter().all(|variable| variable.name != INDEX_ENV_VAR) {
             let field =
                 ObjectFieldSelector { field_path: format!("metadata.labels['{INDEX}']"), api_version: None };
             let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
-            env.push(EnvVar { name: VARIABLE.into(), value: None, value_from: Some(source) });
+            env.push(EnvVar { name: INDEX_ENV_VAR.into(), value: None, value_from: Some(source) });
         }
     }
 }
@@ -87,7 +87,7 @@ fn count_failures(annotations: &mut BTreeMap<String, String>, job: &Job, replace
     let (mut counted, mut ignored) = (0i32, 0i32);
     if let Some(replaced) = replaced {
         (counted, ignored) = facts::earlier_failures(replaced);
-        match judge(policy, replaced) {
+        match evaluate(policy, replaced) {
             Verdict::Ignore => ignored = ignored.saturating_add(1),
             _ => counted = counted.saturating_add(1),
         }
@@ -110,7 +110,7 @@ mod tests {
     fn job(spec: Value) -> Job {
         let mut job = json!({"metadata": {"name": "j", "namespace": "n", "uid": "u"},
             "spec": {"template": {"metadata": {"labels": {"a": "b"}, "finalizers": ["x/y"]}, "spec": {
-                "initContainers": [{"name": "i", "env": [{"name": VARIABLE, "value": "mine"}]}],
+                "initContainers": [{"name": "i", "env": [{"name": INDEX_ENV_VAR, "value": "mine"}]}],
                 "containers": [{"name": "c"}]}}}});
         job["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         tree::from_value(job).unwrap()
@@ -131,11 +131,14 @@ mod tests {
         assert_eq!(third["metadata"]["annotations"], json!({INDEX: "3"}));
         assert_eq!(third["metadata"]["labels"], json!({"a": "b", INDEX: "3"}));
         assert_eq!(third["spec"]["hostname"], "j-3");
-        assert_eq!(third["spec"]["initContainers"][0]["env"], json!([{"name": VARIABLE, "value": "mine"}]));
+        assert_eq!(
+            third["spec"]["initContainers"][0]["env"],
+            json!([{"name": INDEX_ENV_VAR, "value": "mine"}])
+        );
         let path = "metadata.labels['batch.kubernetes.io/job-completion-index']";
         assert_eq!(
             third["spec"]["containers"][0]["env"],
-            json!([{"name": VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": path}}}])
+            json!([{"name": INDEX_ENV_VAR, "valueFrom": {"fieldRef": {"fieldPath": path}}}])
         );
     }
 

@@ -2,8 +2,8 @@
 
 use api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule};
 
+use crate::cached_pod::{Container, Pod};
 use crate::context::{name, namespace};
-use crate::observed::{Container, Pod};
 
 /// The action of the first rule that matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(crate) enum Verdict {
 }
 
 /// Evaluates the rules in order.
-pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+pub(crate) fn evaluate(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
     let rules = policy.iter().flat_map(|policy| policy.rules.iter().enumerate());
     for (place, rule) in rules {
         let Some(what) = matches(rule, pod) else { continue };
@@ -86,7 +86,7 @@ mod tests {
         let pod = tree::from_value(json!({"metadata": {"namespace": "n", "name": "p"},
             "status": status}))
         .unwrap();
-        assert_eq!(judge(Some(&policy), &pod), expect, "{rules}");
+        assert_eq!(evaluate(Some(&policy), &pod), expect, "{rules}");
     }
 
     /// `name=code`, or `name` for one that runs.

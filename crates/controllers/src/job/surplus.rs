@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::facts;
-use crate::observed::Pod;
+use crate::cached_pod::Pod;
 use crate::pods;
 use crate::workloads::JobSpec;
 

@@ -9,14 +9,14 @@ use api::meta::v1::DeleteOptions;
 use client::{EventType, Key, key_of};
 use futures::future::join_all;
 
-use super::count::{self, Done};
-use super::metrics::Looked;
+use super::count::{self, PodChanges};
+use super::metrics::SyncLabels;
 use super::orphans::without_finalizer;
-use super::plan::{self, Change, Missing, Seen};
+use super::plan::{self, Change, NewPod, SyncInput};
 use super::{Controller, facts};
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::owners::Owner;
 use crate::slow_start::slow_start;
 use crate::workloads::Job;
@@ -24,7 +24,7 @@ use crate::{Error, Result, owners, pods};
 
 impl Controller {
     /// Sets `looked` to the sync's metric labels if there was a Job to reconcile.
-    pub(super) async fn sync(&self, key: Key, looked: &mut Option<Looked>) -> Result<()> {
+    pub(super) async fn sync(&self, key: Key, looked: &mut Option<SyncLabels>) -> Result<()> {
         let Some(job) = self.written.current(&self.jobs, &key)? else {
             self.forget(&key);
             return Ok(());
@@ -42,7 +42,7 @@ impl Controller {
             self.recorder.event(&*job, EventType::Warning, "UnknownCompletionMode", message);
             return Ok(());
         }
-        let looked = looked.insert(Looked::at(spec));
+        let looked = looked.insert(SyncLabels::at(spec));
         // Read both before listing the pods, so that a pod observed in between is not created or counted
         // twice.
         let settled = self.expectations.satisfied(&key);
@@ -51,9 +51,9 @@ impl Controller {
         let candidates = owners::candidates(&*job, &selector, &self.pods);
         let finalizer = Some(facts::FINALIZER);
         let matches = |pod: &Pod| selector.matches_map(pod.metadata.labels.as_deref());
-        let pods = owners::claim_those(&self.client, &*job, matches, candidates, finalizer).await?;
+        let pods = owners::claim_matching(&self.client, &*job, matches, candidates, finalizer).await?;
         let status = job.status.clone().unwrap_or_default();
-        let seen = Seen {
+        let seen = SyncInput {
             job: &job,
             spec,
             status: &status,
@@ -108,9 +108,9 @@ impl Controller {
         Ok(true)
     }
 
-    async fn change(&self, key: &Key, job: &Job, change: &Change) -> (Done, Option<Error>) {
+    async fn change(&self, key: &Key, job: &Job, change: &Change) -> (PodChanges, Option<Error>) {
         match change {
-            Change::Unjudged | Change::Right => (Done::default(), None),
+            Change::Unjudged | Change::Right => (PodChanges::default(), None),
             Change::Create(pods) => self.create(key, job, pods.clone()).await,
             Change::Stop(pods) => self.delete(key, job, pods, false).await,
             Change::Delete(pods) => {
@@ -120,21 +120,21 @@ impl Controller {
         }
     }
 
-    async fn create(&self, key: &Key, job: &Job, pods: Vec<Missing>) -> (Done, Option<Error>) {
+    async fn create(&self, key: &Key, job: &Job, pods: Vec<NewPod>) -> (PodChanges, Option<Error>) {
         let template = &match job.spec.as_ref().map(|spec| spec.template.typed()).transpose() {
             Ok(template) => template.unwrap_or_default(),
-            Err(error) => return (Done::default(), Some(error)),
+            Err(error) => return (PodChanges::default(), Some(error)),
         };
         let wanted = pods.len();
         self.expectations.expect_creations(key, wanted);
-        let create = |Missing { index, replaced }| async move {
+        let create = |NewPod { index, replaced }| async move {
             self.client
                 .create_brief(&super::pod::pod(job, template.clone(), index, replaced.as_deref()))
                 .await
         };
         let answers = slow_start(pods, create).await;
         (answers.len()..wanted).for_each(|_| self.expectations.creation_seen(key));
-        let (mut done, mut failure, mut failed) = (Done::default(), None, 0);
+        let (mut done, mut failure, mut failed) = (PodChanges::default(), None, 0);
         for answer in answers {
             match answer {
                 Ok(made) => {
@@ -165,9 +165,9 @@ impl Controller {
         job: &Job,
         chosen: &[Arc<Pod>],
         uncounted: bool,
-    ) -> (Done, Option<Error>) {
+    ) -> (PodChanges, Option<Error>) {
         let answers = join_all(chosen.iter().map(|pod| self.delete_one(pod, uncounted))).await;
-        let (mut done, mut failure) = (Done::default(), None);
+        let (mut done, mut failure) = (PodChanges::default(), None);
         for (pod, answer) in chosen.iter().zip(answers) {
             if answer.is_err() {
                 self.expectations.deletion_seen(key, &key_of(&**pod));

@@ -10,18 +10,18 @@ use std::time::Duration;
 use api::core::v1::Namespace;
 use client::{ApiResource, Client, Event, Gvr, Key, ListParams, Store, WorkQueue, background, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Result, pods};
 use conditions::Findings;
 
 /// This controller's finalizer in `spec.finalizers`.
-const OURS: &str = "kubernetes";
+const KUBERNETES_FINALIZER: &str = "kubernetes";
 /// The maximum retry delay for a namespace.
-const LATEST: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The estimated seconds until content that waits for a finalizer is gone.
-const FINALIZERS: u64 = 15;
+const FINALIZER_ESTIMATE_SECONDS: u64 = 15;
 
 pub(crate) fn start(context: &Context) {
     let namespaces = context.informers.get::<Namespace>();
@@ -31,7 +31,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         namespaces: namespaces.store().clone(),
         pods: all_pods.store().clone(),
-        queue: WorkQueue::with_delays(Duration::from_millis(5), LATEST),
+        queue: WorkQueue::with_delays(Duration::from_millis(5), MAX_RETRY_DELAY),
     });
     let this = controller.clone();
     namespaces.add_handler(move |event| {
@@ -69,7 +69,7 @@ struct Controller {
 
 /// The remaining objects of one resource.
 #[derive(Default)]
-struct Left {
+struct RemainingContent {
     number: usize,
     finalizers: Vec<String>,
     seconds: u64,
@@ -168,7 +168,7 @@ impl Controller {
     ) -> u64 {
         let left = self.try_empty(found, resource).await.unwrap_or_else(|error| {
             findings.content_errors.push(error);
-            Left::default()
+            RemainingContent::default()
         });
         if left.number > 0 {
             findings.remaining.insert(resource.gvr.clone(), left.number);
@@ -186,7 +186,7 @@ impl Controller {
         left.seconds
     }
 
-    async fn try_empty(&self, found: &Namespace, resource: &ApiResource) -> Result<Left, String> {
+    async fn try_empty(&self, found: &Namespace, resource: &ApiResource) -> Result<RemainingContent, String> {
         let space = name(found);
         let dynamic = self.client.dynamic(&resource.gvr);
         let grace = if resource.gvr.group.is_empty() && resource.gvr.resource == "pods" {
@@ -205,11 +205,11 @@ impl Controller {
             }
         }
         if !resource.can("list") {
-            return Ok(Left::default());
+            return Ok(RemainingContent::default());
         }
         let mut items = match dynamic.list_metadata(space, &all).await {
             Ok(list) => list.items,
-            Err(error) if absent(&error) => return Ok(Left::default()),
+            Err(error) if absent(&error) => return Ok(RemainingContent::default()),
             Err(error) => return Err(error.chain()),
         };
         if !deleted && !items.is_empty() {
@@ -229,9 +229,9 @@ impl Controller {
             _ if grace > 0 => grace,
             // No finalizer holds it, so it should be gone.
             _ if finalizers.is_empty() => 0,
-            _ => FINALIZERS,
+            _ => FINALIZER_ESTIMATE_SECONDS,
         };
-        Ok(Left { number: items.len(), seconds, finalizers })
+        Ok(RemainingContent { number: items.len(), seconds, finalizers })
     }
 
     /// The longest grace period of the pods, unless it has passed.
@@ -249,7 +249,7 @@ impl Controller {
 
     async fn finalize(&self, key: &Key, mut found: Namespace) -> Result<()> {
         if let Some(finalizers) = found.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
-            finalizers.retain(|finalizer| finalizer != OURS);
+            finalizers.retain(|finalizer| finalizer != KUBERNETES_FINALIZER);
         }
         match self.client.update_subresource(&found, "finalize").await {
             Err(error) if !error.is_not_found() => Err(error).doing(|| format!("finalizing namespace {key}")),
@@ -260,7 +260,7 @@ impl Controller {
 
 /// The delay until a terminating namespace is synced again. A period of zero means no period.
 fn pause(period: Duration) -> Duration {
-    if period.is_zero() { LATEST } else { period.min(LATEST) }
+    if period.is_zero() { MAX_RETRY_DELAY } else { period.min(MAX_RETRY_DELAY) }
 }
 
 #[cfg(test)]
@@ -269,6 +269,9 @@ mod tests {
 
     #[test]
     fn pauses() {
-        assert_eq!([Duration::ZERO, LATEST / 2, LATEST * 2].map(pause), [LATEST, LATEST / 2, LATEST]);
+        assert_eq!(
+            [Duration::ZERO, MAX_RETRY_DELAY / 2, MAX_RETRY_DELAY * 2].map(pause),
+            [MAX_RETRY_DELAY, MAX_RETRY_DELAY / 2, MAX_RETRY_DELAY]
+        );
     }
 }

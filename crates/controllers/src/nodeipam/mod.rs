@@ -11,10 +11,10 @@ use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, k
 use tree::json;
 
 use crate::context::{Context, name, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
 use crate::{Error, Metrics, Result};
-use pool::Figures;
+use pool::PoolStats;
 pub(crate) use pool::Pools;
 
 /// One worker, because each allocation must be recorded before the next.
@@ -24,11 +24,11 @@ const ALLOCATIONS: Metric =
     Metric::counter("node_ipam_controller_cidrset_cidrs_allocations_total", "Number of CIDR allocations.");
 const RELEASES: Metric =
     Metric::counter("node_ipam_controller_cidrset_cidrs_releases_total", "Number of CIDR releases.");
-const MOST: Metric =
+const MAX_CIDRS: Metric =
     Metric::gauge("node_ipam_controller_cirdset_max_cidrs", "Maximum number of CIDRs that can be allocated.");
 const USAGE: Metric =
     Metric::gauge("node_ipam_controller_cidrset_usage_cidrs", "Fraction of CIDRs that are allocated.");
-const TRIES: Metric = Metric::histogram(
+const ALLOCATION_TRIES: Metric = Metric::histogram(
     "node_ipam_controller_cidrset_allocation_tries_per_request",
     "Number of allocated CIDRs skipped per allocation request.",
     (1.0, 5.0, 5),
@@ -63,17 +63,17 @@ pub(crate) fn start(context: &Context) {
     });
     let running = [("manager", "kube-controller-manager"), ("name", "nodeipam")];
     context.metrics.set(&RUNNING, &running, 1.0);
-    type Figure = fn(&Figures) -> f64;
-    let figures: [(&'static Metric, Figure); 4] = [
+    type StatReader = fn(&PoolStats) -> f64;
+    let figures: [(&'static Metric, StatReader); 4] = [
         (&ALLOCATIONS, |of| of.allocations as f64),
         (&RELEASES, |of| of.releases as f64),
-        (&MOST, |of| of.parts as f64),
+        (&MAX_CIDRS, |of| of.parts as f64),
         (&USAGE, |of| of.taken as f64 / of.parts as f64),
     ];
     for (metric, figure) in figures {
         let this = controller.clone();
         context.metrics.read(metric, move || {
-            let all = this.state().pools.figures();
+            let all = this.state().pools.stats();
             all.iter().map(|of| (text(&[("clusterCIDR", &of.range)]), figure(of))).collect()
         });
     }
@@ -152,9 +152,9 @@ impl Controller {
                 None => {
                     let chosen = state.pools.take();
                     if let Some(chosen) = &chosen {
-                        for of in state.pools.figures() {
+                        for of in state.pools.stats() {
                             let labels = [("clusterCIDR", &*of.range)];
-                            self.metrics.observe(&TRIES, &labels, of.tries as f64);
+                            self.metrics.observe(&ALLOCATION_TRIES, &labels, of.tries as f64);
                         }
                         state.given.insert(key.name.clone(), chosen.clone());
                     }

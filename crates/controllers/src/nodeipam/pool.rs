@@ -21,12 +21,12 @@ struct Pool {
     taken: BTreeSet<u64>,
     /// Where the next search starts, so that a released subnet is not reused at once.
     next: u64,
-    figures: Figures,
+    figures: PoolStats,
 }
 
 /// The metrics of one pool.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct PoolStats {
     pub(super) range: String,
     /// The total and the allocated number of subnets.
     pub(super) parts: u64,
@@ -56,9 +56,9 @@ impl Pools {
     }
 
     /// The metrics of each pool.
-    pub(super) fn figures(&self) -> Vec<Figures> {
+    pub(super) fn stats(&self) -> Vec<PoolStats> {
         let of =
-            |pool: &Pool| Figures { parts: pool.parts(), taken: pool.taken.len(), ..pool.figures.clone() };
+            |pool: &Pool| PoolStats { parts: pool.parts(), taken: pool.taken.len(), ..pool.figures.clone() };
         self.pools.iter().map(of).collect()
     }
 
@@ -101,7 +101,7 @@ impl Pool {
         }
         let host = width - prefix;
         let base = if host == 128 { 0 } else { number >> host << host };
-        let figures = Figures { range: range.to_owned(), ..Figures::default() };
+        let figures = PoolStats { range: range.to_owned(), ..PoolStats::default() };
         Ok(Pool { base, width, prefix, part, taken: BTreeSet::new(), next: 0, figures })
     }
 

@@ -15,19 +15,19 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
 use tree::json;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::pods::BY_NODE;
 use crate::{Result, pods};
-use plan::{Execute, Health, Zone};
+use plan::{Health, NoExecuteAction, Zone};
 use rate::ZoneState;
 
 const WORKERS: usize = 8;
 const LEASES: &str = "kube-node-lease";
 /// The number of attempts to write a node's taints on conflicts.
-const TRIES: u32 = 5;
+const MAX_WRITE_ATTEMPTS: u32 = 5;
 
 const ZONE_HEALTH: Metric =
     Metric::gauge("node_collector_zone_health", "Percentage of ready nodes per zone.");
@@ -68,7 +68,9 @@ pub(crate) fn start(context: &Context) {
     nodes.add_handler(move |event| {
         let node = &**event.object();
         // Heartbeats arrive every few seconds, and most need no sync.
-        if plan::taints(node, true, Execute::Leave, &of.now()).is_some() || !plan::labels(node).is_empty() {
+        if plan::taints(node, true, NoExecuteAction::Leave, &of.now()).is_some()
+            || !plan::labels(node).is_empty()
+        {
             into.add(key_of(node));
         }
     });
@@ -151,7 +153,7 @@ impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(node) = self.nodes.get_key(&key) else { return Ok(()) };
         let now = self.context.now();
-        if let Some(taints) = plan::taints(&node, true, Execute::Leave, &now) {
+        if let Some(taints) = plan::taints(&node, true, NoExecuteAction::Leave, &now) {
             self.write_taints(&node, taints).await?;
         }
         let labels = plan::labels(&node);
@@ -200,8 +202,11 @@ impl Controller {
             self.state().health.values_mut().for_each(|health| health.at = now);
         }
         for node in &seen {
-            let execute =
-                if self.state().all_lost { Execute::Remove } else { Execute::Follow { may_add: false } };
+            let execute = if self.state().all_lost {
+                NoExecuteAction::Remove
+            } else {
+                NoExecuteAction::Follow { may_add: false }
+            };
             self.taint(node, execute).await;
         }
         self.context.metrics.took(&PASS_TIME, &[], begun);
@@ -224,7 +229,7 @@ impl Controller {
             };
             match taken {
                 Ok(()) => {
-                    self.taint(&node, Execute::Follow { may_add: true }).await;
+                    self.taint(&node, NoExecuteAction::Follow { may_add: true }).await;
                     self.context.metrics.add(&EVICTIONS, &[("zone", &zone)], 1);
                 }
                 Err(later) => {
@@ -238,9 +243,9 @@ impl Controller {
     }
 
     /// Updates the NoExecute taints, retrying on the latest state if the node has changed.
-    async fn taint(&self, node: &Node, execute: Execute) {
+    async fn taint(&self, node: &Node, execute: NoExecuteAction) {
         let mut node = node.clone();
-        for _ in 0..TRIES {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
             let Some(taints) = plan::taints(&node, false, execute, &self.context.now()) else { return };
             let error = match self.write_taints(&node, taints).await {
                 Ok(()) => return,
@@ -305,7 +310,7 @@ impl Controller {
         let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
         let was_ready = plan::ready(node) == Some("True");
         let mut node = node.clone();
-        if plan::is_silent(&health, grace, now)
+        if plan::is_unresponsive(&health, grace, now)
             && let Some(status) = plan::unknown(&node, &self.context.now())
             && !self.has_renewed_unseen(name(&node)).await?
         {

@@ -83,7 +83,7 @@ pub(super) fn renewed(lease: &Lease) -> Option<Timestamp> {
 }
 
 /// Whether the last heartbeat is older than the grace period.
-pub(super) fn is_silent(health: &Health, grace: SignedDuration, now: Timestamp) -> bool {
+pub(super) fn is_unresponsive(health: &Health, grace: SignedDuration, now: Timestamp) -> bool {
     now.duration_since(health.at) > grace
 }
 
@@ -121,7 +121,7 @@ pub(super) fn unknown(node: &Node, now: &Time) -> Option<NodeStatus> {
 
 /// Which NoExecute taints a pass may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Execute {
+pub(super) enum NoExecuteAction {
     /// Leave them as they are.
     Leave,
     /// Remove them. The node is healthy, or so many are unhealthy that a network problem is more likely.
@@ -134,7 +134,12 @@ pub(super) enum Execute {
 }
 
 /// The desired taints, leaving unrelated ones untouched. `None` if they are up to date.
-pub(super) fn taints(node: &Node, schedule: bool, execute: Execute, now: &Time) -> Option<Vec<Taint>> {
+pub(super) fn taints(
+    node: &Node,
+    schedule: bool,
+    execute: NoExecuteAction,
+    now: &Time,
+) -> Option<Vec<Taint>> {
     let current = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let mut wanted = current.clone();
     if schedule {
@@ -160,9 +165,11 @@ pub(super) fn taints(node: &Node, schedule: bool, execute: Execute, now: &Time) 
         _ => None,
     };
     match (execute, says) {
-        (Execute::Leave, _) => {}
-        (Execute::Remove, _) | (Execute::Follow { .. }, None) => wanted.retain(|taint| !is_lost(taint)),
-        (Execute::Follow { may_add }, Some(key)) => {
+        (NoExecuteAction::Leave, _) => {}
+        (NoExecuteAction::Remove, _) | (NoExecuteAction::Follow { .. }, None) => {
+            wanted.retain(|taint| !is_lost(taint))
+        }
+        (NoExecuteAction::Follow { may_add }, Some(key)) => {
             if may_add || wanted.iter().any(is_lost) {
                 wanted.retain(|taint| !is_lost(taint) || taint.key == key);
                 add(&mut wanted, key, "NoExecute", now);
@@ -261,8 +268,8 @@ mod tests {
         let first = observe(None, &node("True", 5, json!({})), None, at(100));
         assert_eq!(first.at, at(100));
         let same = observe(Some(&first), &node("True", 5, json!({})), None, at(140));
-        assert!(!is_silent(&same, grace, at(140)));
-        assert!(is_silent(&same, grace, at(141)));
+        assert!(!is_unresponsive(&same, grace, at(140)));
+        assert!(is_unresponsive(&same, grace, at(141)));
         let leased = observe(Some(&same), &node("True", 5, json!({})), Some(at(130)), at(141));
         assert_eq!(leased.at, at(141));
         let older = observe(Some(&leased), &node("True", 5, json!({})), Some(at(129)), at(150));
@@ -302,7 +309,7 @@ mod tests {
     /// Cases from upstream's `TestTaintsNodeByCondition`.
     #[test]
     fn taints_follow_conditions() {
-        let check = |node: &Node, execute: Execute, expect: Option<&[&str]>| {
+        let check = |node: &Node, execute: NoExecuteAction, expect: Option<&[&str]>| {
             let got = taints(node, true, execute, &time(9));
             let got = got.map(|taints| {
                 let short = |key: &str| key.trim_start_matches("node.kubernetes.io/").to_owned();
@@ -311,7 +318,7 @@ mod tests {
             let expect = expect.map(|list| list.iter().map(ToString::to_string).collect::<Vec<_>>());
             assert_eq!(got, expect);
         };
-        let follow = Execute::Follow { may_add: true };
+        let follow = NoExecuteAction::Follow { may_add: true };
         let tainted = |key: &str, effect: &str| json!({"taints": [{"key": key, "effect": effect}]});
         check(&node("True", 1, json!({})), follow, None);
         check(&node("False", 1, json!({})), follow, Some(&["not-ready:NoSchedule", "not-ready:NoExecute"]));
@@ -322,24 +329,24 @@ mod tests {
         );
         check(
             &node("False", 1, json!({})),
-            Execute::Follow { may_add: false },
+            NoExecuteAction::Follow { may_add: false },
             Some(&["not-ready:NoSchedule"]),
         );
         // One NoExecute taint is swapped for the other at once, without rate limiting.
         check(
             &node("Unknown", 1, tainted(NOT_READY, "NoExecute")),
-            Execute::Follow { may_add: false },
+            NoExecuteAction::Follow { may_add: false },
             Some(&["unreachable:NoSchedule", "unreachable:NoExecute"]),
         );
         check(&node("True", 1, tainted(UNREACHABLE, "NoExecute")), follow, Some(&[]));
         check(
             &node("Unknown", 1, tainted(UNREACHABLE, "NoExecute")),
-            Execute::Remove,
+            NoExecuteAction::Remove,
             Some(&["unreachable:NoSchedule"]),
         );
         check(&node("True", 1, tainted("mine", "NoSchedule")), follow, None);
         check(&node("True", 1, json!({"unschedulable": true})), follow, Some(&["unschedulable:NoSchedule"]));
-        check(&node("True", 1, tainted(UNSCHEDULABLE, "NoSchedule")), Execute::Leave, Some(&[]));
+        check(&node("True", 1, tainted(UNSCHEDULABLE, "NoSchedule")), NoExecuteAction::Leave, Some(&[]));
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(super) struct History {
 
 /// A number of replicas within all limits.
 #[derive(Debug, PartialEq)]
-pub(super) struct Limited {
+pub(super) struct LimitedReplicas {
     pub(super) replicas: i32,
     /// The reason and message of the AbleToScale condition, which is true.
     pub(super) able: Reason,
@@ -84,13 +84,18 @@ impl History {
     }
 
     /// Records a recommendation and applies the limits to it.
-    pub(super) fn limit(&mut self, limits: &Limits<'_>, current: i32, wanted: i32) -> Limited {
+    pub(super) fn limit(&mut self, limits: &Limits<'_>, current: i32, wanted: i32) -> LimitedReplicas {
         let (stable, why) = self.stabilize(limits, current, wanted);
         let (replicas, limit) = match &limits.spec.behavior {
             None => plain(limits, current, stable),
             Some(_) => self.by_rules(limits, current, stable),
         };
-        Limited { replicas, able: if stable == wanted { READY } else { why }, cut: replicas != stable, limit }
+        LimitedReplicas {
+            replicas,
+            able: if stable == wanted { READY } else { why },
+            cut: replicas != stable,
+            limit,
+        }
     }
 
     fn stabilize(&mut self, limits: &Limits<'_>, current: i32, wanted: i32) -> (i32, Reason) {

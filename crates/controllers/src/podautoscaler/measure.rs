@@ -24,7 +24,7 @@ const WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
 /// The value of a metric.
 #[derive(Debug)]
-pub(super) enum Measured {
+pub(super) enum Measurement {
     /// For each pod.
     Pods(Samples),
     /// In thousandths, for the target as a whole.
@@ -33,7 +33,7 @@ pub(super) enum Measured {
 
 #[derive(Deserialize)]
 struct PodMetrics {
-    metadata: Named,
+    metadata: ObjectName,
     timestamp: Time,
     #[serde(default)]
     window: String,
@@ -42,7 +42,7 @@ struct PodMetrics {
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct ObjectName {
     #[serde(default)]
     name: String,
 }
@@ -58,7 +58,7 @@ struct ContainerMetrics {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct CustomValue {
-    described_object: Named,
+    described_object: ObjectName,
     timestamp: Time,
     #[serde(alias = "window")]
     window_seconds: Option<i64>,
@@ -93,7 +93,7 @@ pub(super) async fn measure(
     spec: &MetricSpec,
     namespace: &str,
     selector: &Selector,
-) -> Result<Measured, String> {
+) -> Result<Measurement, String> {
     if let Some(resource) = &spec.resource {
         return of_resource(client, &resource.name, "", namespace, selector).await;
     }
@@ -111,13 +111,13 @@ pub(super) async fn measure(
                 false => Ok(values),
             })
             .map_err(|error| format!("unable to get metric {metric}: {error}"))?;
-        return Ok(Measured::Pods(values.into_iter().map(CustomValue::sample).collect()));
+        return Ok(Measurement::Pods(values.into_iter().map(CustomValue::sample).collect()));
     }
     if let Some(object) = &spec.object {
         let (metric, about) = (&object.metric.name, &object.described_object);
         let of_metric = parse(object.metric.selector.as_ref())?;
         let value = of_object(client, scales, about, namespace, metric, of_metric).await;
-        return value.map(Measured::Value).map_err(|error| {
+        return value.map(Measurement::Value).map_err(|error| {
             format!("unable to get metric {metric}: {error} on {} {namespace}/{}", about.kind, about.name)
         });
     }
@@ -129,7 +129,7 @@ pub(super) async fn measure(
     let why = match answer {
         Ok(list) if !list.items.is_empty() => {
             let values = list.items.iter().map(|item| item.value.milli_value());
-            return Ok(Measured::Value(values.fold(0i64, i64::saturating_add)));
+            return Ok(Measurement::Value(values.fold(0i64, i64::saturating_add)));
         }
         Ok(_) => "no metrics returned from external metrics API".to_owned(),
         Err(error) => format!("unable to fetch metrics from external metrics API: {}", error.chain()),
@@ -151,14 +151,14 @@ async fn of_resource(
     container: &str,
     namespace: &str,
     selector: &Selector,
-) -> Result<Measured, String> {
+) -> Result<Measurement, String> {
     let path = ["apis", "metrics.k8s.io", "v1beta1", "namespaces", namespace, "pods"];
     let answer =
         client.get_under::<List<PodMetrics>>(&path, &[("labelSelector", &selector.to_string())]).await;
     let why = match answer {
         Ok(list) if !list.items.is_empty() => {
             let samples = list.items.into_iter().filter_map(|pod| pod.sample(resource, container));
-            return Ok(Measured::Pods(samples.collect()));
+            return Ok(Measurement::Pods(samples.collect()));
         }
         Ok(_) => "no metrics returned from resource metrics API".to_owned(),
         Err(error) => format!("unable to fetch metrics from resource metrics API: {}", error.chain()),

@@ -9,11 +9,11 @@ use super::proposal::{Failure, Proposal};
 use crate::context::{Context, name, namespace};
 use crate::metrics::Metric;
 
-const LOOKS: Metric = Metric::counter(
+const RECONCILIATIONS: Metric = Metric::counter(
     "horizontal_pod_autoscaler_controller_reconciliations_total",
     "Number of autoscaler reconciliations.",
 );
-const LOOK_TIME: Metric = Metric::histogram(
+const RECONCILIATION_TIME: Metric = Metric::histogram(
     "horizontal_pod_autoscaler_controller_reconciliation_duration_seconds",
     "Duration of an autoscaler reconciliation.",
     (0.001, 2.0, 15),
@@ -31,7 +31,7 @@ const AUTOSCALERS: Metric = Metric::gauge(
     "horizontal_pod_autoscaler_controller_num_horizontal_pod_autoscalers",
     "Number of HorizontalPodAutoscalers.",
 );
-const WANTED: Metric = Metric::gauge(
+const DESIRED_REPLICAS: Metric = Metric::gauge(
     "horizontal_pod_autoscaler_controller_desired_replicas",
     "Desired replica count of an autoscaler.",
 );
@@ -71,10 +71,14 @@ impl Controller {
             None => "internal",
         };
         let labels = [("action", action), ("error", error)];
-        metrics.add(&LOOKS, &labels, 1);
-        metrics.took(&LOOK_TIME, &labels, begun);
+        metrics.add(&RECONCILIATIONS, &labels, 1);
+        metrics.took(&RECONCILIATION_TIME, &labels, begun);
         if let Some(wanted) = wanted {
-            metrics.set(&WANTED, &[("hpa_name", name(hpa)), ("namespace", namespace(hpa))], wanted.into());
+            metrics.set(
+                &DESIRED_REPLICAS,
+                &[("hpa_name", name(hpa)), ("namespace", namespace(hpa))],
+                wanted.into(),
+            );
         }
     }
 
@@ -98,6 +102,8 @@ impl Controller {
 
     /// Removes the series of a deleted autoscaler.
     pub(super) fn forget(&self, key: &Key) {
-        self.context.metrics.forget(&WANTED, &[("hpa_name", &key.name), ("namespace", &key.namespace)]);
+        self.context
+            .metrics
+            .forget(&DESIRED_REPLICAS, &[("hpa_name", &key.name), ("namespace", &key.namespace)]);
     }
 }

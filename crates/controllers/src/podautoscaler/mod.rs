@@ -24,16 +24,16 @@ use client::{ApiResource, ByLabels, Client, Event, EventType, Key, Recorder, Sto
 use jiff::SignedDuration;
 use tokio::time::Instant;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
-use crate::observed::Pod;
 use crate::scales::{ScaleError, Scales};
 use limits::{History, Limits};
-use plan::{ABLE, ACTIVE, Goal, Status, Way};
+use plan::{ABLE_TO_SCALE, Goal, SCALING_ACTIVE, SizingMode, Status};
 use replicas::{Target, Tolerances};
 
 /// The number of attempts to write a scale on conflicts, and the delay between them.
-const TRIES: u32 = 5;
-const BETWEEN: Duration = Duration::from_millis(10);
+const MAX_WRITE_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The `--horizontal-pod-autoscaler-*` flags. `default` has upstream's values.
 #[derive(Clone, Debug)]
@@ -115,12 +115,12 @@ struct Controller {
     autoscalers: Store<HorizontalPodAutoscaler>,
     pods: ByLabels<Pod>,
     scales: Scales,
-    known: Mutex<BTreeMap<Key, Known>>,
+    known: Mutex<BTreeMap<Key, AutoscalerState>>,
 }
 
 /// The in-memory state of an autoscaler.
 #[derive(Default)]
-struct Known {
+struct AutoscalerState {
     uid: String,
     history: History,
     /// The selector of its target's pods.
@@ -128,13 +128,13 @@ struct Known {
 }
 
 /// Why nothing was scaled. The text appears in both the condition and an event.
-type Failed = String;
+type FailureMessage = String;
 
 /// Why there are no pods to measure: a condition's reason, an event's reason, and a message.
-type Refusal = (&'static str, &'static str, String);
+type SelectorError = (&'static str, &'static str, String);
 
 impl Controller {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Key, AutoscalerState>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -147,18 +147,18 @@ impl Controller {
         let mut all = self.known();
         let known = all.entry(key.clone()).or_default();
         if known.uid != uid(hpa) {
-            *known = Known { uid: uid(hpa).to_owned(), ..Known::default() };
+            *known = AutoscalerState { uid: uid(hpa).to_owned(), ..AutoscalerState::default() };
         }
     }
 
-    async fn reconcile(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), Failed> {
+    async fn reconcile(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), FailureMessage> {
         self.recognize(key, hpa);
         let (spec, begun) = (&hpa.spec, Instant::now());
         let mut status = Status::new(hpa.status.as_ref(), self.context.now());
         let outcome = match self.target(key, hpa).await {
             Ok((resource, scale)) => {
                 let message = "the HPA controller was able to get the target's current scale";
-                status.set(ABLE, true, "SucceededGetScale", message);
+                status.set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
                 self.follow(key, hpa, &resource, scale, &mut status).await
             }
             Err(error) => {
@@ -166,7 +166,7 @@ impl Controller {
                 self.warn(hpa, "FailedGetScale", &error);
                 let message =
                     format!("the HPA controller was unable to get the target's current scale: {error}");
-                status.set(ABLE, false, "FailedGetScale", message);
+                status.set(ABLE_TO_SCALE, false, "FailedGetScale", message);
                 let about = &spec.scale_target_ref;
                 Err(format!("failed to query scale subresource for {}/{}: {error}", about.kind, about.name))
             }
@@ -198,7 +198,7 @@ impl Controller {
         resource: &ApiResource,
         scale: Scale,
         status: &mut Status,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), FailureMessage> {
         let spec = &hpa.spec;
         let config = &self.context.config.autoscaler;
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or_default();
@@ -206,15 +206,15 @@ impl Controller {
         self.known().entry(key.clone()).or_default().history.begin(current, now);
         let goal = Goal::new(spec, &status.status, config.scale_to_zero);
         let (mut metrics, mut warning) = (Vec::new(), Ok(()));
-        let (replicas, reason) = match goal.way(current) {
-            Way::Off => {
+        let (replicas, reason) = match goal.sizing_mode(current) {
+            SizingMode::Off => {
                 let message = "scaling is disabled since the replica count of the target is zero";
-                status.set(ACTIVE, false, "ScalingDisabled", message);
+                status.set(SCALING_ACTIVE, false, "ScalingDisabled", message);
                 status.forget_zero(&goal);
                 (current, String::new())
             }
-            Way::Set(replicas, reason) => (replicas, reason.to_owned()),
-            Way::Measure => {
+            SizingMode::Set(replicas, reason) => (replicas, reason.to_owned()),
+            SizingMode::Measure => {
                 let (wanted, found) = self.measure(key, hpa, &scale, current, status).await;
                 metrics = found;
                 match wanted {
@@ -245,12 +245,12 @@ impl Controller {
             let message = format!("New size: {replicas}; reason: {reason}; error: {error}");
             self.warn(hpa, "FailedRescale", message);
             let message = format!("the HPA controller was unable to update the target scale: {error}");
-            status.set(ABLE, false, "FailedUpdateScale", message);
+            status.set(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
             status.sizes(current, None, metrics, false);
             return Err(format!("failed to rescale {}: {error}", spec.scale_target_ref.name));
         }
         let message = format!("the HPA controller was able to update the target scale to {replicas}");
-        status.set(ABLE, true, "SucceededRescale", message);
+        status.set(ABLE_TO_SCALE, true, "SucceededRescale", message);
         let message = format!("New size: {replicas}; reason: {reason}");
         self.recorder.event(hpa, EventType::Normal, "SuccessfulRescale", message);
         self.known().entry(key.clone()).or_default().history.scaled(spec, current, replicas, now);
@@ -268,7 +268,7 @@ impl Controller {
         scale: &Scale,
         current: i32,
         status: &mut Status,
-    ) -> (Result<(i32, String, Option<String>), Failed>, Vec<MetricStatus>) {
+    ) -> (Result<(i32, String, Option<String>), FailureMessage>, Vec<MetricStatus>) {
         let there = scale.status.as_ref();
         let text = there.and_then(|status| status.selector.as_deref()).unwrap_or_default();
         let (selector, pods) = match self.select(key, text) {
@@ -279,7 +279,7 @@ impl Controller {
                     "SelectorRequired" => "the HPA target's scale is missing a selector".into(),
                     _ => message.clone(),
                 };
-                status.set(ACTIVE, false, reason, shown);
+                status.set(SCALING_ACTIVE, false, reason, shown);
                 return (Err(message), Vec::new());
             }
         };
@@ -316,17 +316,17 @@ impl Controller {
         let Some((replicas, metric)) = combined.wanted else {
             if let Some(failure) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
                 let message = format!("the HPA was unable to compute the replica count: {}", failure.why);
-                status.set(ACTIVE, false, failure.reason, message);
+                status.set(SCALING_ACTIVE, false, failure.reason, message);
             }
             return (Err(combined.error.unwrap_or_else(|| "no metrics are specified".into())), metrics);
         };
         let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
-        status.set(ACTIVE, true, "ValidMetricFound", message);
+        status.set(SCALING_ACTIVE, true, "ValidMetricFound", message);
         (Ok((replicas, metric, combined.error)), metrics)
     }
 
     /// The target's pods, provided that no other autoscaler selects them.
-    fn select(&self, key: &Key, text: &str) -> Result<(Selector, Vec<Arc<Pod>>), Refusal> {
+    fn select(&self, key: &Key, text: &str) -> Result<(Selector, Vec<Arc<Pod>>), SelectorError> {
         if text.is_empty() {
             return Err(("InvalidSelector", "SelectorRequired", "selector is required".into()));
         }
@@ -338,7 +338,7 @@ impl Controller {
         let pods = self.pods.matching(&key.namespace, &selector);
         let mut known = self.known();
         known.entry(key.clone()).or_default().selector = Some(selector.clone());
-        let selects = |known: &Known| {
+        let selects = |known: &AutoscalerState| {
             let selector = known.selector.as_ref();
             selector.is_some_and(|s| pods.iter().any(|pod| s.matches_map(pod.metadata.labels.as_deref())))
         };
@@ -383,16 +383,16 @@ impl Controller {
             scale.spec.get_or_insert_default().replicas = Some(replicas);
             tries += 1;
             match self.scales.update(resource, &key.namespace, target, &scale).await {
-                Err(error) if error.is_conflict() && tries < TRIES => {
+                Err(error) if error.is_conflict() && tries < MAX_WRITE_ATTEMPTS => {
                     scale = self.scales.get(resource, &key.namespace, target).await?;
-                    tokio::time::sleep(BETWEEN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 answer => return answer,
             }
         }
     }
 
-    async fn write(&self, hpa: &HorizontalPodAutoscaler, status: Status) -> Result<(), Failed> {
+    async fn write(&self, hpa: &HorizontalPodAutoscaler, status: Status) -> Result<(), FailureMessage> {
         if hpa.status.clone().unwrap_or_default() == status.status {
             return Ok(());
         }

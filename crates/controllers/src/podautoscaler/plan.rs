@@ -9,9 +9,9 @@ use api::meta::v1::Time;
 use super::limits::{History, Limits};
 use crate::context::unless_zero;
 
-pub(super) const ABLE: &str = "AbleToScale";
-pub(super) const ACTIVE: &str = "ScalingActive";
-const LIMITED: &str = "ScalingLimited";
+pub(super) const ABLE_TO_SCALE: &str = "AbleToScale";
+pub(super) const SCALING_ACTIVE: &str = "ScalingActive";
+const SCALING_LIMITED: &str = "ScalingLimited";
 /// The autoscaler itself scaled the target to zero, so it may scale it up again (KEP-2021).
 const TO_ZERO: &str = "ScaledToZero";
 
@@ -99,7 +99,7 @@ pub(super) struct Goal {
 
 /// How the desired size is determined.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Way {
+pub(super) enum SizingMode {
     /// By the metrics.
     Measure,
     /// The current size is out of bounds, and is set to this one.
@@ -115,7 +115,7 @@ pub(super) struct Decision {
     pub(super) reason: String,
 }
 
-const BELOW: &str = "Current number of replicas below Spec.MinReplicas";
+const BELOW_MIN_REPLICAS: &str = "Current number of replicas below Spec.MinReplicas";
 
 impl Goal {
     pub(super) fn new(
@@ -134,15 +134,15 @@ impl Goal {
         }
     }
 
-    pub(super) fn way(&self, current: i32) -> Way {
+    pub(super) fn sizing_mode(&self, current: i32) -> SizingMode {
         match current {
-            0 if self.was_to_zero && (self.min != 0 || self.has_outside) => Way::Measure,
-            0 => Way::Off,
+            0 if self.was_to_zero && (self.min != 0 || self.has_outside) => SizingMode::Measure,
+            0 => SizingMode::Off,
             _ if current > self.max => {
-                Way::Set(self.max, "Current number of replicas above Spec.MaxReplicas")
+                SizingMode::Set(self.max, "Current number of replicas above Spec.MaxReplicas")
             }
-            _ if current < self.min => Way::Set(self.min, BELOW),
-            _ => Way::Measure,
+            _ if current < self.min => SizingMode::Set(self.min, BELOW_MIN_REPLICAS),
+            _ => SizingMode::Measure,
         }
     }
 
@@ -161,13 +161,13 @@ impl Goal {
             std::cmp::Ordering::Equal => String::new(),
         };
         let limited = history.limit(limits, current, wanted);
-        status.set(ABLE, true, limited.able.0, limited.able.1);
-        status.set(LIMITED, limited.cut, limited.limit.0, limited.limit.1);
+        status.set(ABLE_TO_SCALE, true, limited.able.0, limited.able.1);
+        status.set(SCALING_LIMITED, limited.cut, limited.limit.0, limited.limit.1);
         let mut replicas = limited.replicas;
         if current == 0 && self.was_to_zero && replicas < self.min {
             replicas = self.min;
             if reason.is_empty() {
-                reason = BELOW.into();
+                reason = BELOW_MIN_REPLICAS.into();
             }
         }
         Decision { replicas, reason }

@@ -8,7 +8,7 @@ use api::autoscaling::v2::{
 use api::resource::Quantity as Text;
 use apimachinery::quantity::{Format, Quantity};
 
-use super::measure::Measured;
+use super::measure::Measurement;
 use super::replicas::Target;
 use crate::context::selector_text;
 
@@ -33,7 +33,7 @@ pub(super) struct Failure {
 
 /// The combined proposal of all metrics.
 #[derive(Debug, PartialEq)]
-pub(super) struct Combined {
+pub(super) struct CombinedProposal {
     /// The highest proposal and its metric. `None` if too many metrics failed to rely on the rest.
     pub(super) wanted: Option<(i32, String)>,
     /// The first failure, with the number of failed metrics.
@@ -43,7 +43,7 @@ pub(super) struct Combined {
 /// Evaluates a metric, or passes on the error from reading it.
 pub(super) fn propose(
     spec: &MetricSpec,
-    measured: Result<Measured, String>,
+    measured: Result<Measurement, String>,
     target: &Target<'_>,
 ) -> Result<Proposal, Failure> {
     let fail = |reason, why: String, error: String| Failure { reason, why, error };
@@ -124,7 +124,7 @@ fn resource(
     name: &str,
     container: &str,
     aim: &MetricTarget,
-    measured: Result<Measured, String>,
+    measured: Result<Measurement, String>,
     target: &Target<'_>,
 ) -> Result<(i32, String, MetricValueStatus), String> {
     let format = if name == "memory" { Format::BinarySI } else { Format::DecimalSI };
@@ -140,8 +140,8 @@ fn resource(
         return Err(format!("invalid resource metric source: {what}"));
     };
     let found = measured.and_then(|measured| match measured {
-        Measured::Pods(samples) => target.for_utilization(&samples, name, container, share),
-        Measured::Value(_) => Err("expected a per-pod metric, got a single value".into()),
+        Measurement::Pods(samples) => target.for_utilization(&samples, name, container, share),
+        Measurement::Value(_) => Err("expected a per-pod metric, got a single value".into()),
     });
     let (replicas, (share, average)) =
         found.map_err(|why| format!("failed to get {name} utilization: {why}"))?;
@@ -155,28 +155,28 @@ fn resource(
 }
 
 fn average(
-    measured: Result<Measured, String>,
+    measured: Result<Measurement, String>,
     resource: &str,
     aim: i64,
     target: &Target<'_>,
 ) -> Result<(i32, i64), String> {
     match measured? {
-        Measured::Pods(samples) => target.for_average(&samples, resource, aim),
-        Measured::Value(_) => Err("expected a per-pod metric, got a single value".into()),
+        Measurement::Pods(samples) => target.for_average(&samples, resource, aim),
+        Measurement::Value(_) => Err("expected a per-pod metric, got a single value".into()),
     }
 }
 
 /// Evaluates a single value, either for the whole target or averaged per pod.
 fn single(
     aim: &MetricTarget,
-    measured: Result<Measured, String>,
+    measured: Result<Measurement, String>,
     target: &Target<'_>,
 ) -> Result<(i32, MetricValueStatus), String> {
-    let Measured::Value(value) = measured? else {
+    let Measurement::Value(value) = measured? else {
         return Err("expected a single value, got a per-pod metric".into());
     };
     if let Some(part) = &aim.average_value {
-        let (replicas, part) = target.for_part(value, amount(Some(part)));
+        let (replicas, part) = target.for_value_per_pod(value, amount(Some(part)));
         return Ok((replicas, averaging(part)));
     }
     let replicas = target.for_value(value, amount(aim.value.as_ref()))?;
@@ -194,7 +194,7 @@ fn amount(text: Option<&Text>) -> i64 {
 }
 
 /// The highest proposal wins. While any metric is unknown, the others may only scale up from `current`.
-pub(super) fn combine(outcomes: &[Result<Proposal, Failure>], current: i32) -> Combined {
+pub(super) fn combine(outcomes: &[Result<Proposal, Failure>], current: i32) -> CombinedProposal {
     let mut best: Option<&Proposal> = None;
     for proposal in outcomes.iter().flatten() {
         if best.is_none_or(|best| best.replicas == 0 || proposal.replicas > best.replicas) {
@@ -207,7 +207,7 @@ pub(super) fn combine(outcomes: &[Result<Proposal, Failure>], current: i32) -> C
         format!("invalid metrics ({bad} invalid out of {all}), first error is: {}", first.error)
     });
     let wanted = best.filter(|best| failures.is_empty() || best.replicas >= current);
-    Combined { wanted: wanted.map(|best| (best.replicas, best.metric.clone())), error }
+    CombinedProposal { wanted: wanted.map(|best| (best.replicas, best.metric.clone())), error }
 }
 
 #[cfg(test)]

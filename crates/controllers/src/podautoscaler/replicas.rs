@@ -7,8 +7,8 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use kinds::pod::resources::{is_pod_level, is_sidecar, parsed, requests};
 
+use crate::cached_pod::Pod;
 use crate::context::name;
-use crate::observed::Pod;
 use crate::pods;
 
 /// The usage of one pod.
@@ -214,7 +214,7 @@ impl Target<'_> {
     }
 
     /// For a single value with a target per pod. Returns the replicas and the current value per pod.
-    pub(super) fn for_part(&self, value: i64, target: i64) -> (i32, i64) {
+    pub(super) fn for_value_per_pod(&self, value: i64, target: i64) -> (i32, i64) {
         let ratio = value as f64 / (target as f64 * f64::from(self.there));
         let replicas = match self.tolerances.cover(ratio) {
             true => self.there,

@@ -10,20 +10,20 @@ use api::meta::v1::DeleteOptions;
 use client::{Client, Store, with_grace, with_uid};
 use tokio::time::Instant;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, uid};
 use crate::disruption::{self, Disruption};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::{Result, pods};
 
 const PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
 
-const DELETED: Metric =
+const FORCE_DELETIONS: Metric =
     Metric::counter("pod_gc_collector_force_delete_pods_total", "Number of attempts to force-delete a pod.");
-const FAILED: Metric = Metric::counter(
+const FORCE_DELETION_ERRORS: Metric = Metric::counter(
     "pod_gc_collector_force_delete_pod_errors_total",
     "Number of errors when force-deleting pods.",
 );
@@ -82,9 +82,9 @@ impl Controller {
             let plan = plan(&all, &self.nodes.list(), &gone, self.context.config.terminated_pod_gc_threshold);
             for (pod, reason) in plan {
                 let labels = [("namespace", namespace(&*pod)), ("reason", reason.word())];
-                self.context.metrics.add(&DELETED, &labels, 1);
+                self.context.metrics.add(&FORCE_DELETIONS, &labels, 1);
                 if let Err(error) = self.remove(&pod, &reason).await {
-                    self.context.metrics.add(&FAILED, &labels, 1);
+                    self.context.metrics.add(&FORCE_DELETION_ERRORS, &labels, 1);
                     tracing::warn!(pod = name(&*pod), error = %error.chain(), "failed to garbage-collect the pod");
                 }
             }

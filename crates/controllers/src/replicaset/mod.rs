@@ -2,7 +2,7 @@
 //! ReplicationControllers.
 
 mod plan;
-mod replicated;
+mod replica_owner;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use std::time::Duration;
 use api::core::v1::ReplicationController;
 use client::{Event, Key, Store, WorkQueue, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, write_status};
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::pod_control::PodControl;
 use crate::workloads::ReplicaSet;
 use crate::{Error, Result, owners, pods};
 use plan::Scale;
-use replicated::Replicated;
+use replica_owner::ReplicaOwner;
 
 pub(crate) fn start(context: &Context) {
     start_for::<ReplicaSet>(context, "replicaset", context.config.concurrency.replicaset);
 }
 
 /// Starts the controller for ReplicationControllers.
-pub(crate) fn start_old(context: &Context) {
+pub(crate) fn start_replication_controller(context: &Context) {
     start_for::<ReplicationController>(context, "replicationmanager", context.config.concurrency.rc);
 }
 
@@ -35,7 +35,7 @@ const AGES: Metric = Metric::histogram(
 );
 
 /// `queue_name` is the queue's name in metrics.
-fn start_for<K: Replicated>(context: &Context, queue_name: &'static str, workers: usize) {
+fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, workers: usize) {
     context.metrics.show(&AGES);
     let sets = context.informers.get::<K>();
     let all_pods = context.informers.get::<Pod>();
@@ -76,14 +76,14 @@ struct Controller<K> {
     queue: WorkQueue<Key>,
 }
 
-impl<K: Replicated> Controller<K> {
+impl<K: ReplicaOwner> Controller<K> {
     fn pod_changed(&self, event: &Event<Pod>) {
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
         // Otherwise a set of thousands of pods would be synced again for every binding.
-        if pods::counts_as_before(event) {
+        if pods::leaves_counts_unchanged(event) {
             return;
         }
-        for set in owners::concerned(event, &self.sets) {
+        for set in owners::affected(event, &self.sets) {
             let key = key_of(&*set);
             let min_ready = u64::try_from(set.min_ready()).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {

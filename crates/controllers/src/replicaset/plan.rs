@@ -9,8 +9,8 @@ use api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
 use api::meta::v1::OwnerReference;
 use jiff::Timestamp;
 
+use crate::cached_pod::Pod;
 use crate::context::{unless_zero, whole_seconds};
-use crate::observed::Pod;
 use crate::pods;
 use crate::workloads::ReplicaSet;
 

@@ -13,13 +13,13 @@ use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, k
 use kinds::pod::claims::{self, Name};
 use tree::json;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, sibling, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
-use crate::observed::Pod;
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Metrics, Result, owners};
-use plan::{FINALIZER, is_done, made_from, owning_pod, prefix, release};
+use plan::{FINALIZER, from_template, is_done, owning_pod, prefix, release};
 
 const MANAGER: &str = "ResourceClaimController";
 const BY_CLAIM: &str = "resourceClaims";
@@ -48,7 +48,7 @@ pub(crate) fn start(context: &Context) {
         pods: pods.store().clone(),
         claims: all.store().clone(),
         templates: templates.store().clone(),
-        written: Written::default(),
+        written: WriteTracker::default(),
         queue: WorkQueue::new(),
         metrics: context.metrics.clone(),
     });
@@ -106,7 +106,7 @@ struct Controller {
     pods: Store<Pod>,
     claims: Store<ResourceClaim>,
     templates: Store<ResourceClaimTemplate>,
-    written: Written,
+    written: WriteTracker,
     queue: WorkQueue<Task>,
     metrics: Metrics,
 }
@@ -190,7 +190,7 @@ impl Controller {
             let what = format!("resource claim template {template:?}: {kind} {template:?} not found");
             return Err(Error::NotYet(what));
         };
-        let wanted = made_from(&template, pod, &entry.name);
+        let wanted = from_template(&template, pod, &entry.name);
         let claim = self.client.create(&wanted).await;
         let status = if claim.is_ok() { "success" } else { "failure" };
         let labels = [("admin_access", plan::admin_access(&wanted)), ("status", status)];

@@ -3,8 +3,8 @@
 use api::dynamic_resources::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use api::meta::v1::{ObjectMeta, OwnerReference};
 
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::observed::Pod;
 use crate::{owners, pods};
 
 /// The finalizer that keeps an allocated claim until its devices are deallocated.
@@ -12,7 +12,7 @@ pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The annotation that names the entry of the pod's `spec.resourceClaims` that a claim was created for.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum length of a generated name's prefix, excluding the hyphen and the five random characters.
-const LONGEST: usize = apimachinery::names::BASE_MAX - 1;
+const MAX_PREFIX_LENGTH: usize = apimachinery::names::BASE_MAX - 1;
 
 /// Whether none of the pod's containers runs or ever will.
 pub(super) fn is_done(pod: &Pod) -> bool {
@@ -22,15 +22,16 @@ pub(super) fn is_done(pod: &Pod) -> bool {
 /// The name prefix for a pod's claim. Both parts are truncated so that each stays recognizable.
 pub(super) fn prefix(pod: &str, entry: &str) -> String {
     let whole = format!("{pod}-{entry}-");
-    if whole.len() <= LONGEST {
+    if whole.len() <= MAX_PREFIX_LENGTH {
         return whole;
     }
-    let part = |text: &str| text.get(..text.len() * LONGEST / whole.len()).unwrap_or(text).to_owned();
+    let part =
+        |text: &str| text.get(..text.len() * MAX_PREFIX_LENGTH / whole.len()).unwrap_or(text).to_owned();
     format!("{}-{}", part(pod), part(entry))
 }
 
 /// Builds a pod's claim from a template.
-pub(super) fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
+pub(super) fn from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
     let meta = template.spec.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
     annotations.insert(ENTRY.into(), entry.into());
@@ -175,7 +176,7 @@ mod tests {
         .unwrap();
         let pod: Pod =
             tree::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
-        let claim = made_from(&template, &pod, "gpu");
+        let claim = from_template(&template, &pod, "gpu");
         assert_eq!(claim.spec, template.spec.spec);
         assert_eq!(claim.metadata.labels.as_ref().unwrap()["a"], "b");
         assert_eq!(claim.metadata.annotations.as_ref().unwrap()["c"], "d");

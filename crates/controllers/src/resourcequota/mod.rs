@@ -16,13 +16,13 @@ use client::{
 use kinds::quota::{Object, charge_extended, is_ignored, recount};
 use tree::Value;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, namespace};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Result, pods};
 
 /// Resources whose usage depends on more than their metadata.
-const READ: [(&str, &str); 4] =
+const FULL_OBJECT_RESOURCES: [(&str, &str); 4] =
     [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")];
 
 pub(crate) fn start(context: &Context) {
@@ -134,7 +134,7 @@ impl Controller {
             let all = self.client.dynamic(&resource.gvr);
             let doing = || format!("counting {name} for quota {key}");
             let params = ListParams::default();
-            if READ.contains(&(group, name)) {
+            if FULL_OBJECT_RESOURCES.contains(&(group, name)) {
                 let items =
                     self.listed(resource, all.list(&key.namespace, &params).await).doing(doing)?.items;
                 for item in &items {

@@ -10,7 +10,7 @@ use client::{Client, Key, ListParams, Store, WorkQueue};
 use tokio::time::Instant;
 
 use crate::context::{Context, enqueue_unless_deleted, name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::{Result, RootCa};
 
@@ -24,7 +24,7 @@ const SYNC_TIME: Metric = Metric::histogram(
 const WORKERS: usize = 1;
 const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
-const ABOUT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
+const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
                      endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
                      guaranteed across distributions of Kubernetes clusters.";
 
@@ -93,7 +93,7 @@ fn plan(space: &str, root_ca: &str, current: Option<&ConfigMap>) -> Option<Confi
         ..ConfigMap::default()
     });
     wanted.data = Some(data);
-    wanted.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.into(), ABOUT.into());
+    wanted.metadata.annotations.get_or_insert_default().insert(DESCRIPTION.into(), DESCRIPTION_TEXT.into());
     (current != Some(&wanted)).then_some(wanted)
 }
 

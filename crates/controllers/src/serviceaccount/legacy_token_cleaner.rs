@@ -14,16 +14,16 @@ use jiff::{SignedDuration, Timestamp};
 use tree::json;
 
 use super::tokens::{ACCOUNT, ACCOUNT_UID, TYPE, annotation};
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Result};
 
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// The ConfigMap in which the API server records when it began to track token use.
 const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
-const EVERY: Duration = Duration::from_secs(86_400);
+const SYNC_PERIOD: Duration = Duration::from_secs(86_400);
 
 pub(crate) fn start(context: &Context) {
     let secrets = context.informers.select::<Secret>(ListParams::fields(format!("type={TYPE}")));
@@ -96,7 +96,7 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self) -> Result<()> {
-        self.queue.add_after((), EVERY);
+        self.queue.add_after((), SYNC_PERIOD);
         let (now, unused) = (self.context.clock.now(), self.context.config.legacy_token_clean_up_period);
         let tracked = self.tracked().await?;
         if now.duration_since(tracked) < SignedDuration::try_from(unused).unwrap_or(SignedDuration::MAX) {

@@ -12,7 +12,7 @@ use client::{Client, Event, Key, ListParams, Store, WorkQueue};
 
 use crate::Result;
 use crate::context::{Context, enqueue_unless_deleted, name, namespace};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const WORKERS: usize = 1;
 const DEFAULT: &str = "default";

@@ -11,7 +11,7 @@ use kinds::jwt::SigningKey;
 use tree::json;
 
 use crate::context::{Context, name, namespace, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::{Error, Result, RootCa};
 
 pub(super) const TYPE: &str = "kubernetes.io/service-account-token";
@@ -19,7 +19,7 @@ pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
 pub(super) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const ISSUER: &str = "kubernetes/serviceaccount";
 /// The number of attempts, on conflicts, to remove a deleted Secret's reference from an account.
-const TRIES: u32 = 10;
+const MAX_WRITE_ATTEMPTS: u32 = 10;
 
 pub(crate) fn start(context: &Context) {
     let Some(key) = context.config.service_account_key.clone() else {
@@ -222,7 +222,7 @@ impl Controller {
         if self.known(account, account_uid).is_none() {
             return Ok(());
         }
-        for _ in 0..TRIES {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
             let mut live = match self.client.get::<ServiceAccount>(&account.namespace, &account.name).await {
                 Err(error) if error.is_not_found() => return Ok(()),
                 live => live.doing(|| format!("getting service account {account}"))?,

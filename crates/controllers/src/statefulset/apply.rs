@@ -7,11 +7,11 @@ use client::{EventType, Kind, key_of};
 use futures::future::join_all;
 
 use super::claims::Claims;
-use super::plan::{Act, is_parallel};
+use super::plan::{PodAction, is_parallel};
 use super::{Controller, identity};
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Result};
 
 /// The maximum number of pods that are processed concurrently.
@@ -19,7 +19,7 @@ const BATCH: usize = 500;
 
 impl Controller {
     /// Runs a stage, either in order or in batches that double while they succeed.
-    pub(super) async fn run(&self, set: &StatefulSet, stage: Vec<Vec<Act>>) -> Result<()> {
+    pub(super) async fn run(&self, set: &StatefulSet, stage: Vec<Vec<PodAction>>) -> Result<()> {
         let mut rest = stage.into_iter();
         let mut size = 1;
         loop {
@@ -40,10 +40,10 @@ impl Controller {
         }
     }
 
-    async fn act(&self, set: &StatefulSet, act: Act) -> Result<()> {
+    async fn act(&self, set: &StatefulSet, act: PodAction) -> Result<()> {
         match act {
-            Act::Create(pod, claims) => self.create(set, &pod, claims).await,
-            Act::Complete(pod, claims) => {
+            PodAction::Create(pod, claims) => self.create(set, &pod, claims).await,
+            PodAction::Complete(pod, claims) => {
                 self.make(set, &*pod, &claims).await?;
                 let owned = self.own(set, claims).await;
                 if owned.is_err() {
@@ -51,13 +51,13 @@ impl Controller {
                 }
                 owned
             }
-            Act::Correct(pod, claims) => {
+            PodAction::Correct(pod, claims) => {
                 let corrected = self.correct(set, &pod, claims).await;
                 self.tell(set, &*pod, "Update", &corrected);
                 corrected
             }
-            Act::Bequeath(claims) => self.own(set, claims).await,
-            Act::Delete(pod) => self.delete(set, &pod).await,
+            PodAction::Bequeath(claims) => self.own(set, claims).await,
+            PodAction::Delete(pod) => self.delete(set, &pod).await,
         }
     }
 

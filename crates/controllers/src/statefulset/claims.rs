@@ -26,7 +26,7 @@ pub(super) struct Claims {
 }
 
 /// Checks the claims of the pod with this ordinal. `find` looks up a claim in the set's namespace.
-pub(super) fn look(
+pub(super) fn inspect(
     set: &StatefulSet,
     pod: &impl Kind,
     ordinal: i32,
@@ -56,7 +56,7 @@ pub(super) fn look(
 
 /// Whether a claim is still owned by the previous pod with this name. The pod may be recreated only once that
 /// claim has been deleted.
-pub(super) fn belong_to_the_last(
+pub(super) fn owned_by_previous_pod(
     set: &StatefulSet,
     pod: &impl Kind,
     ordinal: i32,
@@ -228,12 +228,12 @@ mod tests {
     #[test]
     fn what_there_is_to_do() {
         let set = set("Delete,Delete");
-        let look = |found: Option<PersistentVolumeClaim>| {
+        let inspect = |found: Option<PersistentVolumeClaim>| {
             let found = found.map(Arc::new);
             let find = |name: &str| found.clone().filter(|_| name == "data-web-0");
-            (look(&set, &pod(0), 0, find), belong_to_the_last(&set, &pod(0), 0, find))
+            (inspect(&set, &pod(0), 0, find), owned_by_previous_pod(&set, &pod(0), 0, find))
         };
-        let (claims, stale) = look(None);
+        let (claims, stale) = inspect(None);
         assert!(!stale);
         assert_eq!(
             tree::to_value(claims.missing.iter().map(|claim| labelled(&set, claim)).collect::<Vec<_>>())
@@ -241,11 +241,14 @@ mod tests {
             json!([{"apiVersion": "v1", "kind": "PersistentVolumeClaim",
                 "metadata": {"name": "data-web-0", "namespace": "n", "labels": {"a": "b", "c": "d"}}}])
         );
-        let (claims, stale) = look(Some(claim("Pod/web-0/old")));
+        let (claims, stale) = inspect(Some(claim("Pod/web-0/old")));
         assert_eq!((claims.missing.len(), claims.owned.len(), stale), (0, 0, true));
         assert_eq!(claims.foreign, ["data-web-0"]);
         let mut leaving = claim("StatefulSet/web/set");
         leaving.metadata.deletion_timestamp = Some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
-        assert_eq!(look(Some(leaving)).0, Claims { leaving: vec!["data-web-0".into()], ..Claims::default() });
+        assert_eq!(
+            inspect(Some(leaving)).0,
+            Claims { leaving: vec!["data-web-0".into()], ..Claims::default() }
+        );
     }
 }

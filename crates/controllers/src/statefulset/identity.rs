@@ -6,9 +6,9 @@ use api::apps::v1::StatefulSet;
 use api::core::v1::{self, PersistentVolumeClaimVolumeSource, Volume};
 use client::{Key, Kind};
 
+use crate::cached_pod::HasLabels;
 use crate::context::{name, namespace};
 use crate::history::REVISION_HASH;
-use crate::observed::Labelled;
 use crate::{owners, pods};
 
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
@@ -45,7 +45,7 @@ pub(super) fn replicas(set: &StatefulSet) -> i32 {
 }
 
 /// The pod's revision label.
-pub(super) fn revision(pod: &impl Labelled) -> &str {
+pub(super) fn revision(pod: &impl HasLabels) -> &str {
     pod.labels().and_then(|labels| labels.get(REVISION_HASH)).map_or("", String::as_str)
 }
 
@@ -98,7 +98,7 @@ fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
 }
 
 /// Whether the pod's identity labels still match its name.
-pub(super) fn is_labelled(pod: &(impl Kind + Labelled)) -> bool {
+pub(super) fn is_labelled(pod: &(impl Kind + HasLabels)) -> bool {
     pod.labels().and_then(|labels| labels.get(POD_NAME)).is_some_and(|label| label == name(pod))
 }
 

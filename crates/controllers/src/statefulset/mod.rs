@@ -16,17 +16,17 @@ use api::apps::v1::{StatefulSet, StatefulSetStatus};
 use api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, write_status};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
-use crate::observed::Pod;
 use crate::owners::Owner;
 use crate::workloads::ControllerRevision;
-use crate::written::Written;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, history, owners, pods};
-use plan::{Plan, Seen};
+use plan::{Plan, SyncInput};
 
-const MOST: Metric = Metric::gauge(
+const MAX_UNAVAILABLE: Metric = Metric::gauge(
     "statefulset_controller_statefulset_max_unavailable",
     "Maximum number of unavailable pods allowed during a StatefulSet update.",
 );
@@ -51,13 +51,13 @@ pub(crate) fn start(context: &Context) {
         claims: claims.store().clone(),
         revisions: revisions.store().clone(),
         queue: WorkQueue::new(),
-        sets_written: Written::default(),
-        pods_written: Written::default(),
-        claims_written: Written::default(),
+        sets_written: WriteTracker::default(),
+        pods_written: WriteTracker::default(),
+        claims_written: WriteTracker::default(),
     });
     if context.config.max_unavailable_stateful_set {
         let this = controller.clone();
-        context.metrics.read(&MOST, move || this.figures(|set, _| plan::max_unavailable(set)));
+        context.metrics.read(&MAX_UNAVAILABLE, move || this.figures(|set, _| plan::max_unavailable(set)));
         let (this, clock) = (controller.clone(), context.clock.clone());
         context
             .metrics
@@ -96,9 +96,9 @@ struct Controller {
     claims: Store<PersistentVolumeClaim>,
     revisions: Store<ControllerRevision>,
     queue: WorkQueue<Key>,
-    sets_written: Written,
-    pods_written: Written,
-    claims_written: Written,
+    sets_written: WriteTracker,
+    pods_written: WriteTracker,
+    claims_written: WriteTracker,
 }
 
 impl Controller {
@@ -127,7 +127,7 @@ impl Controller {
                 self.queue.add(key_of(&*set));
             }
         }
-        for set in owners::concerned(event, &self.sets) {
+        for set in owners::affected(event, &self.sets) {
             let key = key_of(&*set);
             let min_ready = u64::try_from(plan::min_ready(&set)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
@@ -169,7 +169,7 @@ impl Controller {
         let is_ours = |pod: &Pod| {
             identity::is_member(&set, pod) && selector.matches_map(pod.metadata.labels.as_deref())
         };
-        let pods = owners::claim_those(&self.client, &*set, is_ours, candidates, None).await?;
+        let pods = owners::claim_matching(&self.client, &*set, is_ours, candidates, None).await?;
 
         let mut collisions =
             set.status.as_ref().and_then(|status| status.collision_count).unwrap_or_default();
@@ -248,7 +248,7 @@ impl Controller {
         let now = self.context.clock.now();
         let several = self.context.config.max_unavailable_stateful_set;
         let seen =
-            Seen { set, current: (old, name(current)), update: (set, name(update)), pods, now, several };
+            SyncInput { set, current: (old, name(current)), update: (set, name(update)), pods, now, several };
         let Plan { stages, outdated, mut status } =
             plan::plan(&seen, |claim| self.claims.get(namespace(set), claim));
         status.collision_count = Some(collisions);
@@ -267,7 +267,7 @@ impl Controller {
                     status.current_replicas.map(|count| count - 1).filter(|count| *count != 0);
             }
         }
-        if plan::is_news(set, &status) {
+        if plan::is_changed(set, &status) {
             match write_status(&self.client, set, set.spec.as_ref(), &status).await {
                 Ok(Some(written)) => self.sets_written.note(&written),
                 Ok(None) => {}

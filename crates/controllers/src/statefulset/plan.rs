@@ -16,12 +16,12 @@ use jiff::Timestamp;
 
 use super::claims::{self, Claims};
 use super::identity::{self, has_storage, is_labelled, ordinal, range, replicas, revision};
+use crate::cached_pod::Pod;
 use crate::context::unless_zero;
-use crate::observed::Pod;
 use crate::pods;
 
 /// The observed state that a plan is computed from.
-pub(super) struct Seen<'a> {
+pub(super) struct SyncInput<'a> {
     pub(super) set: &'a StatefulSet,
     /// The set at its current revision, and that revision's name.
     pub(super) current: (&'a StatefulSet, &'a str),
@@ -34,7 +34,7 @@ pub(super) struct Seen<'a> {
     pub(super) several: bool,
 }
 
-impl Seen<'_> {
+impl SyncInput<'_> {
     fn is_available(&self, pod: &Pod) -> bool {
         is_available(self.set, pod, self.now)
     }
@@ -42,7 +42,7 @@ impl Seen<'_> {
 
 /// An action on one pod.
 #[derive(Debug)]
-pub(super) enum Act {
+pub(super) enum PodAction {
     /// Create its claims, then the pod.
     Create(Box<v1::Pod>, Claims),
     /// Create the missing claims of a pending pod.
@@ -59,7 +59,7 @@ pub(super) enum Act {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Each stage starts once the previous one has succeeded. The actions for one pod run in order.
-    pub(super) stages: Vec<Vec<Vec<Act>>>,
+    pub(super) stages: Vec<Vec<Vec<PodAction>>>,
     /// Pods of an old revision, which are deleted last.
     pub(super) outdated: Vec<Arc<Pod>>,
     /// The status before any of these actions.
@@ -77,7 +77,7 @@ pub(super) fn min_ready(set: &StatefulSet) -> i32 {
 }
 
 /// Plans one sync. `find` looks up a claim in the set's namespace.
-pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> Plan {
+pub(super) fn plan(seen: &SyncInput, find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> Plan {
     let mut plan = Plan { status: status(seen), ..Plan::default() };
     let (mut wanted, mut condemned) = (BTreeMap::new(), BTreeMap::new());
     for pod in seen.pods {
@@ -104,8 +104,8 @@ pub(super) fn plan(seen: &Seen, find: impl Fn(&str) -> Option<Arc<PersistentVolu
     }
     plan.stages.push(stage);
     let heirs = condemned.iter().rev().map(|(ordinal, pod)| {
-        let claims = claims::look(seen.set, &***pod, *ordinal, &find);
-        if claims.owned.is_empty() { vec![] } else { vec![Act::Bequeath(claims)] }
+        let claims = claims::inspect(seen.set, &***pod, *ordinal, &find);
+        if claims.owned.is_empty() { vec![] } else { vec![PodAction::Bequeath(claims)] }
     });
     plan.stages.push(heirs.collect());
     if !condemned.is_empty() {
@@ -135,29 +135,29 @@ fn most_at_once(set: &StatefulSet) -> usize {
 
 /// The actions for one desired pod, and whether the next pod may be processed.
 fn replica(
-    seen: &Seen,
+    seen: &SyncInput,
     ordinal: i32,
     pod: Option<&Arc<Pod>>,
     find: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
-) -> (Vec<Act>, bool) {
+) -> (Vec<PodAction>, bool) {
     let set = seen.set;
     let Some(pod) = pod else {
         let pod = new(seen, ordinal);
-        if claims::belong_to_the_last(set, &pod, ordinal, &find) {
+        if claims::owned_by_previous_pod(set, &pod, ordinal, &find) {
             return (vec![], false);
         }
-        let claims = claims::look(set, &pod, ordinal, find);
-        return (vec![Act::Create(Box::new(pod), claims)], false);
+        let claims = claims::inspect(set, &pod, ordinal, find);
+        return (vec![PodAction::Create(Box::new(pod), claims)], false);
     };
     let leaves = pod.metadata.deletion_timestamp.is_some();
     // Recreate a succeeded pod too: the phase after a node shutdown depends on the containers' exit codes.
     if pods::is_terminal(pod) {
-        return (if leaves { vec![] } else { vec![Act::Delete(pod.clone())] }, false);
+        return (if leaves { vec![] } else { vec![PodAction::Delete(pod.clone())] }, false);
     }
     let mut acts = Vec::new();
-    let mut claims = claims::look(set, &**pod, ordinal, find);
+    let mut claims = claims::inspect(set, &**pod, ordinal, find);
     if matches!(pods::phase(pod), "" | "Pending") && claims != Claims::default() {
-        acts.push(Act::Complete(pod.clone(), std::mem::take(&mut claims)));
+        acts.push(PodAction::Complete(pod.clone(), std::mem::take(&mut claims)));
     }
     if !is_parallel(set) && (leaves || !seen.is_available(pod)) {
         return (acts, false);
@@ -170,13 +170,13 @@ fn replica(
         claims.leaving.clear();
     }
     if !mounted || !is_labelled(&**pod) || !claims.owned.is_empty() {
-        acts.push(Act::Correct(pod.clone(), claims));
+        acts.push(PodAction::Correct(pod.clone(), claims));
     }
     (acts, true)
 }
 
 /// Builds a desired pod. Below the partition, it uses the current revision.
-fn new(seen: &Seen, ordinal: i32) -> v1::Pod {
+fn new(seen: &SyncInput, ordinal: i32) -> v1::Pod {
     let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     let keeps = match strategy.and_then(|strategy| strategy.rolling_update.as_ref()) {
         Some(rolling) => rolling.partition.unwrap_or_default(),
@@ -201,9 +201,9 @@ fn is_available(set: &StatefulSet, pod: &Pod, now: Timestamp) -> bool {
 
 /// Deletes pods beyond the set's size: the last one, or all of them in parallel mode. An unavailable pod must
 /// become available first, unless it is the first unavailable one.
-fn superfluous(seen: &Seen, condemned: &BTreeMap<i32, &Arc<Pod>>, parallel: bool) -> Vec<Act> {
+fn superfluous(seen: &SyncInput, condemned: &BTreeMap<i32, &Arc<Pod>>, parallel: bool) -> Vec<PodAction> {
     let stays = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_none();
-    let delete = |pod: &Arc<Pod>| Act::Delete(pod.clone());
+    let delete = |pod: &Arc<Pod>| PodAction::Delete(pod.clone());
     if parallel {
         return condemned.values().rev().copied().filter(|pod| stays(pod)).map(delete).collect();
     }
@@ -220,7 +220,7 @@ fn leaves(pod: &Pod) -> bool {
 }
 
 /// The pods to delete so that they are recreated at the update revision.
-fn outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod>> {
+fn outdated(seen: &SyncInput, wanted: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod>> {
     let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
         return Vec::new();
@@ -261,7 +261,7 @@ pub(super) fn unavailable(set: &StatefulSet, pods: &[Arc<Pod>], now: Timestamp) 
 }
 
 /// The last pod of an old revision, if all pods after it are updated and available.
-fn last_outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>, partition: i32) -> Option<Arc<Pod>> {
+fn last_outdated(seen: &SyncInput, wanted: &BTreeMap<i32, &Arc<Pod>>, partition: i32) -> Option<Arc<Pod>> {
     let range = range(seen.set);
     for ordinal in (range.start.saturating_add(partition)..range.end).rev() {
         let pod = *wanted.get(&ordinal)?;
@@ -276,7 +276,7 @@ fn last_outdated(seen: &Seen, wanted: &BTreeMap<i32, &Arc<Pod>>, partition: i32)
 }
 
 /// Computes the status, and marks the update as complete if it is.
-fn status(seen: &Seen) -> StatefulSetStatus {
+fn status(seen: &SyncInput) -> StatefulSetStatus {
     let count = |which: &dyn Fn(&Pod) -> bool| {
         i32::try_from(seen.pods.iter().filter(|pod| which(pod)).count()).unwrap_or(i32::MAX)
     };
@@ -303,7 +303,7 @@ fn status(seen: &Seen) -> StatefulSetStatus {
 }
 
 /// Whether a status differs from the set's current one.
-pub(super) fn is_news(set: &StatefulSet, status: &StatefulSetStatus) -> bool {
+pub(super) fn is_changed(set: &StatefulSet, status: &StatefulSetStatus) -> bool {
     let old = set.status.clone().unwrap_or_default();
     let numbers = |s: &StatefulSetStatus| {
         let counts = [s.ready_replicas, s.available_replicas, s.current_replicas, s.updated_replicas];

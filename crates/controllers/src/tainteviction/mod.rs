@@ -11,11 +11,11 @@ use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 use kinds::pod::scheduling::tolerates;
 use tokio::time::Instant;
 
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
 use crate::disruption::{self, Disruption};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::observed::Pod;
 use crate::pods::BY_NODE;
 use crate::{Result, pods};
 
@@ -23,18 +23,18 @@ use crate::{Result, pods};
 /// store's disk syncs, and their owners see many deletions at once.
 const WORKERS: usize = 128;
 
-const DELETED: Metric = Metric::counter(
+const POD_DELETIONS: Metric = Metric::counter(
     "taint_eviction_controller_pod_deletions_total",
     "Number of pods evicted because of a taint.",
 );
-const LATE: Metric = Metric::bounds(
+const DELETION_LATENCY: Metric = Metric::bounds(
     "taint_eviction_controller_pod_deletion_duration_seconds",
     "Time between a pod's eviction becoming due and its deletion.",
     &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0, 60.0, 120.0, 180.0, 240.0],
 );
 
 pub(crate) fn start(context: &Context) {
-    [&DELETED, &LATE].into_iter().for_each(|metric| context.metrics.show(metric));
+    [&POD_DELETIONS, &DELETION_LATENCY].into_iter().for_each(|metric| context.metrics.show(metric));
     let nodes = context.informers.get::<Node>();
     let all_pods = context.informers.get::<Pod>();
     pods::index_by_node(&all_pods);
@@ -97,32 +97,32 @@ fn tolerations(pod: &Pod) -> &[Toleration] {
 
 /// How long a pod may stay.
 #[derive(Debug, PartialEq, Eq)]
-enum Stay {
+enum TolerationTime {
     Forever,
     /// Counted from when the taints were first observed.
     For(Duration),
 }
 
 /// The shortest time of all tolerations that are needed, or zero if a taint is not tolerated.
-fn plan(taints: &[Taint], tolerations: &[Toleration]) -> Stay {
+fn plan(taints: &[Taint], tolerations: &[Toleration]) -> TolerationTime {
     if taints.is_empty() {
-        return Stay::Forever;
+        return TolerationTime::Forever;
     }
     let mut used = Vec::new();
     for taint in taints {
         match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
             Some(toleration) => used.push(toleration),
-            None => return Stay::For(Duration::ZERO),
+            None => return TolerationTime::For(Duration::ZERO),
         }
     }
     let shortest = used.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-    shortest.map_or(Stay::Forever, |seconds| {
-        Stay::For(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
+    shortest.map_or(TolerationTime::Forever, |seconds| {
+        TolerationTime::For(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
     })
 }
 
 /// A scheduled eviction.
-struct Waiting {
+struct PendingEviction {
     uid: String,
     since: Instant,
     /// The time that the pod's tolerations allowed at the last sync.
@@ -131,9 +131,9 @@ struct Waiting {
     due: Duration,
 }
 
-impl Waiting {
-    fn new(uid: &str, tolerated: Duration, now: Instant) -> Waiting {
-        Waiting { uid: uid.to_owned(), since: now, tolerated, due: tolerated }
+impl PendingEviction {
+    fn new(uid: &str, tolerated: Duration, now: Instant) -> PendingEviction {
+        PendingEviction { uid: uid.to_owned(), since: now, tolerated, due: tolerated }
     }
 
     /// Updates the tolerated time. A shorter time counts from now, because it may be for a new taint.
@@ -154,11 +154,11 @@ struct Controller {
     nodes: Store<Node>,
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
-    waiting: Mutex<BTreeMap<Key, Waiting>>,
+    waiting: Mutex<BTreeMap<Key, PendingEviction>>,
 }
 
 impl Controller {
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Key, Waiting>> {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Key, PendingEviction>> {
         self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
@@ -173,17 +173,17 @@ impl Controller {
         let taints =
             self.nodes.get("", pods::node_name(&pod)).map(|node| no_execute(&node)).unwrap_or_default();
         let time = match plan(&taints, tolerations(&pod)) {
-            Stay::Forever => {
+            TolerationTime::Forever => {
                 if self.waiting().remove(&key).is_some() {
                     self.event(&key, format!("Cancelling deletion of Pod {key}"));
                 }
                 return Ok(());
             }
-            Stay::For(time) => time,
+            TolerationTime::For(time) => time,
         };
         let (since, time) = {
             let (mut waiting, now) = (self.waiting(), Instant::now());
-            let fresh = || Waiting::new(uid(&*pod), time, now);
+            let fresh = || PendingEviction::new(uid(&*pod), time, now);
             let entry = waiting.entry(key.clone()).or_insert_with(fresh);
             if entry.uid != uid(&*pod) {
                 *entry = fresh();
@@ -205,8 +205,12 @@ impl Controller {
         let options = client::with_uid(DeleteOptions::default(), uid(&*pod));
         let answer = self.client.delete::<Pod>(&key.namespace, &key.name, &options).await;
         if answer.is_ok() {
-            self.context.metrics.add(&DELETED, &[], 1);
-            self.context.metrics.observe(&LATE, &[], since.elapsed().saturating_sub(time).as_secs_f64());
+            self.context.metrics.add(&POD_DELETIONS, &[], 1);
+            self.context.metrics.observe(
+                &DELETION_LATENCY,
+                &[],
+                since.elapsed().saturating_sub(time).as_secs_f64(),
+            );
         }
         match answer {
             Err(error) if !error.is_not_found() && !error.is_conflict() => {
@@ -239,18 +243,18 @@ mod tests {
     /// Cases from upstream's `TestCreatePod` and `TestGetMinTolerationTime`.
     #[test]
     fn stays() {
-        let check = |taints: Value, tolerations: Value, expect: Stay| {
+        let check = |taints: Value, tolerations: Value, expect: TolerationTime| {
             let taints: Vec<Taint> = tree::from_value(taints).unwrap();
             let tolerations: Vec<Toleration> = tree::from_value(tolerations).unwrap();
             assert_eq!(plan(&taints, &tolerations), expect);
         };
         let taint = |key: &str| json!({"key": key, "effect": "NoExecute"});
         let bears = |key: &str, seconds: Value| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
-        let seconds = |n| Stay::For(Duration::from_secs(n));
-        check(json!([]), json!([]), Stay::Forever);
+        let seconds = |n| TolerationTime::For(Duration::from_secs(n));
+        check(json!([]), json!([]), TolerationTime::Forever);
         check(json!([taint("a")]), json!([]), seconds(0));
         check(json!([taint("a")]), json!([bears("a", json!(300))]), seconds(300));
-        check(json!([taint("a")]), json!([bears("a", Value::Null)]), Stay::Forever);
+        check(json!([taint("a")]), json!([bears("a", Value::Null)]), TolerationTime::Forever);
         check(json!([taint("a")]), json!([bears("a", json!(-1))]), seconds(0));
         check(json!([taint("a"), taint("b")]), json!([bears("a", json!(300))]), seconds(0));
         check(
@@ -258,6 +262,6 @@ mod tests {
             json!([bears("a", json!(300)), bears("b", json!(60))]),
             seconds(60),
         );
-        check(json!([taint("a")]), json!([{"operator": "Exists"}]), Stay::Forever);
+        check(json!([taint("a")]), json!([{"operator": "Exists"}]), TolerationTime::Forever);
     }
 }

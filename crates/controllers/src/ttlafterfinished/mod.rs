@@ -8,19 +8,19 @@ use client::{Client, Event, Key, Store, WorkQueue, key_of};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::workloads::Job;
 use crate::{Result, clock_jumps, job};
 
-const LATE: Metric = Metric::histogram(
+const DELETION_LATENCY: Metric = Metric::histogram(
     "ttl_after_finished_controller_job_deletion_duration_seconds",
     "Time between the expiry of a Job's TTL and its deletion.",
     (0.1, 2.0, 14),
 );
 
 pub(crate) fn start(context: &Context) {
-    context.metrics.show(&LATE);
+    context.metrics.show(&DELETION_LATENCY);
     let jobs = context.informers.get::<Job>();
     let controller = Arc::new(Controller {
         context: context.clone(),
@@ -75,7 +75,7 @@ impl Controller {
         answer.doing(|| format!("deleting Job {key}, whose TTL has expired"))?;
         if let Some(over) = over {
             let late = self.context.clock.now().duration_since(over);
-            self.context.metrics.observe(&LATE, &[], late.as_secs_f64());
+            self.context.metrics.observe(&DELETION_LATENCY, &[], late.as_secs_f64());
         }
         Ok(())
     }

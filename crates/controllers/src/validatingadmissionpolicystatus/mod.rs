@@ -10,7 +10,7 @@ use tree::{Value, json};
 
 use crate::Result;
 use crate::context::Context;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 const NAME: &str = "validatingadmissionpolicy-status";
 

@@ -9,19 +9,19 @@ use client::{Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 use kinds::volume_binding::is_made_for;
 
 use super::{BY_CLAIM, claim_name, index_by_claim};
+use crate::cached_pod::{Pod, Volume};
 use crate::context::{Context, namespace};
 use crate::metrics::Metric;
-use crate::observed::{Pod, Volume};
 use crate::owners::controller_ref;
 use crate::{Error, Metrics, Result};
 
 const WORKERS: usize = 5;
 
-const CREATED: Metric = Metric::counter(
+const CREATE_ATTEMPTS: Metric = Metric::counter(
     "ephemeral_volume_controller_create_total",
     "Number of PersistentVolumeClaim creation requests.",
 );
-const FAILED: Metric = Metric::counter(
+const CREATE_FAILURES: Metric = Metric::counter(
     "ephemeral_volume_controller_create_failures_total",
     "Number of failed PersistentVolumeClaim creation requests.",
 );
@@ -29,7 +29,7 @@ const FAILED: Metric = Metric::counter(
 pub(crate) fn start(context: &Context) {
     let (pods, claims) = (context.informers.get::<Pod>(), context.informers.get::<PersistentVolumeClaim>());
     index_by_claim(&pods);
-    [&CREATED, &FAILED].into_iter().for_each(|metric| context.metrics.show(metric));
+    [&CREATE_ATTEMPTS, &CREATE_FAILURES].into_iter().for_each(|metric| context.metrics.show(metric));
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("ephemeral_volume"),
@@ -115,9 +115,9 @@ impl Controller {
         if let Some(present) = self.claims.get(namespace(pod), &name) {
             return is_made_for(pod, &present);
         }
-        self.metrics.add(&CREATED, &[], 1);
+        self.metrics.add(&CREATE_ATTEMPTS, &[], 1);
         let made = self.client.create(&wanted).await;
-        self.metrics.add(&FAILED, &[], usize::from(made.is_err()));
+        self.metrics.add(&CREATE_FAILURES, &[], usize::from(made.is_err()));
         made.map(|_| ()).map_err(|error| format!("create PVC {name}: {}", error.chain()))
     }
 }

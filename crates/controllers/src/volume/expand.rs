@@ -11,7 +11,7 @@ use tree::json;
 use super::claim_phase;
 use super::migration::{driver, provisioner_of};
 use crate::context::{Context, uid};
-use crate::error::Doing;
+use crate::error::ErrorContext;
 use crate::{Error, Result};
 
 const WORKERS: usize = 10;

@@ -21,8 +21,8 @@ use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use client::{Informer, Key};
 use kinds::volume_binding::claim_name_by;
 
+use crate::cached_pod::{Pod, Volume};
 use crate::context::namespace;
-use crate::observed::{Pod, Volume};
 use crate::pods;
 
 /// The index that [`index_by_claim`] adds.
@@ -44,12 +44,12 @@ pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
 }
 
 /// Whether the pod is terminal, or is being deleted and has no running containers.
-pub(crate) fn is_over(pod: &Pod) -> bool {
+pub(crate) fn is_terminated(pod: &Pod) -> bool {
     let lists = pod.status.iter().flat_map(|status| {
         [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
     });
     let mut containers = lists.flat_map(|list| list.iter().flatten());
-    let stands = |status: &crate::observed::Container| {
+    let stands = |status: &crate::cached_pod::Container| {
         status.state.as_ref().is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
     };
     pods::is_terminal(pod) || pod.metadata.deletion_timestamp.is_some() && containers.all(stands)
@@ -80,7 +80,7 @@ mod tests {
                 let pod =
                     json!({"metadata": {"deletionTimestamp": "2024-01-01T00:00:00Z"}, "status": status});
                 let pod: Pod = tree::from_value(pod).unwrap();
-                assert_eq!(is_over(&pod), expect, "{list}");
+                assert_eq!(is_terminated(&pod), expect, "{list}");
             }
         }
     }

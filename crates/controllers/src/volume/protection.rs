@@ -6,7 +6,7 @@ use client::{Client, Kind, key_of};
 use serde::Serialize;
 
 use crate::Result;
-use crate::error::Doing;
+use crate::error::ErrorContext;
 
 /// The state of an object's protection finalizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

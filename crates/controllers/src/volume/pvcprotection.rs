@@ -7,10 +7,10 @@ use client::{Client, Event, ListParams, Store, WorkQueue, key_of};
 use kinds::volume_binding::{CLAIM_FINALIZER, is_made_for};
 
 use super::protection::{Guard, guard, write};
-use super::{BY_CLAIM, claim_name, claims, index_by_claim, is_over};
+use super::{BY_CLAIM, claim_name, claims, index_by_claim, is_terminated};
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Result, pods};
 
 const WORKERS: usize = 5;
@@ -46,7 +46,8 @@ pub(crate) fn start(context: &Context) {
             claims.any(|claim| guard(&claim.metadata, CLAIM_FINALIZER) == Guard::Asked)
         };
         let pod = event.object();
-        let lets_go = matches!(event, Event::Deleted(_)) || is_over(pod) || pods::node_name(pod).is_empty();
+        let lets_go =
+            matches!(event, Event::Deleted(_)) || is_terminated(pod) || pods::node_name(pod).is_empty();
         if lets_go && waits(pod) {
             to.add(namespace(&**pod).to_owned());
         }

@@ -98,9 +98,10 @@ async fn an_authority_that_cannot_be_read_is_told_at_the_start() {
         signers: Signers::all(&AuthorityFiles::new(read)),
         ..controllers::Config::default()
     };
-    let clock = std::sync::Arc::new(crate::Virtual(tokio::time::Instant::now(), Default::default()));
-    let client = crate::fake::Fake::default().client();
-    let error = controllers::Controllers::build(config, client, clock, std::sync::Arc::new(crate::Zeros));
+    let clock = std::sync::Arc::new(crate::VirtualClock(tokio::time::Instant::now(), Default::default()));
+    let client = crate::fake::FakeServer::default().client();
+    let error =
+        controllers::Controllers::build(config, client, clock, std::sync::Arc::new(crate::ZeroEntropy));
     let error = error.err().unwrap().to_string();
     assert!(error.contains("failed to init kubernetes.io/kubelet-serving certificate controller"), "{error}");
 }

@@ -57,12 +57,12 @@ const KINDS: &[(&str, &str, &str, &str, bool)] = &[
 const REVIEWS: &str = "subjectaccessreviews";
 
 #[derive(Clone, Default)]
-pub struct Fake {
-    inner: Arc<Mutex<Inner>>,
+pub struct FakeServer {
+    inner: Arc<Mutex<ServerState>>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct ServerState {
     revision: u64,
     /// By plural, namespace, name.
     objects: BTreeMap<(String, String, String), Value>,
@@ -92,9 +92,9 @@ struct Inner {
 
 struct Failure(u16, &'static str, String);
 
-type Answer = Result<Value, Failure>;
+type ApiResult = Result<Value, Failure>;
 
-impl Fake {
+impl FakeServer {
     pub fn client(&self) -> Client {
         Client::new(Arc::new(self.clone()), "test")
     }
@@ -197,7 +197,7 @@ impl Fake {
     }
 }
 
-impl Inner {
+impl ServerState {
     fn emit(&mut self, plural: &str, kind: &str, object: &Value) {
         if self.muted.iter().any(|muted| muted == plural) {
             return;
@@ -234,7 +234,7 @@ impl Inner {
         object
     }
 
-    fn create(&mut self, plural: &str, namespace: &str, mut object: Value) -> Answer {
+    fn create(&mut self, plural: &str, namespace: &str, mut object: Value) -> ApiResult {
         let meta = &mut object["metadata"];
         if let Some(prefix) = meta["generateName"].as_str().filter(|_| meta["name"].is_null()) {
             meta["name"] = json!(format!("{prefix:.58}{}", self.revision + 1));
@@ -259,7 +259,7 @@ impl Inner {
         Ok(self.store(key, object))
     }
 
-    fn update(&mut self, key: (String, String, String), subresource: &str, mut object: Value) -> Answer {
+    fn update(&mut self, key: (String, String, String), subresource: &str, mut object: Value) -> ApiResult {
         let Some(before) = self.objects.get(&key).cloned() else { return Err(missing(&key)) };
         let version = &object["metadata"]["resourceVersion"];
         if !version.is_null() && *version != before["metadata"]["resourceVersion"] {
@@ -285,7 +285,7 @@ impl Inner {
         subresource: &str,
         strategic: bool,
         patch: &Value,
-    ) -> Answer {
+    ) -> ApiResult {
         let Some(mut object) = self.objects.get(&key).cloned() else { return Err(missing(&key)) };
         for field in ["uid", "resourceVersion"] {
             let wanted = &patch["metadata"][field];
@@ -298,7 +298,7 @@ impl Inner {
         Ok(self.store(key, object))
     }
 
-    fn delete(&mut self, plural: &str, namespace: &str, name: &str, options: &Value) -> Answer {
+    fn delete(&mut self, plural: &str, namespace: &str, name: &str, options: &Value) -> ApiResult {
         let key = (plural.to_owned(), namespace.to_owned(), name.to_owned());
         let Some(mut object) = self.objects.get(&key).cloned() else { return Err(missing(&key)) };
         let uid = &options["preconditions"]["uid"];
@@ -516,7 +516,7 @@ fn discovery(core: bool, hidden: &[String], newer: bool) -> Value {
     json!({"kind": "APIGroupDiscoveryList", "items": items})
 }
 
-impl Transport for Fake {
+impl Transport for FakeServer {
     fn send(
         &self,
         request: http::Request<Bytes>,

@@ -13,18 +13,18 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tree::{List, Value, json};
 
-use super::fake::Fake;
-use super::{Virtual, World, Zeros};
+use super::fake::FakeServer;
+use super::{VirtualClock, World, ZeroEntropy};
 
 /// The transport of a controller that crashes after a given number of writes. A status that the real API
 /// server would reject fails the test.
-struct Mortal {
-    fake: Fake,
+struct CrashingTransport {
+    fake: FakeServer,
     writes: AtomicUsize,
     death: CancellationToken,
 }
 
-impl Transport for Mortal {
+impl Transport for CrashingTransport {
     fn send(
         &self,
         request: http::Request<Bytes>,
@@ -61,11 +61,11 @@ fn accept(new: &Value, old: &Value) {
 }
 
 /// The final phase of a running pod, given how many pods have finished before it.
-type Fate = fn(usize) -> &'static str;
+type PhasePicker = fn(usize) -> &'static str;
 
 /// A cluster whose controllers restart while its pods and its clock keep running.
 struct Cluster {
-    fake: Fake,
+    fake: FakeServer,
     began: tokio::time::Instant,
     /// How each pod ended, by uid.
     ends: BTreeMap<String, String>,
@@ -73,7 +73,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        Cluster { fake: Fake::default(), began: tokio::time::Instant::now(), ends: BTreeMap::new() }
+        Cluster { fake: FakeServer::default(), began: tokio::time::Instant::now(), ends: BTreeMap::new() }
     }
 
     fn job(&self) -> Value {
@@ -82,17 +82,18 @@ impl Cluster {
 
     /// Runs the controllers for `writes` writes or until `over`, while pods finish as `fate` says. Returns
     /// false if the controllers crashed.
-    async fn live(&mut self, writes: usize, fate: Fate, over: impl Fn(&Cluster) -> bool) -> bool {
+    async fn live(&mut self, writes: usize, fate: PhasePicker, over: impl Fn(&Cluster) -> bool) -> bool {
         let death = CancellationToken::new();
-        let transport = Mortal { fake: self.fake.clone(), writes: writes.into(), death: death.clone() };
+        let transport =
+            CrashingTransport { fake: self.fake.clone(), writes: writes.into(), death: death.clone() };
         let client = Client::new(Arc::new(transport), "test");
         let names = ["job", "cronjob", "ttl-after-finished"].map(str::to_owned).to_vec();
         let config = Config { controllers: names, ..Config::default() };
         let controllers = Controllers::build(
             config,
             client,
-            Arc::new(Virtual(self.began, Default::default())),
-            Arc::new(Zeros),
+            Arc::new(VirtualClock(self.began, Default::default())),
+            Arc::new(ZeroEntropy),
         )
         .unwrap();
         let run = tokio::spawn(controllers.run(death.clone()));
@@ -111,7 +112,7 @@ impl Cluster {
     }
 
     /// Acts as the kubelet: pods run, then finish.
-    fn play(&mut self, fate: Fate) {
+    fn play(&mut self, fate: PhasePicker) {
         for pod in self.fake.list("pods") {
             let (name, uid) =
                 (pod["metadata"]["name"].as_str().unwrap(), pod["metadata"]["uid"].as_str().unwrap());
@@ -162,7 +163,7 @@ fn mixed(before: usize) -> &'static str {
 }
 
 /// Runs a Job to its end with controllers that crash after every `writes` writes.
-async fn finish(spec: Value, writes: usize, fate: Fate) -> Cluster {
+async fn finish(spec: Value, writes: usize, fate: PhasePicker) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.fake.put("jobs", job(spec));
     for _ in 0..1000 {
@@ -310,7 +311,7 @@ fn cron_job(spec: Value) -> Value {
 }
 
 /// The scheduled times of the created Jobs, in minutes.
-fn made(fake: &Fake) -> Vec<i64> {
+fn made(fake: &FakeServer) -> Vec<i64> {
     fake.log().iter().filter_map(|line| line.strip_prefix("create jobs/c-")?.parse().ok()).collect()
 }
 

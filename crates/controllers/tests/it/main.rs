@@ -21,14 +21,14 @@ use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
 use controllers::{Config, Controllers, RootCa};
-use fake::Fake;
+use fake::FakeServer;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
 /// A virtual clock: its start, and the seconds by which it was set forward.
-struct Virtual(tokio::time::Instant, AtomicI64);
+struct VirtualClock(tokio::time::Instant, AtomicI64);
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> jiff::Timestamp {
         let passed = jiff::SignedDuration::try_from(self.0.elapsed()).unwrap();
         let passed = passed + jiff::SignedDuration::from_secs(self.1.load(Ordering::Relaxed));
@@ -37,17 +37,17 @@ impl Clock for Virtual {
     }
 }
 
-struct Zeros;
+struct ZeroEntropy;
 
-impl Entropy for Zeros {
+impl Entropy for ZeroEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(0);
     }
 }
 
 struct World {
-    fake: Fake,
-    clock: Arc<Virtual>,
+    fake: FakeServer,
+    clock: Arc<VirtualClock>,
     shutdown: CancellationToken,
     run: tokio::task::JoinHandle<()>,
 }
@@ -63,8 +63,8 @@ impl World {
         World::of(World::cluster(), change).await
     }
 
-    fn cluster() -> Fake {
-        let fake = Fake::default();
+    fn cluster() -> FakeServer {
+        let fake = FakeServer::default();
         fake.put("namespaces", json!({"metadata": {"name": "n"}}));
         fake.put(
             "nodes",
@@ -75,12 +75,12 @@ impl World {
     }
 
     /// Starts these controllers on an existing cluster.
-    async fn over(fake: Fake, controllers: &[&str]) -> World {
+    async fn over(fake: FakeServer, controllers: &[&str]) -> World {
         let names = controllers.iter().map(ToString::to_string).collect();
         World::of(fake, |config| config.controllers = names).await
     }
 
-    async fn of(fake: Fake, change: impl FnOnce(&mut Config)) -> World {
+    async fn of(fake: FakeServer, change: impl FnOnce(&mut Config)) -> World {
         let mut config = Config {
             cluster_cidr: "10.244.0.0/16".into(),
             root_ca: RootCa::new("PEM"),
@@ -89,8 +89,9 @@ impl World {
             ..Config::default()
         };
         change(&mut config);
-        let clock = Arc::new(Virtual(tokio::time::Instant::now(), AtomicI64::new(0)));
-        let controllers = Controllers::build(config, fake.client(), clock.clone(), Arc::new(Zeros)).unwrap();
+        let clock = Arc::new(VirtualClock(tokio::time::Instant::now(), AtomicI64::new(0)));
+        let controllers =
+            Controllers::build(config, fake.client(), clock.clone(), Arc::new(ZeroEntropy)).unwrap();
         let shutdown = CancellationToken::new();
         let run = tokio::spawn(controllers.run(shutdown.clone()));
         let world = World { fake, clock, shutdown, run };
@@ -413,8 +414,8 @@ async fn a_controller_that_is_switched_off_asks_for_no_account() {
             ..Config::default()
         };
         let (client, (asks, asked)) = (World::cluster().client(), std::sync::mpsc::channel());
-        let clock = Arc::new(Virtual(tokio::time::Instant::now(), AtomicI64::new(0)));
-        let controllers = Controllers::build(config, client.clone(), clock, Arc::new(Zeros)).unwrap();
+        let clock = Arc::new(VirtualClock(tokio::time::Instant::now(), AtomicI64::new(0)));
+        let controllers = Controllers::build(config, client.clone(), clock, Arc::new(ZeroEntropy)).unwrap();
         let controllers = controllers.with_identities(move |account| {
             asks.send(account).unwrap();
             client.clone()

@@ -31,13 +31,13 @@ fn jobs(texts: &[&str]) -> Vec<Arc<Job>> {
     texts.iter().map(job).collect()
 }
 
-fn minutes(minutes: u64) -> Next {
-    Next::Wait(Duration::from_millis(minutes * 60_000 + 100))
+fn minutes(minutes: u64) -> NextAction {
+    NextAction::Wait(Duration::from_millis(minutes * 60_000 + 100))
 }
 
 #[test]
 fn starts() {
-    let check = |spec: Value, status: Value, now: &str, expect: Next, reasons: &[&str]| {
+    let check = |spec: Value, status: Value, now: &str, expect: NextAction, reasons: &[&str]| {
         let cron = cron(spec, status);
         let status = cron.status.clone().unwrap_or_default();
         let (got, said) = next(&cron, &status, &[], &TimeZone::UTC, at(now));
@@ -48,43 +48,49 @@ fn starts() {
     let active = |time: &str| json!({"lastScheduleTime": at(time).to_string(), "active": [{"name": "c-1", "uid": "old"}]});
     // The schedule counts from the CronJob's creation.
     check(json!({}), json!({}), "02T09:50:00", minutes(10), &[]);
-    check(json!({}), json!({}), "02T10:00:00", Next::Start(at("02T10:00:00")), &[]);
-    check(json!({}), json!({}), "02T10:20:00", Next::Start(at("02T10:00:00")), &[]);
+    check(json!({}), json!({}), "02T10:00:00", NextAction::Start(at("02T10:00:00")), &[]);
+    check(json!({}), json!({}), "02T10:20:00", NextAction::Start(at("02T10:00:00")), &[]);
     check(json!({}), last("02T10:00:00"), "02T10:20:00", minutes(40), &[]);
-    check(json!({}), last("02T10:00:00"), "02T13:20:00", Next::Start(at("02T13:00:00")), &[]);
+    check(json!({}), last("02T10:00:00"), "02T13:20:00", NextAction::Start(at("02T13:00:00")), &[]);
     check(
         json!({}),
         last("02T10:00:00"),
         "12T13:20:00",
-        Next::Start(at("12T13:00:00")),
+        NextAction::Start(at("12T13:00:00")),
         &["TooManyMissedTimes"],
     );
     // A Job that the controller has started but not yet observed.
     let named =
         json!({"active": [{"name": format!("c-{}", at("02T10:00:00").as_second() / 60), "uid": "x"}]});
     check(json!({}), named, "02T10:20:00", minutes(40), &[]);
-    check(json!({"suspend": true}), json!({}), "02T10:20:00", Next::Rest, &[]);
+    check(json!({"suspend": true}), json!({}), "02T10:20:00", NextAction::Rest, &[]);
     // Policies.
     let policy = |policy: &str| json!({"concurrencyPolicy": policy});
-    check(policy("Allow"), active("02T10:00:00"), "02T11:00:00", Next::Start(at("02T11:00:00")), &[]);
-    check(policy("Replace"), active("02T10:00:00"), "02T11:00:00", Next::Start(at("02T11:00:00")), &[]);
+    check(policy("Allow"), active("02T10:00:00"), "02T11:00:00", NextAction::Start(at("02T11:00:00")), &[]);
+    check(policy("Replace"), active("02T10:00:00"), "02T11:00:00", NextAction::Start(at("02T11:00:00")), &[]);
     check(policy("Forbid"), active("02T10:00:00"), "02T11:00:00", minutes(60), &["JobAlreadyActive"]);
-    check(policy("Forbid"), last("02T10:00:00"), "02T11:00:00", Next::Start(at("02T11:00:00")), &[]);
+    check(policy("Forbid"), last("02T10:00:00"), "02T11:00:00", NextAction::Start(at("02T11:00:00")), &[]);
     // Deadlines.
     let deadline = |seconds: i64| json!({"startingDeadlineSeconds": seconds});
-    check(deadline(600), last("02T10:00:00"), "02T11:09:00", Next::Start(at("02T11:00:00")), &[]);
+    check(deadline(600), last("02T10:00:00"), "02T11:09:00", NextAction::Start(at("02T11:00:00")), &[]);
     check(deadline(600), last("02T10:00:00"), "02T11:11:00", minutes(49), &[]);
-    check(deadline(7200), last("02T10:00:00"), "12T13:20:00", Next::Start(at("12T13:00:00")), &[]);
+    check(deadline(7200), last("02T10:00:00"), "12T13:20:00", NextAction::Start(at("12T13:00:00")), &[]);
     // Zones.
     let zone = |zone: &str| json!({"schedule": "0 9 * * *", "timeZone": zone});
     check(zone("Asia/Tokyo"), last("02T00:00:00"), "02T23:00:00", minutes(60), &[]);
-    check(zone("Asia/Tokyo"), last("02T00:00:00"), "03T00:00:00", Next::Start(at("03T00:00:00")), &[]);
-    check(zone("Asia/Nowhere"), last("02T00:00:00"), "03T00:00:00", Next::Rest, &["UnknownTimeZone"]);
+    check(zone("Asia/Tokyo"), last("02T00:00:00"), "03T00:00:00", NextAction::Start(at("03T00:00:00")), &[]);
+    check(zone("Asia/Nowhere"), last("02T00:00:00"), "03T00:00:00", NextAction::Rest, &["UnknownTimeZone"]);
     let within = json!({"schedule": "TZ=Asia/Tokyo 0 9 * * *"});
     check(within, last("02T00:00:00"), "02T23:00:00", minutes(60), &["UnsupportedSchedule"]);
     // Invalid schedules.
-    check(json!({"schedule": "often"}), json!({}), "02T10:00:00", Next::Rest, &["UnparseableSchedule"]);
-    check(json!({"schedule": "59 23 31 2 *"}), json!({}), "02T10:00:00", Next::Rest, &["InvalidSchedule"]);
+    check(json!({"schedule": "often"}), json!({}), "02T10:00:00", NextAction::Rest, &["UnparseableSchedule"]);
+    check(
+        json!({"schedule": "59 23 31 2 *"}),
+        json!({}),
+        "02T10:00:00",
+        NextAction::Rest,
+        &["InvalidSchedule"],
+    );
 }
 
 #[test]
@@ -100,7 +106,7 @@ fn one_that_is_being_deleted_starts_nothing() {
     let mut cron = cron(json!({}), json!({}));
     cron.metadata.deletion_timestamp = Some(api::meta::v1::Time(at("02T09:59:00")));
     let (got, _) = next(&cron, &CronJobStatus::default(), &[], &TimeZone::UTC, at("02T10:00:00"));
-    assert_eq!(got, Next::Rest);
+    assert_eq!(got, NextAction::Rest);
 }
 
 #[test]
@@ -138,7 +144,7 @@ fn history() {
             "f - Failed",
             "g 02T00:00:00 Suspended",
         ]);
-        let outdated = outdated(&cron, &jobs);
+        let outdated = jobs_beyond_history_limit(&cron, &jobs);
         assert_eq!(outdated.iter().map(|job| name(&**job)).collect::<Vec<_>>(), expect);
     };
     check(json!(3), json!(3), &[]);
@@ -155,7 +161,7 @@ fn active_jobs() {
             let last = at("02T05:00:00").to_string();
             let status = json!({"active": named, "lastSuccessfulTime": last});
             let mut status: CronJobStatus = tree::from_value(status).unwrap();
-            let said = take_in(&mut status, &jobs(texts));
+            let said = update_from_jobs(&mut status, &jobs(texts));
             assert_eq!(said.iter().map(|said| said.1).collect::<Vec<_>>(), reasons, "{texts:?}");
             let active: Vec<&str> =
                 status.active.iter().flatten().filter_map(|job| job.uid.as_deref()).collect();
@@ -182,7 +188,7 @@ fn made_jobs() {
         assert_eq!(
             tree::to_value(job.metadata).unwrap(),
             json!({"name": "c-29540760", "namespace": "n", "labels": {"a": "b"},
-                "annotations": {"x": "y", SCHEDULED: time},
+                "annotations": {"x": "y", SCHEDULED_ANNOTATION: time},
                 "ownerReferences": [{"apiVersion": "batch/v1", "kind": "CronJob", "name": "c", "uid": "u",
                     "controller": true, "blockOwnerDeletion": true}]})
         );

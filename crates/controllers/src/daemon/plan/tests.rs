@@ -59,9 +59,9 @@ fn set(rolling: &Value) -> DaemonSet {
     .unwrap()
 }
 
-fn with_seen<T>(rolling: &Value, at: &[&str], there: &[&str], what: impl FnOnce(&Seen) -> T) -> T {
+fn with_seen<T>(rolling: &Value, at: &[&str], there: &[&str], what: impl FnOnce(&SyncInput) -> T) -> T {
     let ds = set(rolling);
-    let seen = Seen {
+    let seen = SyncInput {
         ds: &ds,
         daemon: &Daemon::new(&ds),
         nodes: &nodes(at),

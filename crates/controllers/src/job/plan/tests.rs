@@ -1,7 +1,7 @@
 //! Simulated syncs in which every request succeeds. The cases are based on upstream's
 //! `job_controller_test.go`, `indexed_job_utils_test.go` and `backoff_utils_test.go`.
 
-use super::super::count::{Done, count};
+use super::super::count::{PodChanges, count};
 use super::*;
 use crate::context::name;
 use tree::{Value, json};
@@ -111,7 +111,7 @@ impl Case {
         let job: Job = tree::from_value(json!({"metadata": meta, "spec": spec, "status": status})).unwrap();
         let pods: Vec<Arc<Pod>> = pods.iter().map(|text| pod(text)).collect();
         let released = self.released.iter().map(ToString::to_string).collect();
-        let seen = Seen {
+        let seen = SyncInput {
             job: &job,
             spec: job.spec.as_ref().unwrap(),
             status: job.status.as_ref().unwrap(),
@@ -121,7 +121,7 @@ impl Case {
             failures: self.failures,
         };
         let plan = plan(&seen, at(NOW));
-        let mut done = Done::default();
+        let mut done = PodChanges::default();
         let mut text = match &plan.change {
             Change::Unjudged => "unjudged".to_owned(),
             Change::Right => "right".into(),

@@ -24,20 +24,27 @@ fn at_zero(holds: bool) -> HorizontalPodAutoscalerStatus {
 /// Cases from upstream's `TestZeroReplicas`, `TestTooFewReplicas` and `TestTooManyReplicas`.
 #[test]
 fn ways() {
-    let check = |min: i32, metric: &str, allowed: bool, was: bool, current: i32, expect: Way| {
+    let check = |min: i32, metric: &str, allowed: bool, was: bool, current: i32, expect: SizingMode| {
         let goal = Goal::new(&spec(min, metric), &at_zero(was), allowed);
-        assert_eq!(goal.way(current), expect, "{min} {metric} {allowed} {was} {current}");
+        assert_eq!(goal.sizing_mode(current), expect, "{min} {metric} {allowed} {was} {current}");
     };
-    check(2, "Resource", false, false, 5, Way::Measure);
-    check(2, "Resource", false, false, 1, Way::Set(2, BELOW));
-    check(2, "Resource", false, false, 11, Way::Set(10, "Current number of replicas above Spec.MaxReplicas"));
-    check(2, "Resource", false, true, 0, Way::Off);
+    check(2, "Resource", false, false, 5, SizingMode::Measure);
+    check(2, "Resource", false, false, 1, SizingMode::Set(2, BELOW_MIN_REPLICAS));
+    check(
+        2,
+        "Resource",
+        false,
+        false,
+        11,
+        SizingMode::Set(10, "Current number of replicas above Spec.MaxReplicas"),
+    );
+    check(2, "Resource", false, true, 0, SizingMode::Off);
     // It scales up from zero only if it scaled to zero itself, and a metric is available without pods.
-    check(0, "External", true, true, 0, Way::Measure);
-    check(0, "External", true, false, 0, Way::Off);
-    check(0, "External", false, true, 0, Way::Off);
-    check(0, "Resource", true, true, 0, Way::Off);
-    check(1, "Resource", true, true, 0, Way::Measure);
+    check(0, "External", true, true, 0, SizingMode::Measure);
+    check(0, "External", true, false, 0, SizingMode::Off);
+    check(0, "External", false, true, 0, SizingMode::Off);
+    check(0, "Resource", true, true, 0, SizingMode::Off);
+    check(1, "Resource", true, true, 0, SizingMode::Measure);
 }
 
 #[test]
@@ -68,16 +75,16 @@ fn conditions() {
         .collect()
     };
     let mut status = Status::new(None, Time(now()));
-    status.set(ABLE, true, "A", "");
+    status.set(ABLE_TO_SCALE, true, "A", "");
     let later = Time(now() + SignedDuration::from_secs(5));
     let mut status = Status::new(Some(&status.status), later);
-    status.set(ABLE, true, "B", "");
-    status.set(ACTIVE, false, "C", "");
+    status.set(ABLE_TO_SCALE, true, "B", "");
+    status.set(SCALING_ACTIVE, false, "C", "");
     assert_eq!(
         text(&status),
         json!([["AbleToScale", "True", "B", 1_000_000], ["ScalingActive", "False", "C", 1_000_005]])
     );
-    status.set(ABLE, false, "D", "");
+    status.set(ABLE_TO_SCALE, false, "D", "");
     assert_eq!(text(&status)[0], json!(["AbleToScale", "False", "D", 1_000_005]));
     let goal = |allowed| Goal::new(&spec(0, "External"), &at_zero(false), allowed);
     status.note_zero(&goal(true), 3, 0);

@@ -149,7 +149,7 @@ fn by_one_value() {
         let pods = pods(states);
         let target = target(&pods, wanted);
         assert_eq!(target.for_value(value, aim), Ok(whole), "{states} {value}/{aim}");
-        assert_eq!(target.for_part(value, aim), part, "{states} {value}/{aim}");
+        assert_eq!(target.for_value_per_pod(value, aim), part, "{states} {value}/{aim}");
     };
     check("rrr", 3, 20_000, 15_000, 4, (2, 6_667));
     check("rru", 3, 20_000, 10_000, 4, (2, 6_667));

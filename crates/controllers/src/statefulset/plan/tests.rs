@@ -37,13 +37,13 @@ fn pod(text: &str) -> Arc<Pod> {
     Arc::new(pod)
 }
 
-fn text(act: &Act) -> String {
+fn text(act: &PodAction) -> String {
     match act {
-        Act::Create(pod, _) => format!("create {} {}", name(&**pod), revision(&**pod)),
-        Act::Complete(pod, _) => format!("complete {}", name(&**pod)),
-        Act::Correct(pod, _) => format!("correct {}", name(&**pod)),
-        Act::Bequeath(claims) => format!("bequeath {}", name(&claims.owned[0])),
-        Act::Delete(pod) => format!("delete {}", name(&**pod)),
+        PodAction::Create(pod, _) => format!("create {} {}", name(&**pod), revision(&**pod)),
+        PodAction::Complete(pod, _) => format!("complete {}", name(&**pod)),
+        PodAction::Correct(pod, _) => format!("correct {}", name(&**pod)),
+        PodAction::Bequeath(claims) => format!("bequeath {}", name(&claims.owned[0])),
+        PodAction::Delete(pod) => format!("delete {}", name(&**pod)),
     }
 }
 
@@ -55,7 +55,7 @@ fn planned(set: &StatefulSet, pods: &[&str]) -> Plan {
 fn planned_with(set: &StatefulSet, pods: &[&str], several: bool) -> Plan {
     let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
     let now = Timestamp::from_second(NOW).unwrap();
-    let seen = Seen { set, current: (set, "old"), update: (set, "new"), pods: &pods, now, several };
+    let seen = SyncInput { set, current: (set, "old"), update: (set, "new"), pods: &pods, now, several };
     plan(&seen, |_| None)
 }
 
@@ -177,7 +177,7 @@ fn claims_come_first() {
     check(json!({"volumeClaimTemplates": claims}), &["0 new pending"], "complete w-0");
     check(json!({"volumeClaimTemplates": claims}), &["0 new ready"], "correct w-0, create w-1 new");
     let plan = planned(&set(json!({"volumeClaimTemplates": claims})), &[]);
-    let Act::Create(_, claims) = &plan.stages[0][0][0] else { panic!("{plan:?}") };
+    let PodAction::Create(_, claims) = &plan.stages[0][0][0] else { panic!("{plan:?}") };
     assert_eq!(name(&claims.missing[0]), "data-w-0");
 }
 

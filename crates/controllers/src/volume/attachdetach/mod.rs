@@ -24,12 +24,12 @@ use kinds::volume_binding::annotation;
 use tokio::time::Instant;
 use tree::json;
 
-use super::{BY_CLAIM, claim_of, claims, index_by_claim, is_over};
+use super::{BY_CLAIM, claim_of, claims, index_by_claim, is_terminated};
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Metrics, Result, pods};
-use plan::{Needs, Observed, Step};
+use plan::{DiskUsers, Step, VolumeState};
 use volumes::Volumes;
 
 /// The node annotation that lets this controller attach its volumes.
@@ -37,7 +37,7 @@ const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const BY_VOLUME: &str = "volume";
 const BY_NODE: &str = "node";
 /// The longest delay before retrying a detach when the node turns out to still use the volume.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Item {
@@ -78,7 +78,7 @@ pub(crate) fn start(context: &Context) {
     let this = controller.clone();
     all_pods.add_handler(move |event| {
         let same = matches!(event, Event::Updated { old, new }
-            if is_over(old) == is_over(new) && pods::node_name(old) == pods::node_name(new));
+            if is_terminated(old) == is_terminated(new) && pods::node_name(old) == pods::node_name(new));
         if !same {
             this.pod(event.object());
         }
@@ -215,8 +215,8 @@ impl Controller {
     }
 
     /// Collects the cached state of a volume.
-    fn observe(&self, volume: Arc<PersistentVolume>) -> Observed {
-        Observed {
+    fn observe(&self, volume: Arc<PersistentVolume>) -> VolumeState {
+        VolumeState {
             is_stored: self.volumes().is_stored(name(&*volume)),
             claim: claim_of(&volume).and_then(|key| self.claims.get_key(&key)),
             attachments: self.attachments.by_index(BY_VOLUME, name(&*volume)),
@@ -226,7 +226,7 @@ impl Controller {
 
     /// The pods that need a volume, on nodes that this controller manages. This is separate from `observe`,
     /// because thousands of pods may share a volume that is never attached, and each triggers a sync.
-    fn wanted(&self, one: &Observed) -> BTreeMap<String, Vec<Arc<Pod>>> {
+    fn wanted(&self, one: &VolumeState) -> BTreeMap<String, Vec<Arc<Pod>>> {
         let Some(claim) = claim_of(&one.volume) else { return BTreeMap::new() };
         let mut pods = plan::by_node(self.pods.by_index(BY_CLAIM, &claim.to_string()));
         pods.retain(|node, _| self.nodes.get("", node).is_some_and(|node| is_managed(&node)));
@@ -260,7 +260,7 @@ impl Controller {
         let Some(source) = volumes.first().and_then(|first| source(&first.volume)) else { return Ok(()) };
         let driver = self.drivers.get("", &source.driver);
         let needs = match driver.and_then(|driver| driver.spec.attach_required) {
-            Some(false) => Needs::default(),
+            Some(false) => DiskUsers::default(),
             _ => plan::needs(volumes.iter().map(|one| (one.volume.clone(), self.wanted(one)))),
         };
         let wanted = &needs.pods;
@@ -270,7 +270,7 @@ impl Controller {
         let on = |a: &Arc<VolumeAttachment>| {
             Some((a.spec.node_name.clone(), self.nodes.get("", &a.spec.node_name)?))
         };
-        let seen = plan::Seen {
+        let seen = plan::DiskState {
             source,
             needs: &needs,
             attachments: &attachments,
@@ -326,7 +326,7 @@ impl Controller {
                     self.report(&node).await?;
                     if forced.is_none() && self.is_in_use(&node, source).await? {
                         self.state().going.remove(attachment);
-                        self.queue.add_after(Item::Disk(disk.to_owned()), AGAIN);
+                        self.queue.add_after(Item::Disk(disk.to_owned()), RETRY_DELAY);
                         continue;
                     }
                     let none = DeleteOptions::default();
@@ -409,7 +409,7 @@ impl Controller {
     }
 
     /// Records a multi-attach event, once, on the pods of a node whose volume is attached elsewhere.
-    fn busy(&self, disk: &str, node: &str, needs: &Needs) {
+    fn busy(&self, disk: &str, node: &str, needs: &DiskUsers) {
         let (volume, wanted) = (needs.volume(node), &needs.pods);
         let others: Vec<Arc<Pod>> = wanted
             .iter()

@@ -10,10 +10,10 @@ use api::core::v1::{
 use api::storage::v1::VolumeAttachment;
 use sha2::{Digest, Sha256};
 
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::observed::Pod;
 use crate::pods;
-use crate::volume::{claim_phase, is_over};
+use crate::volume::{claim_phase, is_terminated};
 
 /// How long an unresponsive node keeps a volume after its last pod is gone (upstream's
 /// `maxWaitForUnmountDuration`).
@@ -44,7 +44,7 @@ fn is_shared(volume: &PersistentVolume) -> bool {
 type ByNode = BTreeMap<String, Vec<Arc<Pod>>>;
 
 /// A volume and its related cached objects.
-pub(super) struct Observed {
+pub(super) struct VolumeState {
     pub(super) volume: Arc<PersistentVolume>,
     /// Whether a PersistentVolume with its name exists.
     pub(super) is_stored: bool,
@@ -53,7 +53,7 @@ pub(super) struct Observed {
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
 
-impl Observed {
+impl VolumeState {
     /// Filters the claim's pods to those that need the volume. If the volume or the claim was force-deleted,
     /// pods keep it where it is attached, but it is attached nowhere else.
     pub(super) fn wanted(&self, mut pods: ByNode) -> ByNode {
@@ -72,10 +72,13 @@ impl Observed {
 
 /// The volumes that count for a disk, and the names of removed ones that can be forgotten. A removed volume
 /// counts until its attachments are gone or another volume has its name.
-pub(super) fn volumes(mut stored: Vec<Observed>, mut removed: Vec<Observed>) -> (Vec<Observed>, Vec<String>) {
+pub(super) fn volumes(
+    mut stored: Vec<VolumeState>,
+    mut removed: Vec<VolumeState>,
+) -> (Vec<VolumeState>, Vec<String>) {
     // Skip these without forgetting them: the stored one may be this same volume, deleted a moment ago.
     removed.retain(|one| stored.iter().all(|other| name(&*other.volume) != name(&*one.volume)));
-    let (spent, counting): (Vec<Observed>, Vec<Observed>) =
+    let (spent, counting): (Vec<VolumeState>, Vec<VolumeState>) =
         removed.into_iter().partition(|one| one.is_stored || one.attachments.is_empty());
     stored.extend(counting);
     (stored, spent.iter().map(|one| name(&*one.volume).to_owned()).collect())
@@ -83,14 +86,14 @@ pub(super) fn volumes(mut stored: Vec<Observed>, mut removed: Vec<Observed>) -> 
 
 /// The pods that need a disk, by node.
 #[derive(Default)]
-pub(super) struct Needs {
+pub(super) struct DiskUsers {
     pub(super) pods: ByNode,
     /// For each node, a volume through which its pods need the disk. The attacher reads its parameters from
     /// it.
     through: BTreeMap<String, Arc<PersistentVolume>>,
 }
 
-impl Needs {
+impl DiskUsers {
     /// The name of the volume that a node needs.
     pub(super) fn volume(&self, node: &str) -> &str {
         self.through.get(node).map(|volume| name(&**volume)).unwrap_or_default()
@@ -98,8 +101,8 @@ impl Needs {
 }
 
 /// Merges the needs of all volumes that refer to one disk.
-pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode)>) -> Needs {
-    let mut needs = Needs::default();
+pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode)>) -> DiskUsers {
+    let mut needs = DiskUsers::default();
     for (volume, wanted) in volumes {
         for (node, pods) in wanted {
             needs.through.entry(node.clone()).or_insert_with(|| volume.clone());
@@ -110,9 +113,9 @@ pub(super) fn needs(volumes: impl Iterator<Item = (Arc<PersistentVolume>, ByNode
 }
 
 /// The observed state for a decision about one disk.
-pub(super) struct Seen<'a> {
+pub(super) struct DiskState<'a> {
     pub(super) source: &'a CSIPersistentVolumeSource,
-    pub(super) needs: &'a Needs,
+    pub(super) needs: &'a DiskUsers,
     pub(super) attachments: &'a [Arc<VolumeAttachment>],
     /// The nodes that the attachments name, if they exist.
     pub(super) nodes: &'a BTreeMap<String, Arc<Node>>,
@@ -132,7 +135,7 @@ pub(super) enum Step {
     Busy(String),
 }
 
-pub(super) fn plan(seen: &Seen) -> Vec<Step> {
+pub(super) fn plan(seen: &DiskState) -> Vec<Step> {
     let on = |attachment: &Arc<VolumeAttachment>| attachment.spec.node_name.clone();
     let attached: BTreeSet<String> = seen.attachments.iter().map(on).collect();
     let mut steps = Vec::new();
@@ -269,7 +272,7 @@ pub(super) fn busy(volume: &str, pod: &Pod, others: &[Arc<Pod>]) -> String {
 /// The pods by their nodes, without those that have ended and those that have none.
 pub(super) fn by_node(all: Vec<Arc<Pod>>) -> BTreeMap<String, Vec<Arc<Pod>>> {
     let mut nodes: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-    for pod in all.into_iter().filter(|pod| !is_over(pod) && !pods::node_name(pod).is_empty()) {
+    for pod in all.into_iter().filter(|pod| !is_terminated(pod) && !pods::node_name(pod).is_empty()) {
         nodes.entry(pods::node_name(&pod).to_owned()).or_default().push(pod);
     }
     nodes
@@ -297,8 +300,15 @@ mod tests {
         let source: CSIPersistentVolumeSource =
             tree::from_value(json!({"driver": "d", "volumeHandle": "h"})).unwrap();
         let (nodes, idle) = (BTreeMap::new(), BTreeMap::new());
-        let steps = |needs: &Needs| {
-            plan(&Seen { source: &source, needs, attachments: &[], nodes: &nodes, idle: &idle, forces: true })
+        let steps = |needs: &DiskUsers| {
+            plan(&DiskState {
+                source: &source,
+                needs,
+                attachments: &[],
+                nodes: &nodes,
+                idle: &idle,
+                forces: true,
+            })
         };
         let both = needs(
             [needed("many", "ReadWriteMany", &["a"]), needed("one", "ReadWriteOnce", &["b"])].into_iter(),
@@ -342,7 +352,7 @@ mod tests {
                 Arc::new(tree::from_value(json!({"metadata": meta, "spec": spec})).unwrap())
             };
             let attachments: Vec<_> = attached.iter().map(attachment).collect();
-            let seen = Seen {
+            let seen = DiskState {
                 source: &source,
                 needs: &needs(std::iter::once(needed("v", mode, wanted))),
                 attachments: &attachments,
@@ -384,7 +394,7 @@ mod tests {
                 let spec = json!({"attacher": "d", "nodeName": *node, "source": {}});
                 Arc::new(tree::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
             };
-            Observed {
+            VolumeState {
                 volume: Arc::new(tree::from_value(volume).unwrap()),
                 is_stored,
                 claim: Some(Arc::new(tree::from_value(claim).unwrap())),

@@ -9,13 +9,13 @@ use kinds::volume_binding::{
     self as binding, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, Search, annotation,
 };
 
-use super::Note;
+use super::EventRecord;
 use crate::context::name;
 use crate::volume::expand::PRE_RESIZE_CAPACITY;
 use crate::volume::{claim_phase, migration};
 
 /// The observed state for a decision about a claim.
-pub(super) struct Seen<'a> {
+pub(super) struct SyncInput<'a> {
     /// The candidate volumes. If the claim names one, no other is considered.
     pub(super) volumes: &'a [Arc<PersistentVolume>],
     /// The class that the claim names, if there is one of that name.
@@ -36,13 +36,13 @@ pub(super) enum Plan {
     /// Ask this provisioner for a volume.
     Provision(String),
     /// Set the phase to Pending, with an optional event.
-    Pend(Option<Note>),
+    Pend(Option<EventRecord>),
     /// The bound volume is gone.
-    Lose(Note),
+    Lose(EventRecord),
     /// Only record an event.
-    Say(Note),
+    Say(EventRecord),
     /// Record an event, and retry.
-    Retry(Note, String),
+    Retry(EventRecord, String),
     Nothing,
 }
 
@@ -51,7 +51,7 @@ pub(super) fn wanted(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
 
-pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
+pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &SyncInput) -> Plan {
     let wanted = wanted(claim);
     let volume = seen.volumes.iter().find(|volume| name(&***volume) == wanted);
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
@@ -65,7 +65,7 @@ pub(super) fn plan(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
 
 /// Plans for a claim that has been bound before.
 fn bound(claim: &PersistentVolumeClaim, wanted: &str, volume: Option<&Arc<PersistentVolume>>) -> Plan {
-    let lost = |reason, message: &str| Plan::Lose(Note::warning(reason, message));
+    let lost = |reason, message: &str| Plan::Lose(EventRecord::warning(reason, message));
     if wanted.is_empty() {
         let message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
         return lost("ClaimLost", message);
@@ -82,7 +82,7 @@ fn bound(claim: &PersistentVolumeClaim, wanted: &str, volume: Option<&Arc<Persis
 }
 
 /// Plans for a claim that accepts any volume.
-fn any(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
+fn any(claim: &PersistentVolumeClaim, seen: &SyncInput) -> Plan {
     let mode = seen.class.and_then(|class| class.volume_binding_mode.as_deref());
     let delayed = mode == Some("WaitForFirstConsumer");
     if let Some(volume) = binding::find(claim, seen.volumes, Search::Controller { delayed }) {
@@ -94,19 +94,21 @@ fn any(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
     }
     if delayed && annotation(&claim.metadata, SELECTED_NODE).is_none() {
         return Plan::Pend(Some(match seen.waiting {
-            [] => Note::normal(
+            [] => EventRecord::normal(
                 "WaitForFirstConsumer",
                 "waiting for first consumer to be created before binding",
             ),
-            [pod] => Note::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
-            pods => Note::normal(
+            [pod] => {
+                EventRecord::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled"))
+            }
+            pods => EventRecord::normal(
                 "WaitForPodScheduled",
                 format!("waiting for pods {} to be scheduled", pods.join(",")),
             ),
         }));
     }
     match class.unwrap_or_default() {
-        "" => Plan::Pend(Some(Note::normal(
+        "" => Plan::Pend(Some(EventRecord::normal(
             "FailedBinding",
             "no persistent volumes available for this claim and no storage class is set",
         ))),
@@ -116,7 +118,7 @@ fn any(claim: &PersistentVolumeClaim, seen: &Seen) -> Plan {
 }
 
 fn provision(class_name: &str, class: Option<&StorageClass>) -> Plan {
-    let failed = |message: String| Plan::Say(Note::warning("ProvisioningFailed", message));
+    let failed = |message: String| Plan::Say(EventRecord::warning("ProvisioningFailed", message));
     let Some(class) = class else {
         return failed(format!("storageclass.storage.k8s.io {class_name:?} not found"));
     };
@@ -144,7 +146,7 @@ fn this(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -
             None => Plan::Bind(volume.clone()),
             Some(why) => {
                 let message = format!("Cannot bind to requested volume {:?}: {why}", name(&**volume));
-                Plan::Pend(Some(Note::warning("VolumeMismatch", message)))
+                Plan::Pend(Some(EventRecord::warning("VolumeMismatch", message)))
             }
         };
     };
@@ -152,7 +154,7 @@ fn this(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -
         return Plan::Bind(volume.clone());
     }
     let message = format!("volume {:?} already bound to a different claim.", name(&**volume));
-    let note = Note::warning("FailedBinding", message);
+    let note = EventRecord::warning("FailedBinding", message);
     if annotation(&claim.metadata, BOUND_BY_CONTROLLER).is_none() {
         return Plan::Pend(Some(note));
     }

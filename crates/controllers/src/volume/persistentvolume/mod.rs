@@ -10,9 +10,9 @@
 
 mod claim;
 mod metrics;
-mod newest;
 mod recycle;
 mod volume;
+mod write_cache;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ use kinds::volume_binding::{
     self as binding, BETA_STORAGE_PROVISIONER, STORAGE_PROVISIONER, annotation, claim_class,
 };
 
-use super::{BY_CLAIM, claim_of, claim_phase, claims, index_by_claim, is_over, migration};
+use super::{BY_CLAIM, claim_of, claim_phase, claims, index_by_claim, is_terminated, migration};
+use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Metrics, Result, pods};
-use newest::Newest;
+use write_cache::WriteCache;
 
 /// The index of claims that wait for a volume, all under this one value.
 const PENDING: &str = "pending";
@@ -38,23 +38,23 @@ const OF_CLAIM: &str = "claim";
 /// Claims by the volume that they name.
 const OF_VOLUME: &str = "volume";
 /// The retry period for failures that no informer event resolves (upstream's `--pvclaimbinder-sync-period`).
-const AGAIN: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// The content of an event.
 #[derive(Clone, Debug, PartialEq)]
-struct Note {
+struct EventRecord {
     event: EventType,
     reason: &'static str,
     message: String,
 }
 
-impl Note {
-    fn normal(reason: &'static str, message: impl Into<String>) -> Note {
-        Note { event: EventType::Normal, reason, message: message.into() }
+impl EventRecord {
+    fn normal(reason: &'static str, message: impl Into<String>) -> EventRecord {
+        EventRecord { event: EventType::Normal, reason, message: message.into() }
     }
 
-    fn warning(reason: &'static str, message: impl Into<String>) -> Note {
-        Note { event: EventType::Warning, reason, message: message.into() }
+    fn warning(reason: &'static str, message: impl Into<String>) -> EventRecord {
+        EventRecord { event: EventType::Warning, reason, message: message.into() }
     }
 }
 
@@ -86,13 +86,13 @@ pub(crate) fn start(context: &Context) {
         recorder: context.recorder("persistentvolume-controller"),
         provisioning: context.config.enable_dynamic_provisioning,
         metrics: context.metrics.clone(),
-        volumes: Newest::new(volumes.store().clone()),
-        claims: Newest::new(all_claims.store().clone()),
+        volumes: WriteCache::new(volumes.store().clone()),
+        claims: WriteCache::new(all_claims.store().clone()),
         seen_volumes: volumes.store().clone(),
         seen_claims: all_claims.store().clone(),
         classes: classes.store().clone(),
         pods: all_pods.store().clone(),
-        queue: WorkQueue::with_delays(Duration::from_millis(5), AGAIN),
+        queue: WorkQueue::with_delays(Duration::from_millis(5), RETRY_DELAY),
     });
     let this = controller.clone();
     volumes.add_handler(move |event| this.volume_event(event));
@@ -124,8 +124,8 @@ struct Controller {
     recorder: Recorder,
     provisioning: bool,
     metrics: Metrics,
-    volumes: Newest<PersistentVolume>,
-    claims: Newest<PersistentVolumeClaim>,
+    volumes: WriteCache<PersistentVolume>,
+    claims: WriteCache<PersistentVolumeClaim>,
     seen_volumes: Store<PersistentVolume>,
     seen_claims: Store<PersistentVolumeClaim>,
     classes: Store<StorageClass>,
@@ -206,11 +206,11 @@ impl Controller {
         if matches!(event, Event::Added(_)) && pods::node_name(pod).is_empty() {
             let waiting =
                 |key: &Key| self.seen_claims.get_key(key).is_some_and(|c| claim_phase(&c) == "Pending");
-            claims(pod).filter(waiting).for_each(|key| self.queue.add_after(Item::Claim(key), AGAIN));
+            claims(pod).filter(waiting).for_each(|key| self.queue.add_after(Item::Claim(key), RETRY_DELAY));
         }
     }
 
-    fn say<K: Kind>(&self, object: &K, note: Note) {
+    fn say<K: Kind>(&self, object: &K, note: EventRecord) {
         self.recorder.event(object, note.event, note.reason, note.message);
     }
 
@@ -223,14 +223,14 @@ impl Controller {
             .pods
             .by_index(BY_CLAIM, &key.to_string())
             .iter()
-            .filter(|pod| pods::node_name(pod).is_empty() && !is_over(pod))
+            .filter(|pod| pods::node_name(pod).is_empty() && !is_terminated(pod))
             .map(|pod| name(&**pod).to_owned())
             .collect();
         let volumes = match claim::wanted(&claim) {
             "" => self.volumes.by_index(OF_CLAIM, [String::new(), key.to_string()]),
             wanted => Vec::from_iter(self.volumes.get(&Key::new("", wanted))),
         };
-        let seen = claim::Seen {
+        let seen = claim::SyncInput {
             volumes: &volumes,
             class: class.as_deref(),
             default_class: default.as_deref(),
@@ -295,7 +295,7 @@ impl Controller {
              system administrator. If volume creation is delayed, please verify that the provisioner is running and \
              correctly registered."
         );
-        self.say(claim, Note::normal("ExternalProvisioning", message));
+        self.say(claim, EventRecord::normal("ExternalProvisioning", message));
         Ok(())
     }
 
@@ -364,7 +364,7 @@ impl Controller {
                     return Ok(None);
                 }
                 // If the claim is deleted before the informer sees it, there may be no event.
-                self.queue.add_after(Item::Volume(key_of(volume)), AGAIN);
+                self.queue.add_after(Item::Volume(key_of(volume)), RETRY_DELAY);
                 Ok(Some(Arc::new(claim)))
             }
         }
@@ -392,7 +392,7 @@ impl Controller {
     async fn fail(&self, volume: &Arc<PersistentVolume>, reason: &'static str, why: String) -> Result<()> {
         if volume::phase(volume) != "Failed" {
             let failed = self.volume_phase(volume, "Failed", &why).await?;
-            self.say(&*failed, Note::warning(reason, why));
+            self.say(&*failed, EventRecord::warning(reason, why));
         }
         Ok(())
     }

@@ -10,16 +10,16 @@ use client::{Key, Kind, key_of};
 use kinds::volume_binding::{annotation, capacity};
 use tree::json;
 
-use super::{AGAIN, BY_CLAIM, Controller, Item, Note, claim_of, is_over};
+use super::{BY_CLAIM, Controller, EventRecord, Item, RETRY_DELAY, claim_of, is_terminated};
+use crate::cached_pod::Pod;
 use crate::context::{name, namespace};
-use crate::error::Doing;
-use crate::observed::Pod;
+use crate::error::ErrorContext;
 use crate::{Error, Result, pods};
 
 const NAMESPACE: &str = "default";
 const PREFIX: &str = "recycler-for-";
 /// The annotation of a recycler pod with the UID of the claim whose data it removes.
-const AFTER: &str = "corten.dev/recycles-after";
+const RECYCLED_CLAIM_ANNOTATION: &str = "corten.dev/recycles-after";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRUB: &str =
     "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
@@ -42,7 +42,7 @@ fn claim_uid(volume: &PersistentVolume) -> &str {
 /// Whether a pod with the recycler's name was created for something else, so that its success says nothing
 /// about this volume.
 fn is_left_over(pod: &Pod, volume: &PersistentVolume) -> bool {
-    annotation(&pod.metadata, AFTER) != Some(claim_uid(volume))
+    annotation(&pod.metadata, RECYCLED_CLAIM_ANNOTATION) != Some(claim_uid(volume))
 }
 
 /// The pod that scrubs a volume; `None` for volumes that cannot be scrubbed.
@@ -57,7 +57,7 @@ fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
     };
     let pod = json!({
         "metadata": {"name": format!("{PREFIX}{}", name(volume)), "namespace": NAMESPACE,
-            "annotations": {AFTER: claim_uid(volume)}},
+            "annotations": {RECYCLED_CLAIM_ANNOTATION: claim_uid(volume)}},
         "spec": {"activeDeadlineSeconds": deadline(volume, least), "restartPolicy": "Never", "volumes": [source],
             "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh"], "args": ["-c", SCRUB],
                 "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}]}]}});
@@ -71,12 +71,15 @@ impl Controller {
         // If a new claim has the same name, the pods use that claim's volume.
         if self.claims.get(&claim).is_none() {
             let users = self.pods.by_index(BY_CLAIM, &claim.to_string());
-            let users: Vec<String> =
-                users.iter().filter(|pod| !is_over(pod)).map(|pod| key_of(&**pod).to_string()).collect();
+            let users: Vec<String> = users
+                .iter()
+                .filter(|pod| !is_terminated(pod))
+                .map(|pod| key_of(&**pod).to_string())
+                .collect();
             if !users.is_empty() {
                 let message = format!("Volume is used by pods: {}", users.join(","));
-                self.say(&**volume, Note::normal("VolumeFailedRecycle", message));
-                self.queue.add_after(Item::Volume(key_of(&**volume)), AGAIN);
+                self.say(&**volume, EventRecord::normal("VolumeFailedRecycle", message));
+                self.queue.add_after(Item::Volume(key_of(&**volume)), RETRY_DELAY);
                 return Ok(());
             }
         }
@@ -101,14 +104,14 @@ impl Controller {
             return Ok(());
         }
         if pods::phase(&pod) == "Succeeded" {
-            self.say(&**volume, Note::normal("VolumeRecycled", "Volume recycled"));
+            self.say(&**volume, EventRecord::normal("VolumeRecycled", "Volume recycled"));
             return self.unbind(volume).await;
         }
         let message = pod.status.as_ref().and_then(|status| status.message.clone()).filter(|m| !m.is_empty());
         let message = message.unwrap_or_else(|| "pod failed, pod.Status.Message unknown".into());
         let why = format!("Recycle failed: failed to recycle volume: {message}");
         self.fail(volume, "VolumeFailedRecycle", why).await?;
-        self.queue.add_after(Item::Volume(Key::new("", name(&**volume))), AGAIN);
+        self.queue.add_after(Item::Volume(Key::new("", name(&**volume))), RETRY_DELAY);
         Ok(())
     }
 

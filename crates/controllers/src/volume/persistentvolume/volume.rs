@@ -3,7 +3,7 @@
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kinds::volume_binding::{BOUND_BY_CONTROLLER, PROVISIONED_BY, annotation, modes_differ};
 
-use super::Note;
+use super::EventRecord;
 use crate::context::name;
 use crate::volume::migration;
 
@@ -14,7 +14,7 @@ pub(super) enum Plan {
     /// Let the claim's sync continue.
     Claim,
     /// Record an event on both the volume and the claim.
-    Mismatch { volume: Note, claim: Note },
+    Mismatch { volume: EventRecord, claim: EventRecord },
     /// Its claim is gone or bound to another volume. Apply the reclaim policy.
     Reclaim,
     /// Its claim is bound to another volume. Make it available again.
@@ -39,7 +39,7 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
     let Some(claim) = claim else { return Plan::Reclaim };
     match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default() {
         "" if modes_differ(claim, volume) => Plan::Mismatch {
-            volume: Note::warning(
+            volume: EventRecord::warning(
                 "VolumeMismatch",
                 format!(
                     "Cannot bind PersistentVolume to requested PersistentVolumeClaim {:?} due to incompatible \
@@ -47,7 +47,7 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
                     name(claim)
                 ),
             ),
-            claim: Note::warning(
+            claim: EventRecord::warning(
                 "VolumeMismatch",
                 format!(
                     "Cannot bind PersistentVolume {:?} to requested PersistentVolumeClaim due to incompatible \

@@ -8,7 +8,7 @@ use super::plan::Source;
 
 /// How a pod uses a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Used {
+pub(super) struct VolumeUse {
     /// `user:role:type:level`, or empty if unspecified.
     pub(super) label: String,
     pub(super) policy: String,
@@ -16,24 +16,24 @@ pub(super) struct Used {
 
 /// The property on which two pods conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ConflictProperty {
     Label,
     Policy,
 }
 
-impl What {
+impl ConflictProperty {
     fn property(self) -> &'static str {
         match self {
-            What::Label => "SELinuxLabel",
-            What::Policy => "SELinuxChangePolicy",
+            ConflictProperty::Label => "SELinuxLabel",
+            ConflictProperty::Policy => "SELinuxChangePolicy",
         }
     }
 
     /// The event's reason.
     pub(super) fn reason(self) -> &'static str {
         match self {
-            What::Label => "SELinuxLabelConflict",
-            What::Policy => "SELinuxChangePolicyConflict",
+            ConflictProperty::Label => "SELinuxLabelConflict",
+            ConflictProperty::Policy => "SELinuxChangePolicyConflict",
         }
     }
 }
@@ -41,7 +41,7 @@ impl What {
 /// A conflict, from the point of view of one of the two pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Conflict {
-    pub(super) what: What,
+    pub(super) what: ConflictProperty,
     pub(super) pod: Key,
     value: String,
     other: Key,
@@ -92,11 +92,11 @@ fn differ(one: &str, other: &str) -> bool {
 
 /// All volumes with their users.
 #[derive(Default)]
-pub(super) struct Users(BTreeMap<String, (String, BTreeMap<Key, Used>)>);
+pub(super) struct Users(BTreeMap<String, (String, BTreeMap<Key, VolumeUse>)>);
 
 impl Users {
     /// Records how a pod uses a volume. Returns the new conflicts, each from both sides.
-    pub(super) fn put(&mut self, source: Source, pod: &Key, used: Used) -> Vec<Conflict> {
+    pub(super) fn put(&mut self, source: Source, pod: &Key, used: VolumeUse) -> Vec<Conflict> {
         let (driver, users) = self.0.entry(source.id).or_default();
         *driver = source.driver;
         if users.insert(pod.clone(), used.clone()).as_ref() == Some(&used) {
@@ -131,19 +131,19 @@ impl Users {
     }
 }
 
-fn between(one: (&Key, &Used), other: (&Key, &Used)) -> Vec<Conflict> {
+fn between(one: (&Key, &VolumeUse), other: (&Key, &VolumeUse)) -> Vec<Conflict> {
     let mut found = Vec::new();
-    let mut add = |what, value: fn(&Used) -> &String| {
+    let mut add = |what, value: fn(&VolumeUse) -> &String| {
         for ((pod, used), (other, theirs)) in [(one, other), (other, one)] {
             let (value, other_value) = (value(used).clone(), value(theirs).clone());
             found.push(Conflict { what, pod: pod.clone(), value, other: other.clone(), other_value });
         }
     };
     if one.1.policy != other.1.policy {
-        add(What::Policy, |used| &used.policy);
+        add(ConflictProperty::Policy, |used| &used.policy);
     }
     if differ(&one.1.label, &other.1.label) {
-        add(What::Label, |used| &used.label);
+        add(ConflictProperty::Label, |used| &used.label);
     }
     found
 }
@@ -175,7 +175,7 @@ mod tests {
         let mut put = |pod: &str, volume: &str, policy: &str, label: &str| -> Vec<String> {
             let (namespace, name) = pod.split_once('/').unwrap();
             let source = Source { id: volume.into(), driver: "d".into(), labelled: true };
-            let used = Used { label: label.into(), policy: policy.into() };
+            let used = VolumeUse { label: label.into(), policy: policy.into() };
             let found = users.put(source, &Key::new(namespace, name), used);
             found.iter().map(|c| format!("{}: {} {}", c.pod, c.what.reason(), c.message())).collect()
         };

@@ -14,9 +14,9 @@ use api::storage::v1::CSIDriver;
 use client::{Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
 use super::{BY_CLAIM, claim_name, index_by_claim};
+use crate::cached_pod::{Pod, Volume};
 use crate::context::{Context, namespace};
 use crate::metrics::{Metric, text};
-use crate::observed::{Pod, Volume};
 use crate::pods;
 use conflicts::{Conflict, Users};
 use plan::Source;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use api::core::v1::{PersistentVolume, SELinuxOptions, SecurityContext, VolumeMount};
 
-use super::conflicts::Used;
-use crate::observed::{Pod, Volume};
+use super::conflicts::VolumeUse;
+use crate::cached_pod::{Pod, Volume};
 
 /// Labels are set on every file.
 const RECURSIVE: &str = "Recursive";
@@ -90,7 +90,7 @@ fn containers(pod: &Pod) -> Vec<(&[VolumeMount], Option<&SecurityContext>)> {
 pub(super) fn uses(
     pod: &Pod,
     source: impl Fn(&Volume) -> Option<Source>,
-) -> (Vec<(Source, Used)>, Vec<String>) {
+) -> (Vec<(Source, VolumeUse)>, Vec<String>) {
     let (mut found, mut twice) = (Vec::new(), Vec::new());
     let whole = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let whole_options = whole.and_then(|context| context.se_linux_options.as_ref());
@@ -117,7 +117,7 @@ pub(super) fn uses(
         let by_mount = source.labelled && wanted != RECURSIVE;
         let label = labels.pop_first().filter(|_| by_mount).unwrap_or_default();
         let policy = if by_mount && !label.is_empty() { wanted } else { RECURSIVE };
-        found.push((source, Used { label, policy: policy.to_owned() }));
+        found.push((source, VolumeUse { label, policy: policy.to_owned() }));
     }
     (found, twice)
 }

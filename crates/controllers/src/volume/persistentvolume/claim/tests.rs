@@ -2,7 +2,7 @@ use super::*;
 use client::EventType;
 use tree::{Value, json};
 
-pub(in crate::volume::persistentvolume) fn said(note: &Note) -> String {
+pub(in crate::volume::persistentvolume) fn said(note: &EventRecord) -> String {
     let sign = if note.event == EventType::Warning { "!" } else { "" };
     format!("{sign}{}: {}", note.reason, note.message)
 }
@@ -56,7 +56,8 @@ fn claims_without_a_volume_of_their_choice() {
                  waiting: &[&str],
                  expect: &str| {
         let waiting: Vec<String> = waiting.iter().map(ToString::to_string).collect();
-        let seen = Seen { volumes, class, default_class: Some("std"), waiting: &waiting, provisioning: true };
+        let seen =
+            SyncInput { volumes, class, default_class: Some("std"), waiting: &waiting, provisioning: true };
         assert_eq!(text(&plan(claim, &seen)), expect, "{claim:?}");
     };
     let none = claim(json!({"storageClassName": ""}), json!({}));
@@ -109,7 +110,7 @@ fn claims_without_a_volume_of_their_choice() {
         check(&gold, &[], Some(&class(provisioner, "Immediate")), &[], expect);
     }
     let seen =
-        Seen { volumes: &[], class: Some(&now), default_class: None, waiting: &[], provisioning: false };
+        SyncInput { volumes: &[], class: Some(&now), default_class: None, waiting: &[], provisioning: false };
     assert_eq!(text(&plan(&gold, &seen)), "nothing");
 }
 
@@ -117,7 +118,7 @@ fn claims_without_a_volume_of_their_choice() {
 #[test]
 fn claims_with_a_volume() {
     let check = |claim: PersistentVolumeClaim, volumes: &[Arc<PersistentVolume>], expect: &str| {
-        let seen = Seen { volumes, class: None, default_class: None, waiting: &[], provisioning: true };
+        let seen = SyncInput { volumes, class: None, default_class: None, waiting: &[], provisioning: true };
         assert_eq!(text(&plan(&claim, &seen)), expect, "{claim:?} {volumes:?}");
     };
     let wants = |spec: Value, annotations: Value| {

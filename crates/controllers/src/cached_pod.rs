@@ -17,13 +17,13 @@ use tree::{Value, json};
 use crate::workloads::{ControllerRevision, Job, ReplicaSet};
 
 /// The name prefix of the service account token volume, before its random suffix.
-const TOKEN: &str = "\"kube-api-access-";
+const TOKEN_VOLUME_PREFIX: &str = "\"kube-api-access-";
 /// The placeholder for the random suffix.
-const RANDOM: &str = "00000";
+const TOKEN_SUFFIX_PLACEHOLDER: &str = "00000";
 
 /// A read-only cached pod. Pods that are written use [`api::core::v1::Pod`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(try_from = "Read")]
+#[serde(try_from = "RawPod")]
 pub(crate) struct Pod {
     pub(crate) metadata: Meta,
     pub(crate) spec: Option<Arc<Spec>>,
@@ -58,12 +58,12 @@ impl Pod {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Spec {
     rest: PodSpec,
-    pub(crate) node_name: AskThePod,
-    pub(crate) volumes: AskThePod,
+    pub(crate) node_name: StoredOnPod,
+    pub(crate) volumes: StoredOnPod,
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct AskThePod;
+pub(crate) struct StoredOnPod;
 
 impl Deref for Spec {
     type Target = PodSpec;
@@ -188,13 +188,13 @@ impl TryFrom<ObjectMeta> for Meta {
 }
 
 /// Access to an object's labels, wherever they are stored. For a [`Pod`], [`api::Metadata`] has none.
-pub(crate) trait Labelled {
+pub(crate) trait HasLabels {
     fn labels(&self) -> Option<&Labels>;
 }
 
 macro_rules! labelled {
     ($($kind:ty),+) => {
-        $(impl Labelled for $kind {
+        $(impl HasLabels for $kind {
             fn labels(&self) -> Option<&Labels> {
                 self.metadata.labels.as_ref()
             }
@@ -202,7 +202,7 @@ macro_rules! labelled {
     };
 }
 
-impl<K: Labelled> Labelled for Arc<K> {
+impl<K: HasLabels> HasLabels for Arc<K> {
     fn labels(&self) -> Option<&Labels> {
         K::labels(self)
     }
@@ -215,7 +215,7 @@ labelled!(
     api::dynamic_resources::v1::ResourceClaim
 );
 
-impl Labelled for Pod {
+impl HasLabels for Pod {
     fn labels(&self) -> Option<&Labels> {
         self.metadata.labels.as_deref()
     }
@@ -243,18 +243,18 @@ impl kinds::pod::AnyPod for Pod {
 
 /// A pod as it is deserialized.
 #[derive(Deserialize)]
-struct Read {
+struct RawPod {
     #[serde(default)]
     metadata: ObjectMeta,
     spec: Option<Box<RawValue>>,
     status: Option<Status>,
 }
 
-impl TryFrom<Read> for Pod {
+impl TryFrom<RawPod> for Pod {
     type Error = serde_json::Error;
 
-    fn try_from(read: Read) -> serde_json::Result<Pod> {
-        let Read { metadata, spec, status } = read;
+    fn try_from(read: RawPod) -> serde_json::Result<Pod> {
+        let RawPod { metadata, spec, status } = read;
         let metadata = metadata.try_into()?;
         let Some(spec) = spec else {
             return Ok(Pod { metadata, status, ..Pod::default() });
@@ -277,7 +277,7 @@ fn read_spec(text: &str) -> serde_json::Result<Spec> {
             variables.shrink_to_fit();
         }
     }
-    Ok(Spec { rest, node_name: AskThePod, volumes: AskThePod })
+    Ok(Spec { rest, node_name: StoredOnPod, volumes: StoredOnPod })
 }
 
 fn read_volumes(text: &str) -> serde_json::Result<Volumes> {
@@ -314,12 +314,15 @@ fn split(text: &str) -> serde_json::Result<(Box<str>, String)> {
             (serde_json::from_str::<Option<Box<str>>>(&text[start..end])?, rest.concat())
         }
     };
-    let random = |at: usize| at + TOKEN.len()..at + TOKEN.len() + RANDOM.len();
-    let mut names: Vec<_> = memchr::memmem::find_iter(rest.as_bytes(), TOKEN).map(random).collect();
+    let random = |at: usize| {
+        at + TOKEN_VOLUME_PREFIX.len()..at + TOKEN_VOLUME_PREFIX.len() + TOKEN_SUFFIX_PLACEHOLDER.len()
+    };
+    let mut names: Vec<_> =
+        memchr::memmem::find_iter(rest.as_bytes(), TOKEN_VOLUME_PREFIX).map(random).collect();
     let is_random = |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let own = names.first().and_then(|first| rest.get(first.clone())).filter(is_random);
     names.retain(|name| own.is_some() && rest.get(name.clone()) == own);
-    names.into_iter().for_each(|name| rest.replace_range(name, RANDOM));
+    names.into_iter().for_each(|name| rest.replace_range(name, TOKEN_SUFFIX_PLACEHOLDER));
     Ok((node.unwrap_or_default(), rest))
 }
 

@@ -12,12 +12,12 @@ use api::meta::v1::LabelSelector;
 use serde::Serialize;
 
 use super::plan;
-use crate::observed::Labelled;
+use crate::cached_pod::HasLabels;
 use crate::owners::Owner;
 use crate::workloads::{ReplicaSet, ReplicaSetSpec};
 
 /// A kind that asks for a number of pods.
-pub(crate) trait Replicated: Owner + Labelled + Serialize {
+pub(crate) trait ReplicaOwner: Owner + HasLabels + Serialize {
     type Spec: Serialize + Sync;
     type Status: Serialize + Send + Sync;
 
@@ -39,7 +39,7 @@ pub(crate) trait Replicated: Owner + Labelled + Serialize {
     fn of_its(status: ReplicaSetStatus) -> ReplicaSetStatus;
 }
 
-impl Replicated for ReplicaSet {
+impl ReplicaOwner for ReplicaSet {
     type Spec = ReplicaSetSpec;
     type Status = ReplicaSetStatus;
 
@@ -66,7 +66,7 @@ impl Replicated for ReplicaSet {
     }
 }
 
-impl Replicated for ReplicationController {
+impl ReplicaOwner for ReplicationController {
     type Spec = ReplicationControllerSpec;
     type Status = ReplicationControllerStatus;
 

@@ -9,14 +9,14 @@ use client::{Key, Kind, Store, key_of};
 use crate::context::{name, namespace};
 
 /// An informer's store, overlaid with newer written objects.
-pub(super) struct Newest<K> {
+pub(super) struct WriteCache<K> {
     store: Store<K>,
     written: Mutex<BTreeMap<Key, Arc<K>>>,
 }
 
-impl<K: Kind> Newest<K> {
-    pub(super) fn new(store: Store<K>) -> Newest<K> {
-        Newest { store, written: Mutex::default() }
+impl<K: Kind> WriteCache<K> {
+    pub(super) fn new(store: Store<K>) -> WriteCache<K> {
+        WriteCache { store, written: Mutex::default() }
     }
 
     /// Records the object that a write returned.
@@ -84,7 +84,7 @@ mod tests {
         };
         let store = Store::new();
         store.add_index("all", |_| vec![String::new()]);
-        let newest = Newest::new(store.clone());
+        let newest = WriteCache::new(store.clone());
         let check = |expect: Option<u64>| {
             let all = newest.by_index("all", [String::new()]);
             assert_eq!(Vec::from_iter(all.iter().map(|v| version(&**v))), Vec::from_iter(expect));

@@ -10,11 +10,11 @@ use crate::{Error, Result};
 
 /// The newest resourceVersion written, by object.
 #[derive(Default)]
-pub(crate) struct Written {
+pub(crate) struct WriteTracker {
     versions: Mutex<BTreeMap<Key, Receipt>>,
 }
 
-impl Written {
+impl WriteTracker {
     /// Records the object that a write returned.
     pub(crate) fn note(&self, object: &impl Object) {
         self.lock().insert(key_of(object), Receipt::of(object));
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn nothing_older_than_a_write_is_current_whenever_the_write_shows() {
-        let (written, store) = (Written::default(), Store::<ConfigMap>::new());
+        let (written, store) = (WriteTracker::default(), Store::<ConfigMap>::new());
         std::thread::scope(|scope| {
             let (watch, events) = std::sync::mpsc::channel();
             scope.spawn(|| events.into_iter().for_each(|object| drop(store.put(object))));

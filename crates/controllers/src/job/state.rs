@@ -8,7 +8,7 @@ use client::Key;
 use super::backoff::Failures;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Note {
+pub(crate) struct JobState {
     /// The UIDs of counted pods whose finalizer removal has not been observed yet.
     pub(crate) released: BTreeSet<String>,
     pub(crate) failures: Failures,
@@ -16,10 +16,10 @@ pub(crate) struct Note {
 
 /// The state of all Jobs.
 #[derive(Default)]
-pub(crate) struct Notes(Mutex<BTreeMap<Key, Note>>);
+pub(crate) struct JobStates(Mutex<BTreeMap<Key, JobState>>);
 
-impl Notes {
-    pub(crate) fn of(&self, key: &Key) -> Note {
+impl JobStates {
+    pub(crate) fn of(&self, key: &Key) -> JobState {
         self.lock().get(key).cloned().unwrap_or_default()
     }
 
@@ -43,7 +43,7 @@ impl Notes {
         self.lock().remove(key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Note>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, JobState>> {
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
