@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use peak_alloc::PeakAlloc;
 use scheduler::cycle::Failure;
-use scheduler::framework::{Point, Unfit};
+use scheduler::framework::{Point, UnschedulablePod};
 use scheduler::pod::PodInfo;
 use scheduler::trial::{Trial, handle};
 use tree::{Value, json};
@@ -157,7 +157,7 @@ fn decide(trial: &mut Trial, pod: Arc<PodInfo>, tie: u64) -> bool {
         Err(Failure::Unfit(diagnosis, state)) if pod.template.priority > 0 => (diagnosis, state),
         Err(_) => return false,
     };
-    let unfit = Unfit { state: &state, pod: &pod, cluster, diagnosis: &diagnosis, profile };
+    let unfit = UnschedulablePod { state: &state, pod: &pod, cluster, diagnosis: &diagnosis, profile };
     let nominated = profile.at(Point::PostFilter).find_map(|plugin| plugin.post_filter(&unfit).nominated);
     let Some(node) = nominated.and_then(|name| cluster.find(&name)) else { return false };
     let (node, victim) =

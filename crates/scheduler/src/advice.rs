@@ -15,7 +15,7 @@ use crate::pod::PodInfo;
 use crate::ranking::pre_filter;
 
 /// The maximum number of node names that are listed.
-const NAMED: usize = 5;
+const MAX_LISTED_NODES: usize = 5;
 
 /// Why each node rejects a pod, and what would help.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,8 +157,8 @@ fn shortage(pod: &PodInfo, node: &NodeInfo) -> Option<Advice> {
 
 fn named(nodes: &[Arc<str>]) -> String {
     let shown: BTreeSet<&str> = nodes.iter().map(AsRef::as_ref).collect();
-    let text = shown.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
-    match nodes.len().saturating_sub(NAMED) {
+    let text = shown.iter().take(MAX_LISTED_NODES).copied().collect::<Vec<_>>().join(", ");
+    match nodes.len().saturating_sub(MAX_LISTED_NODES) {
         0 => text,
         more => format!("{text} and {more} more"),
     }

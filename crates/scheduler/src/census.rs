@@ -1,6 +1,6 @@
 //! Incremental counts of matching pods per topology domain.
 //!
-//! A plugin registers a [`Question`] once. Its count is then kept up to date, so that no scheduling decision
+//! A plugin registers a [`CountQuery`] once. Its count is then kept up to date, so that no scheduling decision
 //! has to iterate over the placed pods.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,21 +23,21 @@ pub type Namespaces = BTreeMap<String, Labels>;
 
 /// An `Arc` that is compared by address. Equal templates are interned, so they have the same address.
 #[derive(Debug)]
-pub struct Same<T>(pub Arc<T>);
+pub struct ByAddress<T>(pub Arc<T>);
 
-impl<T> Clone for Same<T> {
-    fn clone(&self) -> Same<T> {
-        Same(self.0.clone())
+impl<T> Clone for ByAddress<T> {
+    fn clone(&self) -> ByAddress<T> {
+        ByAddress(self.0.clone())
     }
 }
 
-impl<T> PartialEq for Same<T> {
-    fn eq(&self, other: &Same<T>) -> bool {
+impl<T> PartialEq for ByAddress<T> {
+    fn eq(&self, other: &ByAddress<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl<T> Eq for Same<T> {}
+impl<T> Eq for ByAddress<T> {}
 
 /// Selects pods by namespace and labels, as affinity terms and spread constraints do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub enum Pods {
     /// Pods that match all of these selections. An empty list matches no pod.
     Selected(Arc<Vec<Selection>>),
     /// The pods of one template in one namespace, which have the same affinity terms.
-    Like(Same<Template>, String),
+    Like(ByAddress<Template>, String),
 }
 
 /// The nodes whose pods and domains are counted.
@@ -74,14 +74,14 @@ pub struct Nodes {
     /// Nodes must be in a domain for all of these keys.
     pub with: Vec<TopologyKey>,
     /// Nodes must match the node selector and the required node affinity of this template.
-    pub accepted_by: Option<Same<Template>>,
+    pub accepted_by: Option<ByAddress<Template>>,
     /// Nodes must have no scheduling taint that this template does not tolerate.
-    pub tolerated_by: Option<Same<Template>>,
+    pub tolerated_by: Option<ByAddress<Template>>,
 }
 
 /// A query for pod counts per domain of a topology key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct CountQuery {
     pub pods: Pods,
     /// Pods that are being deleted do not count.
     pub living: bool,
@@ -89,7 +89,7 @@ pub struct Question {
     pub nodes: Nodes,
 }
 
-impl Question {
+impl CountQuery {
     pub fn includes(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         self.covers(&pod.template, &pod.group, pod.is_terminating(), namespaces)
     }
@@ -112,8 +112,8 @@ impl Question {
     fn place(&self, id: NodeId, node: Option<&Node>, topology: &Topology) -> Option<Domain> {
         let node = node?;
         let has = |key: &TopologyKey| topology.domain(*key, id).is_some();
-        let accepts = |template: &Same<Template>| accepts_node(&template.0, node);
-        let tolerates = |template: &Same<Template>| {
+        let accepts = |template: &ByAddress<Template>| accepts_node(&template.0, node);
+        let tolerates = |template: &ByAddress<Template>| {
             untolerated(&node.taints, &template.0.tolerations, &["NoSchedule", "NoExecute"]).is_none()
         };
         let counts = self.nodes.with.iter().all(has)
@@ -125,13 +125,13 @@ impl Question {
 
 /// A handle that keeps a count alive. The count is dropped some time after the last clone.
 #[derive(Clone, Debug)]
-pub struct Counted(Arc<usize>);
+pub struct CountHandle(Arc<usize>);
 
 /// The result of a query, kept up to date.
 #[derive(Debug)]
 pub struct Count {
-    pub question: Question,
-    ticket: Counted,
+    pub question: CountQuery,
+    ticket: CountHandle,
     /// The domain that each node counts in.
     place: Vec<Option<Domain>>,
     on_node: Vec<u32>,
@@ -292,14 +292,19 @@ impl Census {
 
     /// # Panics
     /// Never, because `counted` keeps the count alive.
-    pub fn of(&self, counted: &Counted) -> &Count {
+    pub fn of(&self, counted: &CountHandle) -> &Count {
         match &self.counts[*counted.0] {
             Some(count) => count,
             None => unreachable!("a count was dropped while it still had a handle"),
         }
     }
 
-    pub(crate) fn count(&mut self, question: Question, nodes: &[NodeInfo], topology: &Topology) -> Counted {
+    pub(crate) fn count(
+        &mut self,
+        question: CountQuery,
+        nodes: &[NodeInfo],
+        topology: &Topology,
+    ) -> CountHandle {
         let same_key = self.by_key.get(&question.key).into_iter().flatten();
         let known =
             same_key.filter_map(|at| self.counts[*at].as_ref()).find(|count| count.question == question);
@@ -314,7 +319,7 @@ impl Census {
             self.counts.len() - 1
         });
         self.by_key.entry(question.key).or_default().push(at);
-        let ticket = Counted(Arc::new(at));
+        let ticket = CountHandle(Arc::new(at));
         let mut count = Count {
             question,
             ticket: ticket.clone(),
@@ -501,7 +506,7 @@ mod tests {
         nodes.iter().for_each(|node| _ = trial.set_node(node));
         trial.place(pod("p1", "a", "web", false), "n1");
         let key = trial.cluster.topology_key("zone");
-        let question = Question { pods: selected("app=web"), living: true, key, nodes: Nodes::default() };
+        let question = CountQuery { pods: selected("app=web"), living: true, key, nodes: Nodes::default() };
         let counted = trial.cluster.count(question.clone());
         let check = |trial: &Trial, zones: [u32; 2], least: i64, domains: usize| {
             let count = trial.cluster.census().of(&counted);
@@ -547,7 +552,7 @@ mod tests {
         let mut trial = Trial::new(Vec::new());
         trial.set_node(&node("stays", Some("z")));
         let key = trial.cluster.topology_key("zone");
-        let question = Question { pods: selected("app=web"), living: true, key, nodes: Nodes::default() };
+        let question = CountQuery { pods: selected("app=web"), living: true, key, nodes: Nodes::default() };
         let counted = trial.cluster.count(question);
         for round in 0..10 {
             let name = format!("n{round}");
@@ -588,7 +593,7 @@ mod tests {
             let pods = selected(&format!("app=a{app}"));
             for key in &keys {
                 let question =
-                    Question { pods: pods.clone(), living: true, key: *key, nodes: Nodes::default() };
+                    CountQuery { pods: pods.clone(), living: true, key: *key, nodes: Nodes::default() };
                 held.push(trial.cluster.count(question));
             }
         }

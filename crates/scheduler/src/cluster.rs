@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use crate::census::{Census, Counted, Question};
+use crate::census::{Census, CountHandle, CountQuery};
 use crate::node::{Node, NodeId, NodeInfo};
-use crate::nominated::Nominated;
+use crate::nominator::Nominator;
 use crate::pod::{PodInfo, Uid, Volume};
 use crate::topology::{Topology, TopologyKey};
 
@@ -25,10 +25,10 @@ pub struct Cluster {
     free: Vec<NodeId>,
     /// How many nodes exist.
     count: usize,
-    placed: Map<Uid, Placed>,
+    placed: Map<Uid, Placement>,
     topology: Topology,
     census: Census,
-    nominated: Nominated,
+    nominated: Nominator,
     /// The number of references to each claim from placed pods, by namespace and name.
     claims: Map<(Box<str>, Box<str>), usize>,
     /// By reference.
@@ -45,7 +45,7 @@ pub struct Image {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Placed {
+struct Placement {
     node: NodeId,
     /// The scheduler has assumed this placement, and the API server has not confirmed it.
     assumed: bool,
@@ -103,11 +103,11 @@ impl Cluster {
     }
 
     /// The pods that are nominated for nodes.
-    pub fn nominated(&self) -> &Nominated {
+    pub fn nominated(&self) -> &Nominator {
         &self.nominated
     }
 
-    pub fn nominated_mut(&mut self) -> &mut Nominated {
+    pub fn nominated_mut(&mut self) -> &mut Nominator {
         &mut self.nominated
     }
 
@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     /// Registers a query, whose count is kept up to date from now on.
-    pub fn count(&mut self, question: Question) -> Counted {
+    pub fn count(&mut self, question: CountQuery) -> CountHandle {
         self.census.count(question, &self.nodes, &self.topology)
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
         let before = std::mem::replace(&mut info.node, node.clone());
         let existed = std::mem::replace(&mut info.exists, true);
         self.count += usize::from(!existed);
-        if !existed || !before.weighs_as(&node) {
+        if !existed || !before.schedules_like(&node) {
             self.node_changed(id, existed.then_some(&before), Some(&node));
         }
         id
@@ -185,7 +185,7 @@ impl Cluster {
         let mut id = self.slot(node);
         if let Some(placed) = self.placed.get_mut(&pod.uid) {
             let same = self.nodes[id.index()].pods.iter_mut().find(|known| known.uid == pod.uid);
-            if let Some(known) = same.filter(|known| known.weighs_as(&pod)) {
+            if let Some(known) = same.filter(|known| known.schedules_like(&pod)) {
                 placed.assumed = assumed;
                 // The start time matters, because preemption spares pods that have run longer.
                 let started = known.started != pod.started;
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     fn put(&mut self, pod: Arc<PodInfo>, node: NodeId, assumed: bool) {
-        self.placed.insert(pod.uid, Placed { node, assumed });
+        self.placed.insert(pod.uid, Placement { node, assumed });
         self.nodes[node.index()].add_pod(pod.clone());
         self.pod_added(node, &pod);
     }
@@ -304,11 +304,11 @@ pub(crate) struct Changes {
 }
 
 /// The log's capacity. A cache that is further behind re-evaluates all nodes.
-const REMEMBERED: usize = 1 << 14;
+const CHANGE_LOG_SIZE: usize = 1 << 14;
 
 impl Changes {
     fn add(&mut self, id: NodeId) {
-        if self.nodes.len() == REMEMBERED {
+        if self.nodes.len() == CHANGE_LOG_SIZE {
             self.nodes.pop_front();
             self.forgotten += 1;
         }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use crate::cluster::Cluster;
 use crate::framework::{
-    Code, CycleState, Diagnosis, Enabled, Normalization, Plugin, Point, Profile, Reach, Rejection, scaled,
+    Code, CycleState, Diagnosis, EnabledPlugin, Normalization, Plugin, Point, Profile, Reach, Rejection,
+    scaled,
 };
 use crate::node::NodeId;
 use crate::pod::PodInfo;
-use crate::ranking::{Begun, Only, Ranking, Walk, pre_filter};
+use crate::ranking::{CandidateNodes, Ranking, RankingStart, Walk, pre_filter};
 
 /// The node chosen for a pod.
 pub struct Decision {
@@ -28,17 +29,17 @@ pub enum Failure {
 }
 
 /// In clusters with fewer nodes than this, all nodes are evaluated.
-const LEAST_NODES: usize = 100;
+const MIN_FEASIBLE_NODES: usize = 100;
 
 /// The number of feasible nodes at which the search stops (upstream's `numFeasibleNodesToFind`). With
 /// `percentage` 0, it falls from 50 % to 5 % as the cluster grows.
-pub fn enough(nodes: usize, percentage: usize) -> usize {
-    if nodes < LEAST_NODES {
+pub fn num_feasible_nodes_to_find(nodes: usize, percentage: usize) -> usize {
+    if nodes < MIN_FEASIBLE_NODES {
         return nodes;
     }
     let percentage =
         if percentage == 0 { 50usize.saturating_sub(nodes / 125).max(5) } else { percentage.min(100) };
-    (nodes * percentage / 100).max(LEAST_NODES)
+    (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
 }
 
 /// Schedules the pods of one profile. It caches results per pod template, so a pod like an earlier one is
@@ -55,10 +56,10 @@ pub struct Decider {
 
 /// The maximum number of cached templates. With more templates in rotation, so many nodes change between two
 /// uses that catching up costs as much as starting over.
-const RANKINGS: usize = 256;
+const MAX_RANKINGS: usize = 256;
 
-/// The nodes that fit a pod. The search stops once [`enough`] are found.
-pub struct Feasible {
+/// The nodes that fit a pod. The search stops once [`num_feasible_nodes_to_find`] are found.
+pub struct FeasibleNodes {
     pub state: CycleState,
     /// The evaluated nodes that do not fit.
     pub refused: Diagnosis,
@@ -68,10 +69,10 @@ pub struct Feasible {
 }
 
 /// The result of filtering.
-enum Found {
+enum FilterOutcome {
     /// The best node is already known, because no cluster-wide plugin scores this pod.
     Best(Decision),
-    Feasible(Feasible),
+    Feasible(FeasibleNodes),
 }
 
 impl Decider {
@@ -84,22 +85,22 @@ impl Decider {
         tie: u64,
     ) -> Result<Decision, Failure> {
         match self.find(pod, cluster, profile, Some(tie))? {
-            Found::Best(decision) => Ok(decision),
-            Found::Feasible(feasible) => Ok(feasible.choose(&[], pod, cluster, profile, tie)),
+            FilterOutcome::Best(decision) => Ok(decision),
+            FilterOutcome::Feasible(feasible) => Ok(feasible.choose(&[], pod, cluster, profile, tie)),
         }
     }
 
     /// The first half of [`Decider::schedule`], for when extenders run between Filter and Score.
-    /// [`Feasible::choose`] is the second half.
+    /// [`FeasibleNodes::choose`] is the second half.
     pub fn feasible(
         &mut self,
         pod: &PodInfo,
         cluster: &mut Cluster,
         profile: &Profile,
-    ) -> Result<Feasible, Failure> {
+    ) -> Result<FeasibleNodes, Failure> {
         match self.find(pod, cluster, profile, None)? {
-            Found::Best(Decision { node, state }) => Ok(Feasible::only(node, state, cluster)),
-            Found::Feasible(feasible) => Ok(feasible),
+            FilterOutcome::Best(Decision { node, state }) => Ok(FeasibleNodes::only(node, state, cluster)),
+            FilterOutcome::Feasible(feasible) => Ok(feasible),
         }
     }
 
@@ -110,7 +111,7 @@ impl Decider {
         cluster: &mut Cluster,
         profile: &Profile,
         tie: Option<u64>,
-    ) -> Result<Found, Failure> {
+    ) -> Result<FilterOutcome, Failure> {
         if cluster.is_empty() {
             return Err(Failure::Unfit(Box::default(), CycleState::default()));
         }
@@ -126,13 +127,14 @@ impl Decider {
             Entry::Vacant(place) => match Ranking::begin(pod, cluster, profile, *start)
                 .map_err(|rejection| refused_at_all(rejection, cluster))?
             {
-                Begun::Ranking(ranking) => {
+                RankingStart::Ranking(ranking) => {
                     // The next template starts with the nodes that this one will not evaluate.
-                    let wanted = enough(cluster.len(), profile.percentage_of_nodes_to_score);
+                    let wanted =
+                        num_feasible_nodes_to_find(cluster.len(), profile.percentage_of_nodes_to_score);
                     *start = Walk::new(cluster.slots(), *start).node(wanted).index();
                     place.insert(ranking)
                 }
-                Begun::Only(mut state, mut only) => {
+                RankingStart::Only(mut state, mut only) => {
                     if let Some(left) = pre_filter(Reach::Cluster, &mut state, pod, cluster, profile)
                         .map_err(|rejection| refused_at_all(rejection, cluster))?
                     {
@@ -148,7 +150,7 @@ impl Decider {
 
     /// Evicts the least recently used ranking if there are too many.
     fn forget_oldest(&mut self) {
-        if self.rankings.len() > RANKINGS {
+        if self.rankings.len() > MAX_RANKINGS {
             let oldest = self.rankings.iter().min_by_key(|(_, ranking)| ranking.used).map(|(at, _)| *at);
             oldest.and_then(|at| self.rankings.remove(&at));
         }
@@ -163,8 +165,8 @@ fn find_with(
     cluster: &mut Cluster,
     profile: &Profile,
     tie: Option<u64>,
-) -> Result<Found, Failure> {
-    let wanted = enough(cluster.len(), profile.percentage_of_nodes_to_score);
+) -> Result<FilterOutcome, Failure> {
+    let wanted = num_feasible_nodes_to_find(cluster.len(), profile.percentage_of_nodes_to_score);
     ranking.catch_up(wanted, pod, cluster);
     let mut state = CycleState::of_template(ranking.state.clone());
     let only = pre_filter(Reach::Cluster, &mut state, pod, cluster, profile)
@@ -173,10 +175,11 @@ fn find_with(
         return among(state, &only, pod, cluster, profile);
     }
     if let Some(node) = nominated(&state, pod, cluster, profile) {
-        return Ok(Found::Feasible(Feasible::only(node, state, cluster)));
+        return Ok(FilterOutcome::Feasible(FeasibleNodes::only(node, state, cluster)));
     }
-    let judges =
-        |(slot, enabled): (usize, &Enabled)| enabled.plugin.reach() == Reach::Cluster && !state.skips(slot);
+    let judges = |(slot, enabled): (usize, &EnabledPlugin)| {
+        enabled.plugin.reach() == Reach::Cluster && !state.skips(slot)
+    };
     let judged = profile.slots(Point::Filter).any(judges);
     let mut ranked = false;
     for (slot, enabled) in profile.slots(Point::Score).filter(|(_, enabled)| !enabled.scores_nodes_alone()) {
@@ -191,7 +194,7 @@ fn find_with(
         let free =
             |id: &NodeId| profile.fits_beside_nominated(&state, pod, cluster.node(*id), cluster).is_ok();
         if let Some(node) = ranking.best(tie).find(free) {
-            return Ok(Found::Best(Decision { node, state }));
+            return Ok(FilterOutcome::Best(Decision { node, state }));
         }
     }
 
@@ -224,13 +227,13 @@ fn find_with(
         return Err(Failure::Unfit(Box::new(refused), state));
     }
     let known = Some(ranking.totals(&nodes));
-    Ok(Found::Feasible(Feasible { state, refused, nodes, known }))
+    Ok(FilterOutcome::Feasible(FeasibleNodes { state, refused, nodes, known }))
 }
 
 /// The pod's nominated node, if it fits. It takes precedence over all others.
 fn nominated(state: &CycleState, pod: &PodInfo, cluster: &Cluster, profile: &Profile) -> Option<NodeId> {
     let node = cluster.find(&pod.nominated_node_name)?;
-    profile.filter_crowded(state, pod, node, cluster).is_ok().then_some(node.id)
+    profile.filter_with_nominated(state, pod, node, cluster).is_ok().then_some(node.id)
 }
 
 fn filter_failed(rejection: Rejection) -> Failure {
@@ -251,19 +254,19 @@ fn refused_at_all(rejection: Rejection, cluster: &Cluster) -> Failure {
 /// Filters only the nodes that PreFilter has selected.
 fn among(
     state: CycleState,
-    only: &Only,
+    only: &CandidateNodes,
     pod: &PodInfo,
     cluster: &Cluster,
     profile: &Profile,
-) -> Result<Found, Failure> {
+) -> Result<FilterOutcome, Failure> {
     if let Some(node) = nominated(&state, pod, cluster, profile) {
-        return Ok(Found::Feasible(Feasible::only(node, state, cluster)));
+        return Ok(FilterOutcome::Feasible(FeasibleNodes::only(node, state, cluster)));
     }
     let mut refused = Diagnosis::new(cluster.len());
     refused.narrowed.extend(&only.plugins);
     let mut nodes = Vec::new();
     for id in only.nodes.iter().copied().filter(|id| cluster.node(*id).exists()) {
-        match profile.filter_crowded(&state, pod, cluster.node(id), cluster) {
+        match profile.filter_with_nominated(&state, pod, cluster.node(id), cluster) {
             Ok(()) => nodes.push(id),
             Err(rejection) if rejection.code == Code::Error => return Err(filter_failed(rejection)),
             Err(rejection) => refused.add(id, &rejection),
@@ -272,12 +275,12 @@ fn among(
     if nodes.is_empty() {
         return Err(Failure::Unfit(Box::new(refused), state));
     }
-    Ok(Found::Feasible(Feasible { state, refused, nodes, known: None }))
+    Ok(FilterOutcome::Feasible(FeasibleNodes { state, refused, nodes, known: None }))
 }
 
-impl Feasible {
-    fn only(node: NodeId, state: CycleState, cluster: &Cluster) -> Feasible {
-        Feasible { state, refused: Diagnosis::new(cluster.len()), nodes: vec![node], known: None }
+impl FeasibleNodes {
+    fn only(node: NodeId, state: CycleState, cluster: &Cluster) -> FeasibleNodes {
+        FeasibleNodes { state, refused: Diagnosis::new(cluster.len()), nodes: vec![node], known: None }
     }
 
     pub fn nodes(&self) -> &[NodeId] {
@@ -290,7 +293,7 @@ impl Feasible {
         self.known = None;
     }
 
-    /// Scores the nodes and picks a best one. `more` is added to the scores, in the order of [`Feasible::nodes`].
+    /// Scores the nodes and picks a best one. `more` is added to the scores, in the order of [`FeasibleNodes::nodes`].
     pub fn choose(
         self,
         more: &[i64],
@@ -299,7 +302,7 @@ impl Feasible {
         profile: &Profile,
         tie: u64,
     ) -> Decision {
-        let Feasible { mut state, nodes, known, .. } = self;
+        let FeasibleNodes { mut state, nodes, known, .. } = self;
         if let [node] = nodes.as_slice() {
             return Decision { node: *node, state };
         }
@@ -321,7 +324,7 @@ impl Feasible {
 /// Adds the weighted scores of a plugin.
 fn add_scores(
     totals: &mut [i64],
-    Enabled { plugin, weight }: &Enabled,
+    EnabledPlugin { plugin, weight }: &EnabledPlugin,
     state: &mut CycleState,
     nodes: &[NodeId],
     pod: &PodInfo,
@@ -526,7 +529,7 @@ mod tests {
             (1000, 30, 300),
             (200, 30, 100),
         ] {
-            assert_eq!(enough(nodes, percentage), expect, "{nodes} {percentage}");
+            assert_eq!(num_feasible_nodes_to_find(nodes, percentage), expect, "{nodes} {percentage}");
         }
     }
 

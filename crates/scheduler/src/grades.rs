@@ -4,7 +4,7 @@
 use crate::framework::scaled;
 
 /// The maximum number of grades. Further ones are merged into the last.
-pub(crate) const MOST: usize = 1 << 15;
+pub(crate) const MAX_GRADES: usize = 1 << 15;
 
 /// An empty slot in [`Grades::table`].
 const NONE: u16 = u16::MAX;
@@ -89,8 +89,8 @@ impl Grades {
         let at = self.find(scores);
         let mut grade = self.table[at];
         if grade == NONE {
-            grade = self.grades.len().min(MOST - 1) as u16;
-            if self.grades.len() < MOST {
+            grade = self.grades.len().min(MAX_GRADES - 1) as u16;
+            if self.grades.len() < MAX_GRADES {
                 self.table[at] = grade;
                 self.scores.extend(scores);
                 self.grades.push(Grade::default());

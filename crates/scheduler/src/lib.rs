@@ -27,7 +27,7 @@ pub mod extender;
 pub mod framework;
 mod grades;
 pub mod node;
-pub mod nominated;
+pub mod nominator;
 pub mod owners;
 pub mod plugins;
 pub mod pod;

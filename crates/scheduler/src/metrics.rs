@@ -66,7 +66,7 @@ pub(crate) struct Metrics {
 }
 
 /// A pod that has been bound.
-pub(crate) struct Scheduled {
+pub(crate) struct SchedulingStats {
     pub attempts: u32,
     /// The time since it first entered the active queue.
     pub waited: Duration,
@@ -167,7 +167,7 @@ impl Metrics {
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    pub(crate) fn scheduled(&self, pod: &Scheduled) {
+    pub(crate) fn scheduled(&self, pod: &SchedulingStats) {
         self.attempts_per_pod.observe(f64::from(pod.attempts));
         let attempts = if pod.attempts >= 15 { "15+".to_owned() } else { pod.attempts.to_string() };
         self.sli.get_or_create(&vec![("attempts", attempts)]).observe(pod.waited.as_secs_f64());

@@ -57,7 +57,7 @@ impl Node {
     }
 
     /// Whether both nodes are equal in everything that affects filtering and scoring.
-    pub(crate) fn weighs_as(&self, other: &Node) -> bool {
+    pub(crate) fn schedules_like(&self, other: &Node) -> bool {
         let parts = |node: &Node| (node.unschedulable, node.allowed_pods);
         parts(self) == parts(other)
             && self.labels() == other.labels()

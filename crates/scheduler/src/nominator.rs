@@ -8,12 +8,12 @@ use crate::pod::{PodInfo, Uid};
 /// The nominated pods of all nodes. Decisions use only this, because a pod's status is written later or
 /// never.
 #[derive(Debug, Default)]
-pub struct Nominated {
+pub struct Nominator {
     by_node: BTreeMap<Box<str>, Vec<Arc<PodInfo>>>,
     nodes: BTreeMap<Uid, Box<str>>,
 }
 
-impl Nominated {
+impl Nominator {
     /// Nominates the pod for a node. An empty name clears the nomination.
     pub fn set(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.remove(pod.uid);

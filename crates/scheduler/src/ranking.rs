@@ -20,7 +20,7 @@ const REFUSED: u16 = 2;
 const FITS: u16 = 1 << 15;
 
 /// The maximum number of rejections. Further ones are merged into the last.
-const REJECTIONS: usize = (FITS - REFUSED) as usize;
+const MAX_REJECTIONS: usize = (FITS - REFUSED) as usize;
 
 pub(crate) struct Ranking {
     /// Keeps the template alive, because its address is the cache key and must not be reused.
@@ -75,20 +75,20 @@ impl Walk {
 }
 
 /// The result of running PreFilter for the single-node plugins.
-pub(crate) enum Begun {
+pub(crate) enum RankingStart {
     Ranking(Box<Ranking>),
     /// Only some nodes are candidates. The cycle continues with this state.
-    Only(CycleState, Only),
+    Only(CycleState, CandidateNodes),
 }
 
 /// The candidate nodes that PreFilter has left, and the plugins that narrowed them.
-pub(crate) struct Only {
+pub(crate) struct CandidateNodes {
     pub nodes: Vec<NodeId>,
     pub plugins: Vec<&'static str>,
 }
 
-impl Only {
-    pub fn narrow(&mut self, other: Only) {
+impl CandidateNodes {
+    pub fn narrow(&mut self, other: CandidateNodes) {
         self.nodes.retain(|id| other.nodes.contains(id));
         self.plugins.extend(other.plugins);
     }
@@ -100,10 +100,10 @@ impl Ranking {
         cluster: &mut Cluster,
         profile: &Profile,
         start: usize,
-    ) -> Result<Begun, Rejection> {
+    ) -> Result<RankingStart, Rejection> {
         let mut state = CycleState::default();
         if let Some(only) = pre_filter(Reach::Node, &mut state, pod, cluster, profile)? {
-            return Ok(Begun::Only(state, only));
+            return Ok(RankingStart::Only(state, only));
         }
         let alone = profile
             .slots(Point::Filter)
@@ -141,7 +141,7 @@ impl Ranking {
             walked: 0,
         };
         ranking.forget(cluster);
-        Ok(Begun::Ranking(Box::new(ranking)))
+        Ok(RankingStart::Ranking(Box::new(ranking)))
     }
 
     /// Whether scores may be different also for nodes that have not changed.
@@ -176,7 +176,7 @@ impl Ranking {
         let changes = cluster.changes();
         let many = self.fitting > 0 && changes.position() - self.position > wanted as u64;
         // Empty grades are not removed, so they accumulate.
-        let crowded = self.grades.len() > (2 * cluster.slots() + 1_000).min(grades::MOST - 1);
+        let crowded = self.grades.len() > (2 * cluster.slots() + 1_000).min(grades::MAX_GRADES - 1);
         let Some(changed) = changes.since(self.position).filter(|_| !many && !crowded) else {
             return self.forget(cluster);
         };
@@ -191,9 +191,9 @@ impl Ranking {
     /// Evaluates new nodes until `wanted` fit, and always at least a few.
     pub(crate) fn grow(&mut self, wanted: usize, pod: &PodInfo, cluster: &Cluster) {
         /// Many pods of one template eventually cover all nodes, while a single pod evaluates only a few.
-        const AT_LEAST: usize = 32;
+        const MIN_NEW_NODES: usize = 32;
         let mut seen = 0;
-        while self.walked < self.walk.len && (self.fitting < wanted || seen < AT_LEAST) {
+        while self.walked < self.walk.len && (self.fitting < wanted || seen < MIN_NEW_NODES) {
             let id = self.walk.node(self.walked);
             self.walked += 1;
             if self.verdicts[id.index()] == UNSEEN {
@@ -219,7 +219,7 @@ impl Ranking {
             self.filters.iter().try_for_each(|plugin| plugin.filter(&self.state, pod, node, cluster));
         if let Err(rejection) = verdict {
             let known = self.rejections.iter().position(|known| *known == rejection);
-            let at = known.unwrap_or(self.rejections.len()).min(REJECTIONS - 1);
+            let at = known.unwrap_or(self.rejections.len()).min(MAX_REJECTIONS - 1);
             if at == self.rejections.len() {
                 self.rejections.push(rejection);
             }
@@ -287,9 +287,9 @@ pub(crate) fn pre_filter(
     pod: &PodInfo,
     cluster: &mut Cluster,
     profile: &Profile,
-) -> Result<Option<Only>, Rejection> {
+) -> Result<Option<CandidateNodes>, Rejection> {
     cluster.forget_unused_keys();
-    let mut left: Option<Only> = None;
+    let mut left: Option<CandidateNodes> = None;
     for (slot, enabled) in
         profile.slots(Point::PreFilter).filter(|(_, enabled)| enabled.plugin.reach() == reach)
     {
@@ -299,7 +299,7 @@ pub(crate) fn pre_filter(
             PreFilter::All => {}
             PreFilter::Skip => state.skip(slot),
             PreFilter::Only(nodes) => {
-                let only = Only { nodes, plugins: vec![name] };
+                let only = CandidateNodes { nodes, plugins: vec![name] };
                 match &mut left {
                     Some(left) => left.narrow(only),
                     None => left = Some(only),

@@ -22,7 +22,7 @@ impl Domain {
 }
 
 /// Up to this many keys are kept, whether they are used or not.
-const FEW: usize = 1024;
+const MIN_RETAINED_KEYS: usize = 1024;
 
 /// The domains of all nodes, for the requested keys.
 #[derive(Debug, Default)]
@@ -105,7 +105,7 @@ impl Topology {
 
     /// Whether it is time to drop unused keys. Any pod can introduce new ones.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.by_label.len() > FEW.max(2 * self.kept)
+        self.by_label.len() > MIN_RETAINED_KEYS.max(2 * self.kept)
     }
 
     /// Drops all other keys. Their numbers are reused.

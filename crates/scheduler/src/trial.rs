@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use tree::Value;
 
 use crate::cluster::Cluster;
-use crate::config::{Config, Unbuildable, arrange};
+use crate::config::{Config, ProfileError, arrange};
 use crate::cycle::{self, Decider, Decision, Failure};
-use crate::framework::{Enabled, Handle, Point, Profile, WaitingPods};
+use crate::framework::{EnabledPlugin, Handle, Point, Profile, WaitingPods};
 use crate::node::NodeId;
 use crate::pod::{Interner, PodInfo};
 
@@ -26,7 +26,7 @@ pub struct Trial {
 
 impl Trial {
     /// An empty cluster that is scheduled with these plugins.
-    pub fn new(plugins: Vec<Enabled>) -> Trial {
+    pub fn new(plugins: Vec<EnabledPlugin>) -> Trial {
         Trial {
             cluster: Cluster::default(),
             profile: Profile::new("default-scheduler", plugins),
@@ -39,7 +39,7 @@ impl Trial {
     ///
     /// # Errors
     /// The profile names an unknown plugin, or gives a plugin invalid arguments.
-    pub fn configured(config: &Config, handle: &Handle) -> Result<Trial, Unbuildable> {
+    pub fn configured(config: &Config, handle: &Handle) -> Result<Trial, ProfileError> {
         let mut trial = Trial::new(Vec::new());
         if let Some(profile) = config.completed().first() {
             trial.profile = arrange(profile, handle)?;
@@ -101,14 +101,14 @@ impl Trial {
 
 /// A handle without a server. Plugins see the objects that are put into its informers' stores.
 pub fn handle() -> Handle {
-    let client = Client::new(Arc::new(Nowhere), "trial");
-    let clock: Arc<dyn Clock> = Arc::new(Start);
+    let client = Client::new(Arc::new(NullTransport), "trial");
+    let clock: Arc<dyn Clock> = Arc::new(EpochEnvironment);
     Handle {
-        informers: SharedInformers::new(client.clone(), Arc::new(Start)),
+        informers: SharedInformers::new(client.clone(), Arc::new(EpochEnvironment)),
         client,
         recorder: Recorder::idle(clock.clone()),
         clock,
-        entropy: Arc::new(Start),
+        entropy: Arc::new(EpochEnvironment),
         waiting: WaitingPods::default(),
         extenders: Default::default(),
         device_classes: Default::default(),
@@ -117,9 +117,9 @@ pub fn handle() -> Handle {
     }
 }
 
-struct Nowhere;
+struct NullTransport;
 
-impl Transport for Nowhere {
+impl Transport for NullTransport {
     fn send(
         &self,
         _request: http::Request<Bytes>,
@@ -134,15 +134,15 @@ impl Transport for Nowhere {
 }
 
 /// A stub clock and entropy source: the time is always 1970, and nothing is random.
-struct Start;
+struct EpochEnvironment;
 
-impl Clock for Start {
+impl Clock for EpochEnvironment {
     fn now(&self) -> jiff::Timestamp {
         jiff::Timestamp::UNIX_EPOCH
     }
 }
 
-impl Entropy for Start {
+impl Entropy for EpochEnvironment {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(0);
     }

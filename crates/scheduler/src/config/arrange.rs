@@ -1,12 +1,12 @@
 //! Instantiates a profile's plugins and orders them at each extension point.
 
 use super::{Plugin, Plugins, Profile};
-use crate::framework::{self, Enabled, Handle, Point};
+use crate::framework::{self, EnabledPlugin, Handle, Point};
 use crate::plugins::{Build, DEFAULT};
 
 /// Why a profile's plugins cannot be instantiated. The messages are upstream's.
 #[derive(Debug, thiserror::Error)]
-pub enum Unbuildable {
+pub enum ProfileError {
     #[error("{point}Plugin {name:?} does not exist")]
     Missing { point: String, name: String },
     #[error("plugin {name:?} does not extend {point:?}Plugin plugin")]
@@ -24,23 +24,23 @@ pub enum Unbuildable {
 }
 
 /// The requested plugins, each instantiated once.
-struct Made<'a> {
+struct PluginInstances<'a> {
     profile: &'a Profile,
     handle: &'a Handle,
-    plugins: Vec<Enabled>,
+    plugins: Vec<EnabledPlugin>,
 }
 
-impl Made<'_> {
-    fn find(&mut self, point: &str, name: &str) -> Result<usize, Unbuildable> {
+impl PluginInstances<'_> {
+    fn find(&mut self, point: &str, name: &str) -> Result<usize, ProfileError> {
         if let Some(at) = self.plugins.iter().position(|enabled| enabled.plugin.name() == name) {
             return Ok(at);
         }
-        let missing = || Unbuildable::Missing { point: point.to_owned(), name: name.to_owned() };
+        let missing = || ProfileError::Missing { point: point.to_owned(), name: name.to_owned() };
         let known: Option<&(&str, i64, Build)> = DEFAULT.iter().find(|(known, ..)| *known == name);
         let (_, _, build) = known.ok_or_else(missing)?;
         let plugin = build(self.handle, &self.profile.args(name))
-            .map_err(|source| Unbuildable::Arguments { name: name.to_owned(), source })?;
-        self.plugins.push(Enabled { plugin, weight: 1 });
+            .map_err(|source| ProfileError::Arguments { name: name.to_owned(), source })?;
+        self.plugins.push(EnabledPlugin { plugin, weight: 1 });
         Ok(self.plugins.len() - 1)
     }
 
@@ -50,22 +50,22 @@ impl Made<'_> {
 }
 
 /// The plugin part of upstream's `NewFramework`.
-pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::Profile, Unbuildable> {
+pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::Profile, ProfileError> {
     let says = profile.plugins.clone().unwrap_or_default();
     let defaults = DEFAULT
         .iter()
         .map(|(name, weight, _)| Plugin { name: (*name).to_owned(), weight: i32::try_from(*weight).ok() });
     let everywhere = says.multi_point.merged_into(defaults.collect());
-    let mut made = Made { profile, handle, plugins: Vec::new() };
+    let mut made = PluginInstances { profile, handle, plugins: Vec::new() };
     for (point, set) in
         [("PlacementGenerate", &says.placement_generate), ("PlacementScore", &says.placement_score)]
     {
         if let Some(plugin) = set.enabled().first() {
-            return Err(Unbuildable::Missing { point: point.to_owned(), name: plugin.name.clone() });
+            return Err(ProfileError::Missing { point: point.to_owned(), name: plugin.name.clone() });
         }
     }
     let here = Point::ALL.map(|point| here(point, &says, &mut made));
-    let everywhere_at: Result<Vec<usize>, Unbuildable> =
+    let everywhere_at: Result<Vec<usize>, ProfileError> =
         everywhere.iter().map(|plugin| made.find("PreFilter", &plugin.name)).collect();
     let everywhere_at = everywhere_at?;
     let mut points = Vec::new();
@@ -80,10 +80,10 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
     let name = || profile.name().to_owned();
     let count = |point: Point| points[point as usize].len();
     if count(Point::QueueSort) != 1 {
-        return Err(Unbuildable::QueueSort { profile: name(), count: count(Point::QueueSort) });
+        return Err(ProfileError::QueueSort { profile: name(), count: count(Point::QueueSort) });
     }
     if count(Point::Bind) == 0 {
-        return Err(Unbuildable::Bind { profile: name() });
+        return Err(ProfileError::Bind { profile: name() });
     }
     let mut arranged = framework::Profile::arranged(profile.name(), made.plugins, points);
     let percentage = profile.percentage_of_nodes_to_score.and_then(|percentage| percentage.try_into().ok());
@@ -92,15 +92,15 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
 }
 
 /// The plugins that are enabled explicitly at an extension point.
-fn here(point: Point, says: &Plugins, made: &mut Made<'_>) -> Result<Vec<usize>, Unbuildable> {
+fn here(point: Point, says: &Plugins, made: &mut PluginInstances<'_>) -> Result<Vec<usize>, ProfileError> {
     let mut all = Vec::new();
     for plugin in says.at(point).enabled() {
         let (at, name) = (made.find(&format!("{point:?}"), &plugin.name)?, plugin.name.clone());
         if !made.takes_part(at, point) {
-            return Err(Unbuildable::Foreign { point, name });
+            return Err(ProfileError::Foreign { point, name });
         }
         if all.contains(&at) {
-            return Err(Unbuildable::Twice { point, name });
+            return Err(ProfileError::Twice { point, name });
         }
         all.push(at);
     }
@@ -115,14 +115,14 @@ fn expand(
     here: Vec<usize>,
     everywhere: &[usize],
     says: &Plugins,
-    made: &Made<'_>,
-) -> Result<Vec<usize>, Unbuildable> {
+    made: &PluginInstances<'_>,
+) -> Result<Vec<usize>, ProfileError> {
     let name = |at: usize| made.plugins[at].plugin.name();
     let takes_part = |at: &usize| made.takes_part(*at, point) && !says.at(point).disables(name(*at));
     let (again, others): (Vec<usize>, Vec<usize>) =
         everywhere.iter().copied().filter(takes_part).partition(|at| here.contains(at));
     if let Some((_, at)) = others.iter().enumerate().find(|(index, at)| others[..*index].contains(*at)) {
-        return Err(Unbuildable::Twice { point, name: name(*at).to_owned() });
+        return Err(ProfileError::Twice { point, name: name(*at).to_owned() });
     }
     let (first, last): (Vec<usize>, Vec<usize>) = here.into_iter().partition(|at| again.contains(at));
     Ok([first, others, last].concat())

@@ -13,7 +13,7 @@ use apimachinery::field::{Error, ErrorList, Path};
 use serde::Deserialize;
 use tree::{Value, json};
 
-pub use arrange::Unbuildable;
+pub use arrange::ProfileError;
 pub(crate) use extender::duration;
 pub use extender::{Extender, ExtenderManagedResource, ExtenderTlsConfig};
 pub use plugins::{Plugin, PluginSet, Plugins};

@@ -14,7 +14,7 @@ fn arranged(plugins: &Value, point: Point) -> String {
         Ok(profile) => profile,
         Err(error) => return error.to_string(),
     };
-    let name = |(_, enabled): (usize, &framework::Enabled)| match point {
+    let name = |(_, enabled): (usize, &framework::EnabledPlugin)| match point {
         Point::Score => format!("{}:{}", enabled.plugin.name(), enabled.weight),
         _ => enabled.plugin.name().to_owned(),
     };

@@ -42,7 +42,7 @@ struct Extender {
 }
 
 /// The nodes that passed the extenders' filters.
-pub(crate) struct Filtered {
+pub(crate) struct FilterResult {
     pub nodes: Vec<Arc<str>>,
     pub refused: Vec<(Arc<str>, Rejection)>,
 }
@@ -136,7 +136,7 @@ impl Extender {
         }
     }
 
-    async fn filter(&self, pod: &Pod, names: &[Arc<str>]) -> Result<Filtered, String> {
+    async fn filter(&self, pod: &Pod, names: &[Arc<str>]) -> Result<FilterResult, String> {
         let answer = self.send(&self.config.filter_verb, &self.args(pod, names)).await?;
         if let Some(error) = field(&answer, "Error").as_str().filter(|error| !error.is_empty()) {
             return Err(error.to_owned());
@@ -165,7 +165,7 @@ impl Extender {
             refused.insert(name, Rejection::unresolvable(NAME, why.as_str().unwrap_or_default().to_owned()));
         }
         let refused = refused.into_iter().filter_map(|(name, why)| Some((known(name)?, why))).collect();
-        Ok(Filtered { nodes: nodes?, refused })
+        Ok(FilterResult { nodes: nodes?, refused })
     }
 
     /// Weighted scores by node name.
@@ -210,7 +210,7 @@ impl Extenders {
     }
 
     /// Whether an extender takes part in choosing the pod's node.
-    pub(crate) fn decide_about(&self, pod: &PodInfo) -> bool {
+    pub(crate) fn any_interested(&self, pod: &PodInfo) -> bool {
         !self.all.is_empty()
             && (self.interested(pod, |config| &config.filter_verb).next().is_some()
                 || self.interested(pod, |config| &config.prioritize_verb).next().is_some()
@@ -237,8 +237,8 @@ impl Extenders {
         pod: &PodInfo,
         whole: &Pod,
         nodes: Vec<Arc<str>>,
-    ) -> Result<Filtered, Rejection> {
-        let mut left = Filtered { nodes, refused: Vec::new() };
+    ) -> Result<FilterResult, Rejection> {
+        let mut left = FilterResult { nodes, refused: Vec::new() };
         for extender in self.interested(pod, |config| &config.filter_verb) {
             if left.nodes.is_empty() {
                 break;

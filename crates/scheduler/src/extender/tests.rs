@@ -8,13 +8,13 @@ use crate::framework::Handle;
 use crate::trial::{Trial, handle};
 
 /// Returns the same response to every request, and records the requests.
-pub(crate) struct Answers {
+pub(crate) struct StubExtender {
     answer: Value,
     code: u16,
     asked: Mutex<Vec<(String, Value)>>,
 }
 
-impl Transport for Answers {
+impl Transport for StubExtender {
     fn send(
         &self,
         request: http::Request<Bytes>,
@@ -28,7 +28,7 @@ impl Transport for Answers {
 }
 
 /// Extenders with all verbs and these responses, and their recorded requests.
-pub(crate) fn extenders(handle: &Handle, each: &[(Value, Value)]) -> (Extenders, Vec<Arc<Answers>>) {
+pub(crate) fn extenders(handle: &Handle, each: &[(Value, Value)]) -> (Extenders, Vec<Arc<StubExtender>>) {
     for name in ["a", "b", "c"] {
         let node = json!({"metadata": {"name": name, "labels": {"whole": "yes"}}});
         handle.informers.get::<Node>().store().put(Arc::new(tree::from_value(node).unwrap()));
@@ -39,7 +39,7 @@ pub(crate) fn extenders(handle: &Handle, each: &[(Value, Value)]) -> (Extenders,
             "bindVerb": "bind", "preemptVerb": "preempt", "weight": 1, "nodeCacheCapable": true});
         config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let code = answer["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(200);
-        let transport = Arc::new(Answers { answer: answer.clone(), code, asked: Mutex::default() });
+        let transport = Arc::new(StubExtender { answer: answer.clone(), code, asked: Mutex::default() });
         all.0.push(Extender::new(tree::from_value(config).unwrap(), transport.clone(), &handle.informers));
         all.1.push(transport);
     }
@@ -61,7 +61,7 @@ async fn filtering() {
     let check = async |each: &[(Value, Value)], expect: &str| {
         let (extenders, _) = extenders(&handle(), each);
         let got = match extenders.filter(&pod(), &Pod::default(), nodes()).await {
-            Ok(Filtered { nodes, refused }) => {
+            Ok(FilterResult { nodes, refused }) => {
                 let why =
                     |(node, why): &(Arc<str>, Rejection)| format!("{node}: {:?} {}", why.code, why.message());
                 [vec![nodes.join(" ")], refused.iter().map(why).collect()].concat().join(", ")

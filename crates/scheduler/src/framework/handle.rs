@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::Rejection;
 use crate::device_classes::DeviceClasses;
 use crate::extender::Extenders;
-use crate::plugins::dynamic_resources::{Claims, Offered};
+use crate::plugins::dynamic_resources::{Claims, InventoryCache};
 use crate::pod::{PodInfo, Uid};
 
 /// Passed to every plugin when it is created. Cheap to clone.
@@ -33,21 +33,21 @@ pub struct Handle {
     /// The allocated and assumed devices. Initialized on first use.
     pub(crate) claims: Arc<OnceLock<Arc<Claims>>>,
     /// The published devices. Initialized on first use.
-    pub(crate) offered: Arc<OnceLock<Arc<Offered>>>,
+    pub(crate) offered: Arc<OnceLock<Arc<InventoryCache>>>,
 }
 
 /// The delay before retrying a request that got no response.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a failed request may still have taken effect: there was no response, or the server itself does not
 /// know.
-pub(crate) fn is_open(error: &client::Error) -> bool {
+pub(crate) fn has_unknown_outcome(error: &client::Error) -> bool {
     matches!(error.code(), 0 | 500..)
 }
 
 /// Whether the same request may succeed later.
-pub(crate) fn may_pass(error: &client::Error) -> bool {
-    is_open(error) || matches!(error.code(), 409 | 429)
+pub(crate) fn is_retryable(error: &client::Error) -> bool {
+    has_unknown_outcome(error) || matches!(error.code(), 409 | 429)
 }
 
 impl Handle {
@@ -56,10 +56,10 @@ impl Handle {
     pub(crate) async fn read<K: Kind>(&self, key: &Key) -> client::Result<K> {
         loop {
             let read = self.client.get(&key.namespace, &key.name).await;
-            if !read.as_ref().is_err_and(may_pass) || self.waiting.closed.load(Ordering::SeqCst) {
+            if !read.as_ref().is_err_and(is_retryable) || self.waiting.closed.load(Ordering::SeqCst) {
                 return read;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -67,11 +67,11 @@ impl Handle {
 /// Pods that have a node but wait at Permit or PreBind. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct WaitingPods {
-    pods: Arc<Mutex<BTreeMap<Uid, Waiting>>>,
+    pods: Arc<Mutex<BTreeMap<Uid, WaitingPod>>>,
     closed: Arc<AtomicBool>,
 }
 
-struct Waiting {
+struct WaitingPod {
     pod: Arc<PodInfo>,
     plugins: BTreeSet<&'static str>,
     answer: oneshot::Sender<Result<(), Rejection>>,
@@ -82,7 +82,7 @@ fn stopping() -> Rejection {
 }
 
 impl WaitingPods {
-    fn pods(&self) -> MutexGuard<'_, BTreeMap<Uid, Waiting>> {
+    fn pods(&self) -> MutexGuard<'_, BTreeMap<Uid, WaitingPod>> {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -94,7 +94,7 @@ impl WaitingPods {
     ) -> oneshot::Receiver<Result<(), Rejection>> {
         let (answer, receiver) = oneshot::channel();
         let uid = pod.uid;
-        self.pods().insert(uid, Waiting { pod, plugins, answer });
+        self.pods().insert(uid, WaitingPod { pod, plugins, answer });
         if self.closed.load(Ordering::SeqCst) {
             self.reject(uid, stopping());
         }

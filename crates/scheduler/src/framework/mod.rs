@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 
 pub use event::{Action, Change, ClusterEvent, Resource};
 pub use handle::{Handle, WaitingPods};
-pub(crate) use handle::{is_open, may_pass};
-pub use profile::{Enabled, Profile, Profiles};
+pub(crate) use handle::{has_unknown_outcome, is_retryable};
+pub use profile::{EnabledPlugin, Profile, Profiles};
 pub use rejection::{Code, Diagnosis, Rejection};
 pub use state::CycleState;
 
@@ -111,7 +111,7 @@ pub type Step = BoxFuture<'static, Result<(), Rejection>>;
 pub type Undo = BoxFuture<'static, ()>;
 
 /// The input of PostFilter: a pod that fits no node.
-pub struct Unfit<'a> {
+pub struct UnschedulablePod<'a> {
     pub state: &'a CycleState,
     pub pod: &'a Arc<PodInfo>,
     pub cluster: &'a Cluster,
@@ -231,7 +231,7 @@ pub trait Plugin: Send + Sync {
 
     /// Tries to make a pod schedulable that fits no node. No further plugin runs after one has nominated a
     /// node.
-    fn post_filter(&self, _unfit: &Unfit<'_>) -> PostFilter {
+    fn post_filter(&self, _unfit: &UnschedulablePod<'_>) -> PostFilter {
         PostFilter::default()
     }
 

@@ -11,7 +11,7 @@ use crate::pod::PodInfo;
 
 /// An enabled plugin.
 #[derive(Clone)]
-pub struct Enabled {
+pub struct EnabledPlugin {
     pub plugin: Arc<dyn Plugin>,
     /// The weight of its score.
     pub weight: i64,
@@ -22,7 +22,7 @@ pub struct Profile {
     pub scheduler_name: String,
     /// 0 adapts to the size of the cluster.
     pub percentage_of_nodes_to_score: usize,
-    plugins: Vec<Enabled>,
+    plugins: Vec<EnabledPlugin>,
     /// Indexes into `plugins`, in the order of [`Point`].
     points: Vec<Vec<usize>>,
 }
@@ -30,7 +30,7 @@ pub struct Profile {
 impl Profile {
     /// Enables every plugin at all its extension points, in the given order. At most 64 plugins are
     /// supported.
-    pub fn new(scheduler_name: &str, plugins: Vec<Enabled>) -> Profile {
+    pub fn new(scheduler_name: &str, plugins: Vec<EnabledPlugin>) -> Profile {
         let at = |point: Point| {
             let takes_part = |index: &usize| plugins[*index].plugin.points().contains(&point);
             (0..plugins.len()).filter(takes_part).collect()
@@ -40,7 +40,11 @@ impl Profile {
     }
 
     /// `points` has, for each of [`Point::ALL`], the ordered indexes into `plugins`.
-    pub(crate) fn arranged(scheduler_name: &str, plugins: Vec<Enabled>, points: Vec<Vec<usize>>) -> Profile {
+    pub(crate) fn arranged(
+        scheduler_name: &str,
+        plugins: Vec<EnabledPlugin>,
+        points: Vec<Vec<usize>>,
+    ) -> Profile {
         Profile {
             scheduler_name: scheduler_name.to_owned(),
             percentage_of_nodes_to_score: 0,
@@ -50,7 +54,7 @@ impl Profile {
     }
 
     /// The plugins at an extension point, in order, each with its index in the profile.
-    pub(crate) fn slots(&self, point: Point) -> impl DoubleEndedIterator<Item = (usize, &Enabled)> {
+    pub(crate) fn slots(&self, point: Point) -> impl DoubleEndedIterator<Item = (usize, &EnabledPlugin)> {
         self.points[point as usize].iter().map(|index| (*index, &self.plugins[*index]))
     }
 
@@ -85,7 +89,7 @@ impl Profile {
 
     /// Whether the pod fits both with and without the more important pods that are nominated for the node.
     /// They may satisfy its affinity, or take its resources.
-    pub fn filter_crowded(
+    pub fn filter_with_nominated(
         &self,
         state: &CycleState,
         pod: &PodInfo,
@@ -96,7 +100,7 @@ impl Profile {
         self.filter(state, pod, node, cluster)
     }
 
-    /// The half of [`Profile::filter_crowded`] that includes the nominated pods. Most nodes have none.
+    /// The half of [`Profile::filter_with_nominated`] that includes the nominated pods. Most nodes have none.
     pub(crate) fn fits_beside_nominated(
         &self,
         state: &CycleState,
@@ -199,7 +203,7 @@ impl Profiles {
     }
 }
 
-impl Enabled {
+impl EnabledPlugin {
     /// Whether its scores can be cached per node. See [`Reach::Node`].
     pub(crate) fn scores_nodes_alone(&self) -> bool {
         self.plugin.reach() == Reach::Node && self.plugin.normalization() != Normalization::Own

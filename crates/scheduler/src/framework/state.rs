@@ -3,12 +3,12 @@
 use std::any::{Any, TypeId};
 use std::sync::Arc;
 
-trait Note: Any + Send + Sync {
-    fn copy(&self) -> Box<dyn Note>;
+trait StateValue: Any + Send + Sync {
+    fn copy(&self) -> Box<dyn StateValue>;
 }
 
-impl<T: Any + Clone + Send + Sync> Note for T {
-    fn copy(&self) -> Box<dyn Note> {
+impl<T: Any + Clone + Send + Sync> StateValue for T {
+    fn copy(&self) -> Box<dyn StateValue> {
         Box::new(self.clone())
     }
 }
@@ -17,7 +17,7 @@ impl<T: Any + Clone + Send + Sync> Note for T {
 /// simulating other pods. Store an [`Arc`] to share a value between clones.
 #[derive(Default)]
 pub struct CycleState {
-    notes: Vec<(TypeId, Box<dyn Note>)>,
+    notes: Vec<(TypeId, Box<dyn StateValue>)>,
     /// The state that [`super::Reach::Node`] plugins stored for the pod's template.
     template: Option<Arc<CycleState>>,
     /// Bit sets, by index in the profile, of the plugins that skip Filter and of those that skip Score.

@@ -12,12 +12,12 @@ use crate::pod::PodInfo;
 
 pub(super) struct Budgets {
     informer: Informer<PodDisruptionBudget>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<BudgetCache>>,
 }
 
 impl Budgets {
     pub(super) fn new(informer: Informer<PodDisruptionBudget>) -> Budgets {
-        let known = Arc::<Mutex<Known>>::default();
+        let known = Arc::<Mutex<BudgetCache>>::default();
         let told = known.clone();
         informer.add_handler(move |event| lock(&told).changed(event.object().namespace()));
         Budgets { informer, known }
@@ -35,18 +35,18 @@ impl Budgets {
     }
 }
 
-fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
+fn lock(known: &Mutex<BudgetCache>) -> MutexGuard<'_, BudgetCache> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Default)]
-struct Known {
+struct BudgetCache {
     version: u64,
     /// Namespaces without a budget are not cached, because nothing would remove their entry.
     namespaces: BTreeMap<String, Vec<Budget>>,
 }
 
-impl Known {
+impl BudgetCache {
     fn changed(&mut self, namespace: &str) {
         self.version += 1;
         self.namespaces.remove(namespace);
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn each_namespace_has_its_own_budgets_as_they_are_now() {
-        let (store, mut known) = (Store::new(), Known::default());
+        let (store, mut known) = (Store::new(), BudgetCache::default());
         let labels = BTreeMap::from([("a".into(), "b".into())]);
         let mut allow = |namespace: &str, allowed: i32| {
             let budget = tree::json!({"metadata": {"name": "b", "namespace": namespace},

@@ -9,18 +9,18 @@ use crate::framework::{Code, Rejection};
 use crate::pod::{PodInfo, Volume};
 
 /// A claim that a pod refers to, either by name or as an ephemeral volume.
-pub struct Named<'a> {
+pub struct PodClaim<'a> {
     pub name: Cow<'a, str>,
     /// Whether the claim is generated for a generic ephemeral volume.
     pub ephemeral: bool,
 }
 
 /// The claims of a pod, in the order of its volumes.
-pub fn of_pod(pod: &PodInfo) -> impl Iterator<Item = Named<'_>> {
+pub fn of_pod(pod: &PodInfo) -> impl Iterator<Item = PodClaim<'_>> {
     pod.template.volumes.iter().filter_map(|volume| match volume {
-        Volume::Claim { name, .. } => Some(Named { name: Cow::Borrowed(name), ephemeral: false }),
+        Volume::Claim { name, .. } => Some(PodClaim { name: Cow::Borrowed(name), ephemeral: false }),
         Volume::Ephemeral { volume } => {
-            Some(Named { name: Cow::Owned(format!("{}-{volume}", pod.name())), ephemeral: true })
+            Some(PodClaim { name: Cow::Owned(format!("{}-{volume}", pod.name())), ephemeral: true })
         }
         Volume::Inline(_) => None,
     })

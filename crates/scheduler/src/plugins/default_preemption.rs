@@ -11,11 +11,12 @@ use serde::Deserialize;
 use tree::json;
 
 use super::budgets::Budgets;
-use super::rehearsals::Rehearsals;
+use super::dry_run_cache::DryRunCache;
 use crate::cluster::Cluster;
 use crate::extender::Candidate;
 use crate::framework::{
-    Code, CycleState, Diagnosis, Handle, Plugin, Point, PostFilter, Profile, Reach, Rejection, Unfit,
+    Code, CycleState, Diagnosis, Handle, Plugin, Point, PostFilter, Profile, Reach, Rejection,
+    UnschedulablePod,
 };
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
@@ -42,7 +43,7 @@ pub struct DefaultPreemption {
     args: Args,
     handle: Handle,
     budgets: Budgets,
-    rehearsals: Mutex<Rehearsals<Outcome>>,
+    rehearsals: Mutex<DryRunCache<Outcome>>,
 }
 
 /// The victims on a node, or why preemption would not help there.
@@ -60,14 +61,14 @@ struct Victims {
     /// The most important first.
     pods: Vec<Arc<PodInfo>>,
     violations: usize,
-    price: Price,
+    price: Cost,
 }
 
-type Price = (usize, i32, i64, usize, i64);
+type Cost = (usize, i32, i64, usize, i64);
 
 /// A candidate's cost. The lowest wins: few budget violations, then low-priority victims, then few victims,
 /// then young ones.
-fn price(pods: &[Arc<PodInfo>], violations: usize) -> Price {
+fn price(pods: &[Arc<PodInfo>], violations: usize) -> Cost {
     let priority = |pod: &Arc<PodInfo>| pod.template.priority;
     let highest = pods.iter().map(priority).max().unwrap_or(i32::MIN);
     let sum = pods.iter().map(|pod| i64::from(priority(pod)) + (1 << 31)).sum();
@@ -78,7 +79,7 @@ fn price(pods: &[Arc<PodInfo>], violations: usize) -> Price {
 
 /// A preemption dry run: a copy of a node from which pods are removed and added back, to see whether the pod
 /// fits.
-struct Rehearsal<'a> {
+struct DryRun<'a> {
     pod: &'a PodInfo,
     profile: &'a Profile,
     cluster: &'a Cluster,
@@ -86,7 +87,7 @@ struct Rehearsal<'a> {
     state: CycleState,
 }
 
-impl Rehearsal<'_> {
+impl DryRun<'_> {
     fn remove(&mut self, pod: &PodInfo) {
         self.node.remove_pod(pod.uid);
         self.profile.remove_pod(&mut self.state, self.pod, pod, &self.node);
@@ -98,7 +99,7 @@ impl Rehearsal<'_> {
     }
 
     fn fits(&self) -> Result<(), Rejection> {
-        self.profile.filter_crowded(&self.state, self.pod, &self.node, self.cluster)
+        self.profile.filter_with_nominated(&self.state, self.pod, &self.node, self.cluster)
     }
 
     /// The minimal set of victims. Pods that a budget protects are spared first, then the more important
@@ -144,8 +145,8 @@ impl DefaultPreemption {
 
     /// The candidate nodes with their victims, adding the other nodes' reasons to `why_not`. The search
     /// starts at a different offset for each pod.
-    fn candidates(&self, unfit: &Unfit<'_>, why_not: &mut Diagnosis) -> Vec<Arc<Victims>> {
-        let Unfit { pod, cluster, diagnosis, profile, state } = *unfit;
+    fn candidates(&self, unfit: &UnschedulablePod<'_>, why_not: &mut Diagnosis) -> Vec<Arc<Victims>> {
+        let UnschedulablePod { pod, cluster, diagnosis, profile, state } = *unfit;
         let nodes: Vec<NodeId> = match &diagnosis.pre_filter {
             Some(rejection) if rejection.code == Code::Unschedulable => {
                 cluster.nodes().map(|node| node.id).collect()
@@ -163,7 +164,7 @@ impl DefaultPreemption {
             if !node.pods.iter().any(|other| other.template.priority < pod.template.priority) {
                 return Err(Arc::new(Rejection::unresolvable(NAME, NO_VICTIMS)));
             }
-            let rehearsal = Rehearsal { pod, profile, cluster, node: node.clone(), state: state.clone() };
+            let rehearsal = DryRun { pod, profile, cluster, node: node.clone(), state: state.clone() };
             rehearsal.victims(&self.budgets).map(Arc::new).map_err(Arc::new)
         };
         // Results can be cached only if no cluster-wide plugin filters this pod.
@@ -294,8 +295,8 @@ async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str)
 }
 
 /// Why the pod may not preempt others now, if that is the case.
-fn ineligible(unfit: &Unfit<'_>) -> Option<&'static str> {
-    let Unfit { pod, cluster, diagnosis, .. } = *unfit;
+fn ineligible(unfit: &UnschedulablePod<'_>) -> Option<&'static str> {
+    let UnschedulablePod { pod, cluster, diagnosis, .. } = *unfit;
     if pod.template.preemption_policy.as_deref() == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
@@ -319,11 +320,11 @@ impl Plugin for DefaultPreemption {
         &[Point::PostFilter]
     }
 
-    fn post_filter(&self, unfit: &Unfit<'_>) -> PostFilter {
+    fn post_filter(&self, unfit: &UnschedulablePod<'_>) -> PostFilter {
         if let Some(why) = ineligible(unfit) {
             return PostFilter { message: format!("preemption: {why}"), ..PostFilter::default() };
         }
-        let Unfit { pod, cluster, .. } = *unfit;
+        let UnschedulablePod { pod, cluster, .. } = *unfit;
         let mut why_not = Diagnosis::new(cluster.len());
         let found = self.candidates(unfit, &mut why_not);
         if !found.is_empty() && self.handle.extenders.preempt_for(pod) {
@@ -401,7 +402,8 @@ mod tests {
         let failure = trial.decider.schedule(&incoming, &mut trial.cluster, &trial.profile, 0);
         let Err(Failure::Unfit(diagnosis, state)) = failure else { panic!("it fits") };
         let (cluster, profile) = (&trial.cluster, &trial.profile);
-        let unfit = Unfit { state: &state, pod: &incoming, cluster, diagnosis: &diagnosis, profile };
+        let unfit =
+            UnschedulablePod { state: &state, pod: &incoming, cluster, diagnosis: &diagnosis, profile };
         let found = plugin.candidates(&unfit, &mut Diagnosis::new(cluster.len()));
         match found.iter().min_by_key(|victims| victims.price) {
             Some(best) => {
@@ -500,7 +502,7 @@ mod tests {
         let Ok(decision) = decided else { panic!("it does not fit") };
         let (cluster, profile) = (&trial.cluster, &trial.profile);
         let node = cluster.node(decision.node).clone();
-        let rehearsal = Rehearsal { pod: &incoming, profile, cluster, node, state: decision.state };
+        let rehearsal = DryRun { pod: &incoming, profile, cluster, node, state: decision.state };
         assert!(rehearsal.victims(&Budgets::new(handle().informers.get())).is_err());
     }
 }

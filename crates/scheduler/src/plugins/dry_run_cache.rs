@@ -8,12 +8,12 @@ use crate::node::NodeId;
 use crate::pod::Template;
 
 /// The number of cached templates.
-const REMEMBERED: usize = 8;
+const CACHE_SIZE: usize = 8;
 
 /// Outcomes by template and node.
-pub struct Rehearsals<T>(Vec<Known<T>>);
+pub struct DryRunCache<T>(Vec<CacheEntry<T>>);
 
-struct Known<T> {
+struct CacheEntry<T> {
     template: Arc<Template>,
     version: u64,
     /// The position in the cluster's change log that it is up to date with.
@@ -21,20 +21,20 @@ struct Known<T> {
     nodes: Vec<Option<T>>,
 }
 
-impl<T> Default for Rehearsals<T> {
-    fn default() -> Rehearsals<T> {
-        Rehearsals(Vec::new())
+impl<T> Default for DryRunCache<T> {
+    fn default() -> DryRunCache<T> {
+        DryRunCache(Vec::new())
     }
 }
 
-impl<T: Clone> Rehearsals<T> {
+impl<T: Clone> DryRunCache<T> {
     /// The template's valid entries by [`NodeId::index`], for the caller to read and fill. `version` covers
     /// everything else that the outcomes depend on.
     pub fn of(&mut self, template: &Arc<Template>, version: u64, cluster: &Cluster) -> &mut [Option<T>] {
         let known = self.0.iter().position(|known| Arc::ptr_eq(&known.template, template));
         let mut known = match known {
             Some(at) => self.0.remove(at),
-            None => Known { template: template.clone(), version, position: 0, nodes: Vec::new() },
+            None => CacheEntry { template: template.clone(), version, position: 0, nodes: Vec::new() },
         };
         let changes = cluster.changes();
         match changes.since(known.position).filter(|_| known.version == version) {
@@ -47,7 +47,7 @@ impl<T: Clone> Rehearsals<T> {
         }
         (known.version, known.position) = (version, changes.position());
         known.nodes.resize(cluster.slots(), None);
-        if self.0.len() == REMEMBERED {
+        if self.0.len() == CACHE_SIZE {
             self.0.remove(0);
         }
         self.0.push(known);

@@ -8,10 +8,10 @@ use crate::pod::PodInfo;
 pub struct ImageLocality;
 
 const MIB: i64 = 1024 * 1024;
-const LEAST: i64 = 23 * MIB;
-const MOST_PER_CONTAINER: i64 = 1000 * MIB;
+const MIN_THRESHOLD: i64 = 23 * MIB;
+const MAX_THRESHOLD_PER_CONTAINER: i64 = 1000 * MIB;
 /// Up to this many images, every combination that a node may have is checked.
-const FEW: usize = 4;
+const MAX_ENUMERATED_IMAGES: usize = 4;
 
 /// Normalizes a reference to the form in a node's status. Without a tag or digest, `latest` is implied.
 fn with_tag(image: &str) -> String {
@@ -27,8 +27,8 @@ fn worth(image: &str, cluster: &Cluster) -> i64 {
 
 /// The score of a node whose scaled sizes of the pod's images sum to `bytes`.
 fn points(bytes: i64, pod: &PodInfo) -> i64 {
-    let most = MOST_PER_CONTAINER * pod.template.containers.max(1) as i64;
-    MAX_NODE_SCORE * (bytes.clamp(LEAST, most) - LEAST) / (most - LEAST)
+    let most = MAX_THRESHOLD_PER_CONTAINER * pod.template.containers.max(1) as i64;
+    MAX_NODE_SCORE * (bytes.clamp(MIN_THRESHOLD, most) - MIN_THRESHOLD) / (most - MIN_THRESHOLD)
 }
 
 /// The pod's images, each with its [`worth`].
@@ -69,11 +69,11 @@ impl Plugin for ImageLocality {
     /// rarely changes a score.
     fn is_outdated(&self, state: &CycleState, pod: &PodInfo, cluster: &Cluster) -> bool {
         let Some(Images(images)) = state.get::<Images>() else { return false };
-        if images.len() > FEW {
+        if images.len() > MAX_ENUMERATED_IMAGES {
             return images.iter().any(|(image, bytes)| worth(image, cluster) != *bytes);
         }
         // The old and the new scaled size of each combination.
-        let mut sums = [(0i64, 0i64); 1 << FEW];
+        let mut sums = [(0i64, 0i64); 1 << MAX_ENUMERATED_IMAGES];
         for (at, (image, then)) in images.iter().enumerate() {
             let now = worth(image, cluster);
             for without in 0..1usize << at {

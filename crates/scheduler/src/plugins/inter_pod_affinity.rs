@@ -16,8 +16,8 @@ use kinds::pod::scheduling::Labels;
 use serde::Deserialize;
 
 use super::plans::Plans;
-use super::{MOST_TERMS, few_enough};
-use crate::census::{Census, Counted, Host, Namespaces, Nodes, Pods, Question, Same, Selection};
+use super::{MAX_TERMS, few_enough};
+use crate::census::{ByAddress, Census, CountHandle, CountQuery, Host, Namespaces, Nodes, Pods, Selection};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, CycleState, Handle, MAX_NODE_SCORE, Normalization, Plugin, Point,
@@ -43,32 +43,32 @@ impl Default for Args {
 
 pub struct InterPodAffinity {
     args: Args,
-    changed: Arc<Changed>,
+    changed: Arc<NamespaceUpdates>,
     plans: Plans<Plan>,
 }
 
 /// A namespace's name and labels. `None` means that it was deleted.
-type Relabelled = (String, Option<Labels>);
+type NamespaceUpdate = (String, Option<Labels>);
 
 /// Namespaces whose labels may be different from what the census has.
 #[derive(Default)]
-struct Changed {
+struct NamespaceUpdates {
     any: AtomicBool,
-    namespaces: Mutex<Vec<Relabelled>>,
+    namespaces: Mutex<Vec<NamespaceUpdate>>,
 }
 
 /// The counts needed for pods with the same template and labels.
 #[derive(Default)]
 struct Plan {
     /// The pods that match all required affinity terms, counted by each term's key.
-    affinity: Vec<Counted>,
+    affinity: Vec<CountHandle>,
     /// Whether the pod matches its own terms.
     takes_itself: bool,
-    anti_affinity: Vec<Counted>,
+    anti_affinity: Vec<CountHandle>,
     /// Placed pods whose anti-affinity matches the pod.
-    refused_by: Vec<Counted>,
+    refused_by: Vec<CountHandle>,
     /// The weighted counts that attract the pod to a domain or repel it.
-    preferred: Vec<(i64, Counted)>,
+    preferred: Vec<(i64, CountHandle)>,
 }
 
 impl Plan {
@@ -79,7 +79,7 @@ impl Plan {
 
 /// The cycle state for Filter: the plan, and the pods that a simulation has removed (-1) or added (1).
 #[derive(Clone)]
-struct Noted {
+struct FilterState {
     plan: Arc<Plan>,
     namespaces: Arc<Namespaces>,
     tried: Vec<(PodInfo, NodeId, i64)>,
@@ -87,7 +87,7 @@ struct Noted {
 
 /// The cycle state for Score.
 #[derive(Clone)]
-struct Preferred(Arc<Plan>);
+struct ScoreState(Arc<Plan>);
 
 fn required(terms: Option<&Vec<PodAffinityTerm>>) -> &[PodAffinityTerm] {
     terms.map(Vec::as_slice).unwrap_or_default()
@@ -146,9 +146,9 @@ fn meets_all(terms: &[PodAffinityTerm], namespace: &str, group: &Group, namespac
     !terms.is_empty() && terms.iter().all(|term| selection(term, namespace).takes(group, namespaces))
 }
 
-fn count(cluster: &mut Cluster, pods: Pods, term: &PodAffinityTerm) -> Counted {
+fn count(cluster: &mut Cluster, pods: Pods, term: &PodAffinityTerm) -> CountHandle {
     let key = cluster.topology_key(&term.topology_key);
-    cluster.count(Question { pods, living: false, key, nodes: Nodes::default() })
+    cluster.count(CountQuery { pods, living: false, key, nodes: Nodes::default() })
 }
 
 impl InterPodAffinity {
@@ -156,7 +156,7 @@ impl InterPodAffinity {
     /// When `args` are not `InterPodAffinityArgs`.
     pub fn new(handle: &Handle, args: &tree::Value) -> Result<InterPodAffinity, serde_json::Error> {
         let args = if args.is_null() { Args::default() } else { Args::deserialize(args)? };
-        let changed = Arc::<Changed>::default();
+        let changed = Arc::<NamespaceUpdates>::default();
         let told = changed.clone();
         handle.informers.get::<Namespace>().add_handler(move |event| {
             let meta = &event.object().metadata;
@@ -206,9 +206,9 @@ impl InterPodAffinity {
         let heard = !self.args.ignore_preferred_terms_of_existing_pods || !plan.preferred.is_empty();
         // A pod with more terms cannot have been scheduled here, so it named its node itself.
         for host in
-            cluster.census().hosts().to_vec().into_iter().filter(|host| terms(&host.template) <= MOST_TERMS)
+            cluster.census().hosts().to_vec().into_iter().filter(|host| terms(&host.template) <= MAX_TERMS)
         {
-            let like = || Pods::Like(Same(host.template.clone()), host.namespace.clone());
+            let like = || Pods::Like(ByAddress(host.template.clone()), host.namespace.clone());
             let meant =
                 |term: &PodAffinityTerm| selection(term, &host.namespace).takes(&pod.group, &namespaces);
             for term in anti_affinity(&host.template).iter().filter(|term| meant(term)) {
@@ -227,9 +227,9 @@ impl InterPodAffinity {
     }
 }
 
-impl Noted {
+impl FilterState {
     /// Pods in the node's domain; `None` when it is in none.
-    fn near(&self, counted: &Counted, node: NodeId, census: &Census) -> Option<i64> {
+    fn near(&self, counted: &CountHandle, node: NodeId, census: &Census) -> Option<i64> {
         let count = census.of(counted);
         let domain = count.place(node)?;
         let tried = self.tried.iter().filter(|(pod, at, _)| {
@@ -238,7 +238,7 @@ impl Noted {
         Some(i64::from(count.in_domain(domain)) + tried.map(|(.., more)| more).sum::<i64>())
     }
 
-    fn total(&self, counted: &Counted, census: &Census) -> i64 {
+    fn total(&self, counted: &CountHandle, census: &Census) -> i64 {
         let count = census.of(counted);
         let tried = self.tried.iter().filter(|(pod, at, _)| {
             count.place(*at).is_some() && count.question.includes(pod, &self.namespaces)
@@ -281,7 +281,7 @@ impl Noted {
         })
     }
 
-    fn is_far(&self, from: &[Counted], node: NodeId, census: &Census) -> bool {
+    fn is_far(&self, from: &[CountHandle], node: NodeId, census: &Census) -> bool {
         from.iter().all(|counted| self.near(counted, node, census).is_none_or(|pods| pods <= 0))
     }
 }
@@ -310,7 +310,7 @@ impl Plugin for InterPodAffinity {
         if change.is_of(pod) {
             return true;
         }
-        if [before, after].into_iter().flatten().any(|other| !other.had_place()) {
+        if [before, after].into_iter().flatten().any(|other| !other.occupied_node()) {
             return false;
         }
         // Namespace labels are checked when the pod is retried.
@@ -347,18 +347,18 @@ impl Plugin for InterPodAffinity {
         if !plan.filters() || !refused && plan.affinity.is_empty() && plan.anti_affinity.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        state.set(Noted { plan, namespaces: census.namespaces().clone(), tried: Vec::new() });
+        state.set(FilterState { plan, namespaces: census.namespaces().clone(), tried: Vec::new() });
         Ok(PreFilter::All)
     }
 
     fn add_pod(&self, state: &mut CycleState, _pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {
-        if let Some(noted) = state.get_mut::<Noted>() {
+        if let Some(noted) = state.get_mut::<FilterState>() {
             noted.tried.push((other.clone(), node.id, 1));
         }
     }
 
     fn remove_pod(&self, state: &mut CycleState, _pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {
-        if let Some(noted) = state.get_mut::<Noted>() {
+        if let Some(noted) = state.get_mut::<FilterState>() {
             noted.tried.push((other.clone(), node.id, -1));
         }
     }
@@ -370,7 +370,7 @@ impl Plugin for InterPodAffinity {
         node: &NodeInfo,
         cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(noted) = state.get::<Noted>() else { return Ok(()) };
+        let Some(noted) = state.get::<FilterState>() else { return Ok(()) };
         let census = cluster.census();
         if !noted.is_near(node.id, census) {
             return Err(Rejection::unresolvable(self.name(), "node(s) didn't match pod affinity rules"));
@@ -406,15 +406,15 @@ impl Plugin for InterPodAffinity {
         self.follow(cluster);
         let interested = self.interested(pod, cluster);
         if interested {
-            state.set(Preferred(self.plan(pod, cluster)));
+            state.set(ScoreState(self.plan(pod, cluster)));
         }
         interested
     }
 
     /// The sum of the weights of all matching pods in the node's domains.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> i64 {
-        let Some(Preferred(plan)) = state.get::<Preferred>() else { return 0 };
-        let near = |counted: &Counted| {
+        let Some(ScoreState(plan)) = state.get::<ScoreState>() else { return 0 };
+        let near = |counted: &CountHandle| {
             let count = cluster.census().of(counted);
             count.place(node.id).map_or(0, |domain| i64::from(count.in_domain(domain)))
         };
@@ -464,7 +464,7 @@ mod tests {
     use tree::{Value, json};
 
     use super::*;
-    use crate::framework::Enabled;
+    use crate::framework::EnabledPlugin;
     use crate::plugins::test::check_hint;
     use crate::trial::{Trial, handle};
 
@@ -472,7 +472,7 @@ mod tests {
     /// follow behind a space.
     fn cluster(args: Value, placed: &[(&str, Value)]) -> Trial {
         let plugin = Arc::new(InterPodAffinity::new(&handle(), &args).unwrap());
-        let mut trial = Trial::new(vec![Enabled { plugin, weight: 1 }]);
+        let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 1 }]);
         for (name, zone) in [("a1", Some("a")), ("a2", Some("a")), ("b1", Some("b")), ("c", None)] {
             let mut labels = json!({"kubernetes.io/hostname": name});
             if let Some(zone) = zone {
@@ -603,7 +603,7 @@ mod tests {
 
     #[test]
     fn too_many_terms() {
-        let many = far(json!(vec![term("web", "zone"); MOST_TERMS + 1]));
+        let many = far(json!(vec![term("web", "zone"); MAX_TERMS + 1]));
         let mut trial = cluster(Value::Null, &[("db@a1", many.clone())]);
         let (greedy, plain) = (trial.pod(pod("p", "web", &many)), trial.pod(pod("q", "web", &Value::Null)));
         let plugin = trial.profile.plugins().next().unwrap();

@@ -5,6 +5,7 @@ mod budgets;
 mod claims;
 mod default_binder;
 mod default_preemption;
+mod dry_run_cache;
 pub(crate) mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
@@ -19,7 +20,6 @@ mod node_volume_limits;
 mod plans;
 mod pod_topology_spread;
 mod priority_sort;
-mod rehearsals;
 mod scheduling_gates;
 mod taint_toleration;
 #[cfg(test)]
@@ -33,16 +33,16 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
-use crate::framework::{Enabled, Handle, Plugin};
+use crate::framework::{EnabledPlugin, Handle, Plugin};
 
 /// The limit for each of a pod's affinity terms, spread constraints and resource claims. Validation has no
 /// limit, and scheduling takes quadratic time and memory, or linear stack, in their number.
-const MOST_TERMS: usize = 256;
+const MAX_TERMS: usize = 256;
 
 /// # Errors
 /// The pod has too many of `what` to be scheduled.
 fn few_enough(count: usize, what: &str) -> Result<(), String> {
-    if count > MOST_TERMS { Err(format!("the pod has more than {MOST_TERMS} {what}")) } else { Ok(()) }
+    if count > MAX_TERMS { Err(format!("the pod has more than {MAX_TERMS} {what}")) } else { Ok(()) }
 }
 
 /// Creates a plugin from its arguments in the configuration file. `null` selects the defaults.
@@ -94,9 +94,9 @@ fn with_args<P: Plugin + Default + DeserializeOwned + 'static>(
 }
 
 /// [`DEFAULT`] with default arguments.
-pub fn default_plugins(handle: &Handle) -> Result<Vec<Enabled>, serde_json::Error> {
+pub fn default_plugins(handle: &Handle) -> Result<Vec<EnabledPlugin>, serde_json::Error> {
     let build = |(_, weight, build): &(&str, i64, Build)| {
-        Ok(Enabled { plugin: build(handle, &Value::Null)?, weight: *weight })
+        Ok(EnabledPlugin { plugin: build(handle, &Value::Null)?, weight: *weight })
     };
     DEFAULT.iter().map(build).collect()
 }

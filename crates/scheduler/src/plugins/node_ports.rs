@@ -40,7 +40,7 @@ impl Plugin for NodePorts {
 
     fn hint(&self, pod: &PodInfo, change: &Change) -> bool {
         change.before::<PodInfo>().is_none_or(|gone| {
-            gone.had_place() && conflicts(&pod.template.host_ports, &gone.template.host_ports)
+            gone.occupied_node() && conflicts(&pod.template.host_ports, &gone.template.host_ports)
         })
     }
 

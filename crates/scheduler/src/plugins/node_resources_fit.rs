@@ -221,7 +221,7 @@ impl Plugin for NodeResourcesFit {
 
     fn hint(&self, pod: &PodInfo, change: &Change) -> bool {
         match (change.before::<PodInfo>(), change.after::<PodInfo>()) {
-            (Some(gone), None) => return gone.had_place(),
+            (Some(gone), None) => return gone.occupied_node(),
             (Some(before), Some(after)) => {
                 return after.uid == pod.uid
                     || !after.node_name.is_empty() && has_more(pod, after.requests(), before.requests());

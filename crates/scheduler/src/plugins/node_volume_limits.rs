@@ -31,7 +31,7 @@ pub struct NodeVolumeLimits {
 
 /// A volume as its CSI driver knows it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Attached {
+struct CsiVolume {
     driver: String,
     handle: String,
 }
@@ -39,7 +39,7 @@ struct Attached {
 /// The volumes of the incoming pod, or the error in them. The error is raised in Filter, so that the plugins
 /// that check claims in PreFilter report it first, in their own words.
 #[derive(Clone)]
-struct New(Arc<Result<BTreeSet<Attached>, Rejection>>);
+struct PodVolumes(Arc<Result<BTreeSet<CsiVolume>, Rejection>>);
 
 /// Former in-tree volume plugins, each with the CSI driver that replaces it.
 const MIGRATED: [(&str, &str); 5] = [
@@ -50,60 +50,60 @@ const MIGRATED: [(&str, &str); 5] = [
     ("kubernetes.io/portworx-volume", "pxd.portworx.com"),
 ];
 
-impl Attached {
-    fn new(driver: &str, handle: impl Into<String>) -> Attached {
-        Attached { driver: driver.to_owned(), handle: handle.into() }
+impl CsiVolume {
+    fn new(driver: &str, handle: impl Into<String>) -> CsiVolume {
+        CsiVolume { driver: driver.to_owned(), handle: handle.into() }
     }
 
-    fn aws(id: &str) -> Attached {
+    fn aws(id: &str) -> CsiVolume {
         // `aws://zone/id` or the id alone.
         let id = id.strip_prefix("aws://").and_then(|path| path.split_once('/')).map_or(id, |(_, id)| id);
-        Attached::new("ebs.csi.aws.com", id.trim_matches('/'))
+        CsiVolume::new("ebs.csi.aws.com", id.trim_matches('/'))
     }
 
-    fn gce(zone: &str, name: &str) -> Attached {
-        Attached::new("pd.csi.storage.gke.io", format!("projects/UNSPECIFIED/zones/{zone}/disks/{name}"))
+    fn gce(zone: &str, name: &str) -> CsiVolume {
+        CsiVolume::new("pd.csi.storage.gke.io", format!("projects/UNSPECIFIED/zones/{zone}/disks/{name}"))
     }
 
     /// An inline disk of a pod.
-    fn inline(disk: &Source) -> Option<Attached> {
+    fn inline(disk: &Source) -> Option<CsiVolume> {
         if let Some(disk) = &disk.aws_elastic_block_store {
-            return Some(Attached::aws(&disk.volume_id));
+            return Some(CsiVolume::aws(&disk.volume_id));
         }
         if let Some(disk) = &disk.gce_persistent_disk {
-            return Some(Attached::gce("UNSPECIFIED", &disk.pd_name));
+            return Some(CsiVolume::gce("UNSPECIFIED", &disk.pd_name));
         }
         if let Some(disk) = &disk.azure_disk {
-            return Some(Attached::new("disk.csi.azure.com", &disk.disk_uri));
+            return Some(CsiVolume::new("disk.csi.azure.com", &disk.disk_uri));
         }
         if let Some(disk) = &disk.cinder {
-            return Some(Attached::new("cinder.csi.openstack.org", &disk.volume_id));
+            return Some(CsiVolume::new("cinder.csi.openstack.org", &disk.volume_id));
         }
-        disk.portworx_volume.as_ref().map(|disk| Attached::new("pxd.portworx.com", &disk.volume_id))
+        disk.portworx_volume.as_ref().map(|disk| CsiVolume::new("pxd.portworx.com", &disk.volume_id))
     }
 
-    fn volume(volume: &PersistentVolume) -> Option<Attached> {
+    fn volume(volume: &PersistentVolume) -> Option<CsiVolume> {
         let spec = volume.spec.as_ref()?;
         if let Some(source) = &spec.csi {
-            return Some(Attached::new(&source.driver, &source.volume_handle));
+            return Some(CsiVolume::new(&source.driver, &source.volume_handle));
         }
         if let Some(disk) = &spec.aws_elastic_block_store {
-            return Some(Attached::aws(&disk.volume_id));
+            return Some(CsiVolume::aws(&disk.volume_id));
         }
         if let Some(disk) = &spec.gce_persistent_disk {
             let labels = volume.metadata.labels.as_ref();
             let zone = |label: &str| labels?.get(label).filter(|zone| !zone.is_empty());
             let zone = zone("failure-domain.beta.kubernetes.io/zone")
                 .or_else(|| zone("topology.kubernetes.io/zone"));
-            return Some(Attached::gce(zone.map_or("UNSPECIFIED", String::as_str), &disk.pd_name));
+            return Some(CsiVolume::gce(zone.map_or("UNSPECIFIED", String::as_str), &disk.pd_name));
         }
         if let Some(disk) = &spec.azure_disk {
-            return Some(Attached::new("disk.csi.azure.com", &disk.disk_uri));
+            return Some(CsiVolume::new("disk.csi.azure.com", &disk.disk_uri));
         }
         if let Some(disk) = &spec.cinder {
-            return Some(Attached::new("cinder.csi.openstack.org", &disk.volume_id));
+            return Some(CsiVolume::new("cinder.csi.openstack.org", &disk.volume_id));
         }
-        spec.portworx_volume.as_ref().map(|disk| Attached::new("pxd.portworx.com", &disk.volume_id))
+        spec.portworx_volume.as_ref().map(|disk| CsiVolume::new("pxd.portworx.com", &disk.volume_id))
     }
 }
 
@@ -122,11 +122,11 @@ impl NodeVolumeLimits {
     }
 
     /// The volume of a claim, or the one that it will have.
-    fn of_claim(&self, claim: &PersistentVolumeClaim) -> Option<Attached> {
+    fn of_claim(&self, claim: &PersistentVolumeClaim) -> Option<CsiVolume> {
         let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
         let volume = name.filter(|name| !name.is_empty()).and_then(|name| self.volumes.store().get("", name));
         if let Some(volume) = volume {
-            return Attached::volume(&volume);
+            return CsiVolume::volume(&volume);
         }
         let class = self.classes.store().get("", claim_class(claim).filter(|class| !class.is_empty())?)?;
         let driver = class.provisioner.as_str();
@@ -134,7 +134,7 @@ impl NodeVolumeLimits {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let (namespace, name) = (text(&claim.metadata.namespace), text(&claim.metadata.name));
         // A placeholder ID that cannot collide with a real volume's.
-        Some(Attached::new(driver, format!("\0{namespace}/{name}")))
+        Some(CsiVolume::new(driver, format!("\0{namespace}/{name}")))
     }
 
     /// The volumes of a pod. Claims that do not exist (yet) are passed to `missing`.
@@ -142,12 +142,12 @@ impl NodeVolumeLimits {
         &self,
         pod: &PodInfo,
         mut missing: impl FnMut(Rejection) -> Result<(), Rejection>,
-    ) -> Result<BTreeSet<Attached>, Rejection> {
+    ) -> Result<BTreeSet<CsiVolume>, Rejection> {
         let disks = pod.template.volumes.iter().filter_map(|volume| match volume {
-            Volume::Inline(disk) => Attached::inline(disk),
+            Volume::Inline(disk) => CsiVolume::inline(disk),
             _ => None,
         });
-        let mut all: BTreeSet<Attached> = disks.collect();
+        let mut all: BTreeSet<CsiVolume> = disks.collect();
         for named in claims::of_pod(pod) {
             let Some(claim) = self.claims.store().get(pod.namespace(), &named.name) else {
                 let reason = format!(
@@ -172,7 +172,7 @@ impl NodeVolumeLimits {
         &self,
         node: &NodeInfo,
         attachments: &[Arc<VolumeAttachment>],
-    ) -> Result<BTreeSet<Attached>, Rejection> {
+    ) -> Result<BTreeSet<CsiVolume>, Rejection> {
         let mut all = BTreeSet::new();
         for pod in node.pods.iter().filter(|pod| !pod.template.volumes.is_empty()) {
             all.extend(self.of_pod(pod, |_| Ok(()))?);
@@ -182,7 +182,7 @@ impl NodeVolumeLimits {
             let volume = name.and_then(|name| self.volumes.store().get("", name));
             let source = volume.as_ref().and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
             if let Some(source) = source.filter(|_| !attachment.spec.attacher.is_empty()) {
-                all.insert(Attached::new(&attachment.spec.attacher, &source.volume_handle));
+                all.insert(CsiVolume::new(&attachment.spec.attacher, &source.volume_handle));
             }
         }
         Ok(all)
@@ -226,16 +226,16 @@ impl Plugin for NodeVolumeLimits {
                 Volume::Claim { .. } => true,
                 Volume::Ephemeral { .. } => false,
                 Volume::Inline(disk) => {
-                    Attached::inline(disk).is_some_and(|disk| disk.driver == detached.spec.attacher)
+                    CsiVolume::inline(disk).is_some_and(|disk| disk.driver == detached.spec.attacher)
                 }
             });
         }
         change.before::<PodInfo>().is_none_or(|gone| {
             let counts = |volume: &Volume| match volume {
-                Volume::Inline(disk) => Attached::inline(disk).is_some(),
+                Volume::Inline(disk) => CsiVolume::inline(disk).is_some(),
                 _ => true,
             };
-            gone.had_place() && gone.template.volumes.iter().any(counts)
+            gone.occupied_node() && gone.template.volumes.iter().any(counts)
         })
     }
 
@@ -252,7 +252,7 @@ impl Plugin for NodeVolumeLimits {
         if new.as_ref().is_ok_and(BTreeSet::is_empty) {
             return Ok(PreFilter::Skip);
         }
-        state.set(New(Arc::new(new)));
+        state.set(PodVolumes(Arc::new(new)));
         Ok(PreFilter::All)
     }
 
@@ -263,7 +263,7 @@ impl Plugin for NodeVolumeLimits {
         node: &NodeInfo,
         _cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(New(new)) = state.get::<New>() else { return Ok(()) };
+        let Some(PodVolumes(new)) = state.get::<PodVolumes>() else { return Ok(()) };
         let new = new.as_ref().as_ref().map_err(Clone::clone)?;
         let Some(drivers) = self.nodes.store().get("", &node.name) else { return Ok(()) };
         let mut limits = new.iter().filter_map(|volume| limit(&drivers, &volume.driver)).peekable();
@@ -280,7 +280,7 @@ impl Plugin for NodeVolumeLimits {
         let there = self.on_node(node, &attachments)?;
         let names: BTreeSet<&str> = new.iter().map(|volume| volume.driver.as_str()).collect();
         for driver in names {
-            let same = |other: &&Attached| other.driver == driver;
+            let same = |other: &&CsiVolume| other.driver == driver;
             let added = new.iter().filter(same).filter(|volume| !there.contains(*volume)).count();
             let full = |limit| added > 0 && there.iter().filter(same).count() + added > limit;
             if limit(&drivers, driver).is_some_and(full) {
@@ -296,7 +296,7 @@ mod tests {
     use tree::{Value, json};
 
     use super::*;
-    use crate::framework::Enabled;
+    use crate::framework::EnabledPlugin;
     use crate::plugins::test::check_hint;
     use crate::trial::{Trial, handle};
 
@@ -362,7 +362,7 @@ mod tests {
                 let attachment = tree::from_value(attachment).unwrap();
                 handle.informers.get::<VolumeAttachment>().store().put(Arc::new(attachment));
             }
-            let mut trial = Trial::new(vec![Enabled { plugin, weight: 0 }]);
+            let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 0 }]);
             trial.set_node(&json!({"metadata": {"name": "node"}}));
             trial.place(pod("placed", placed), "node");
             let pod = trial.pod(pod("p", wanted));

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::pod::{Group, PodInfo, Template};
 
 /// The number of cached plans.
-const REMEMBERED: usize = 64;
+const CACHE_SIZE: usize = 64;
 
 /// The most recently used plans.
 pub struct Plans<T> {
-    known: Mutex<Vec<Known<T>>>,
+    known: Mutex<Vec<CacheEntry<T>>>,
 }
 
-struct Known<T> {
+struct CacheEntry<T> {
     template: Arc<Template>,
     group: Arc<Group>,
     version: u64,
@@ -41,10 +41,10 @@ impl<T> Plans<T> {
         let (template, group) = (pod.template.clone(), pod.group.clone());
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|known| !(Arc::ptr_eq(&known.template, &template) && Arc::ptr_eq(&known.group, &group)));
-        if known.len() == REMEMBERED {
+        if known.len() == CACHE_SIZE {
             known.remove(0);
         }
-        known.push(Known { template, group, version, plan: plan.clone() });
+        known.push(CacheEntry { template, group, version, plan: plan.clone() });
         plan
     }
 }

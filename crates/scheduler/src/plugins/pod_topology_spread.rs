@@ -15,7 +15,7 @@ use client::{BySelector, Event, Informer, Kind, SharedInformers, service_selecto
 use serde::Deserialize;
 
 use super::plans::Plans;
-use crate::census::{Counted, Namespaces, Nodes, Pods, Question, Same, Selection};
+use crate::census::{ByAddress, CountHandle, CountQuery, Namespaces, Nodes, Pods, Selection};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, CycleState, Handle, MAX_NODE_SCORE, Normalization, Plugin, Point,
@@ -67,7 +67,7 @@ struct Constraint {
     min_domains: usize,
     /// 1 if the pod matches the constraint's selector.
     own: i64,
-    counted: Counted,
+    counted: CountHandle,
 }
 
 #[derive(Default)]
@@ -80,7 +80,7 @@ struct Plan {
 
 /// The cycle state for Filter, with the pods that a simulation has removed (-1) or added (1).
 #[derive(Clone)]
-struct Noted {
+struct FilterState {
     plan: Arc<Plan>,
     tried: Vec<(PodInfo, NodeId, i64)>,
     /// The smallest number of pods in any domain, for each constraint.
@@ -89,7 +89,7 @@ struct Noted {
 
 /// The cycle state for Score.
 #[derive(Clone)]
-struct Ranked {
+struct ScoreState {
     plan: Arc<Plan>,
     /// The weight of each constraint's counts.
     weights: Vec<f64>,
@@ -245,7 +245,7 @@ fn count_all(
     for ((constraint, selector), key) in constraints.into_iter().zip(&keys) {
         let by_affinity = chooses && honors(constraint.node_affinity_policy.as_ref(), true);
         let by_taints = honors(constraint.node_taints_policy.as_ref(), false);
-        let same = |wanted: bool| wanted.then(|| Same(template.clone()));
+        let same = |wanted: bool| wanted.then(|| ByAddress(template.clone()));
         let own = i64::from(selector.matches_map(Some(&pod.group.labels)));
         let pods = Pods::Selected(Arc::new(vec![Selection {
             namespaces: [pod.namespace().to_owned()].into(),
@@ -264,13 +264,13 @@ fn count_all(
             max_skew: i64::from(constraint.max_skew),
             min_domains: usize::try_from(constraint.min_domains.unwrap_or(1)).unwrap_or(1),
             own,
-            counted: cluster.count(Question { pods, living: true, key: *key, nodes }),
+            counted: cluster.count(CountQuery { pods, living: true, key: *key, nodes }),
         });
     }
     counted
 }
 
-impl Noted {
+impl FilterState {
     /// The changes that simulated pods make to the domains of a constraint.
     fn changes(&self, constraint: &Constraint, cluster: &Cluster) -> Vec<(Domain, i64)> {
         let count = cluster.census().of(&constraint.counted);
@@ -313,7 +313,7 @@ impl Plugin for PodTopologySpread {
         }
         let (before, after) = (change.before::<PodInfo>(), change.after::<PodInfo>());
         let is_unrelated = |other: &PodInfo| {
-            other.namespace() != pod.namespace() || !other.had_place() && other.uid != pod.uid
+            other.namespace() != pod.namespace() || !other.occupied_node() && other.uid != pod.uid
         };
         if [before, after].into_iter().flatten().any(is_unrelated) {
             return false;
@@ -348,19 +348,19 @@ impl Plugin for PodTopologySpread {
         if plan.hard.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        let least = plan.hard.iter().map(|constraint| Noted::least(constraint, &[], cluster)).collect();
-        state.set(Noted { plan, tried: Vec::new(), least });
+        let least = plan.hard.iter().map(|constraint| FilterState::least(constraint, &[], cluster)).collect();
+        state.set(FilterState { plan, tried: Vec::new(), least });
         Ok(PreFilter::All)
     }
 
     fn add_pod(&self, state: &mut CycleState, _pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {
-        if let Some(noted) = state.get_mut::<Noted>() {
+        if let Some(noted) = state.get_mut::<FilterState>() {
             noted.tried.push((other.clone(), node.id, 1));
         }
     }
 
     fn remove_pod(&self, state: &mut CycleState, _pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {
-        if let Some(noted) = state.get_mut::<Noted>() {
+        if let Some(noted) = state.get_mut::<FilterState>() {
             noted.tried.push((other.clone(), node.id, -1));
         }
     }
@@ -373,7 +373,7 @@ impl Plugin for PodTopologySpread {
         node: &NodeInfo,
         cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(noted) = state.get::<Noted>() else { return Ok(()) };
+        let Some(noted) = state.get::<FilterState>() else { return Ok(()) };
         for (constraint, least) in noted.plan.hard.iter().zip(&noted.least) {
             let Some(domain) = cluster.topology().domain(constraint.key, node.id) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
@@ -384,7 +384,7 @@ impl Plugin for PodTopologySpread {
             if !noted.tried.is_empty() {
                 let changes = noted.changes(constraint, cluster);
                 there += changes.iter().filter(|(at, _)| *at == domain).map(|(_, more)| more).sum::<i64>();
-                least = Noted::least(constraint, &changes, cluster);
+                least = FilterState::least(constraint, &changes, cluster);
             }
             if there + constraint.own - least > constraint.max_skew {
                 let reason = "node(s) didn't match pod topology spread constraints";
@@ -428,13 +428,13 @@ impl Plugin for PodTopologySpread {
             (size as f64 + 2.0).ln()
         });
         let weights = weights.collect();
-        state.set(Ranked { plan, weights, left_out });
+        state.set(ScoreState { plan, weights, left_out });
         true
     }
 
     /// How full the node's domains are.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> i64 {
-        let Some(Ranked { plan, weights, .. }) = state.get::<Ranked>() else { return 0 };
+        let Some(ScoreState { plan, weights, .. }) = state.get::<ScoreState>() else { return 0 };
         if plan.ignores(node.id, cluster) {
             return 0;
         }
@@ -454,7 +454,7 @@ impl Plugin for PodTopologySpread {
 
     /// The fullest node scores worst. Ignored nodes score 0.
     fn normalize(&self, state: &CycleState, _pod: &PodInfo, _nodes: &[NodeId], scores: &mut [i64]) {
-        let Some(Ranked { left_out, .. }) = state.get::<Ranked>() else { return };
+        let Some(ScoreState { left_out, .. }) = state.get::<ScoreState>() else { return };
         let ranked =
             || scores.iter().zip(left_out).filter(|(_, left_out)| !**left_out).map(|(score, _)| *score);
         let (least, most) = (ranked().min().unwrap_or(0), ranked().max().unwrap_or(0));
@@ -481,7 +481,7 @@ mod tests {
     use tree::{Value, json};
 
     use super::*;
-    use crate::framework::Enabled;
+    use crate::framework::EnabledPlugin;
     use crate::plugins::test::check_hint;
     use crate::trial::{Trial, handle};
 
@@ -496,7 +496,7 @@ mod tests {
     /// Nodes as `name:zone`, with pods `app@node`.
     fn cluster(args: &Value, handle: &Handle, nodes: &str, placed: &str) -> Trial {
         let plugin = Arc::new(PodTopologySpread::new(handle, args).unwrap());
-        let mut trial = Trial::new(vec![Enabled { plugin, weight: 1 }]);
+        let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 1 }]);
         for node in nodes.split_whitespace() {
             let (name, zone) = node.split_once(':').unwrap_or((node, ""));
             let mut labels = json!({HOSTNAME: name, "size": if name.ends_with('x') { "x" } else { "s" }});

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tree::{Value, json};
 
-use crate::framework::{Change, ClusterEvent, Enabled, Plugin};
+use crate::framework::{Change, ClusterEvent, EnabledPlugin, Plugin};
 use crate::trial::Trial;
 
 /// A node with these allocatable resources. `pods` defaults to 100.
@@ -39,7 +39,7 @@ pub fn check_scores(
     spec: Value,
     expect: Option<&[i64]>,
 ) {
-    let mut trial = Trial::new(vec![Enabled { plugin: Arc::new(plugin), weight: 1 }]);
+    let mut trial = Trial::new(vec![EnabledPlugin { plugin: Arc::new(plugin), weight: 1 }]);
     let names: Vec<String> = (0..nodes.len()).map(|index| format!("node{index}")).collect();
     for (name, node) in names.iter().zip(nodes) {
         let mut node = node.clone();
@@ -64,7 +64,7 @@ pub fn check_filter(
     spec: Value,
     expect: &str,
 ) {
-    let mut trial = Trial::new(vec![Enabled { plugin: Arc::new(plugin), weight: 1 }]);
+    let mut trial = Trial::new(vec![EnabledPlugin { plugin: Arc::new(plugin), weight: 1 }]);
     node["metadata"]["name"] = "n".into();
     trial.set_node(&node);
     if placed != json!([]) {

@@ -22,7 +22,7 @@ pub struct VolumeRestrictions {
 
 /// The pod's claims that no other pod may use at the same time, and how many others do.
 #[derive(Clone)]
-struct Exclusive {
+struct ExclusiveClaims {
     claims: BTreeSet<Box<str>>,
     users: usize,
 }
@@ -82,7 +82,7 @@ fn distinct(pod: &PodInfo) -> BTreeSet<&str> {
     claims::named(pod).collect()
 }
 
-impl Exclusive {
+impl ExclusiveClaims {
     /// How many of the claims another pod uses.
     fn used_by(&self, pod: &PodInfo, other: &PodInfo) -> usize {
         if pod.namespace() != other.namespace() {
@@ -130,7 +130,7 @@ impl Plugin for VolumeRestrictions {
             return Ok(PreFilter::Skip);
         }
         few_enough(pod).map_err(|why| Rejection::unresolvable(NAME, why))?;
-        let mut exclusive = Exclusive { claims: BTreeSet::new(), users: 0 };
+        let mut exclusive = ExclusiveClaims { claims: BTreeSet::new(), users: 0 };
         let mut seen = BTreeSet::new();
         for name in claims::named(pod).filter(|name| seen.insert(*name)) {
             let claim = self.claims.store().get(pod.namespace(), name);
@@ -149,13 +149,13 @@ impl Plugin for VolumeRestrictions {
     }
 
     fn add_pod(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, _node: &NodeInfo) {
-        if let Some(exclusive) = state.get_mut::<Exclusive>() {
+        if let Some(exclusive) = state.get_mut::<ExclusiveClaims>() {
             exclusive.users += exclusive.used_by(pod, other);
         }
     }
 
     fn remove_pod(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, _node: &NodeInfo) {
-        if let Some(exclusive) = state.get_mut::<Exclusive>() {
+        if let Some(exclusive) = state.get_mut::<ExclusiveClaims>() {
             exclusive.users = exclusive.users.saturating_sub(exclusive.used_by(pod, other));
         }
     }
@@ -170,7 +170,7 @@ impl Plugin for VolumeRestrictions {
         if disks(pod).next().is_some() && node.pods.iter().any(|other| conflicts(pod, other)) {
             return Err(Rejection::unschedulable(NAME, "node(s) had no available disk"));
         }
-        if state.get::<Exclusive>().is_some_and(|exclusive| exclusive.users > 0) {
+        if state.get::<ExclusiveClaims>().is_some_and(|exclusive| exclusive.users > 0) {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
                           in-use by another pod";
             return Err(Rejection::unschedulable(NAME, reason));
@@ -186,7 +186,7 @@ mod tests {
     use tree::{Value, json};
 
     use super::*;
-    use crate::framework::Enabled;
+    use crate::framework::EnabledPlugin;
     use crate::plugins::test::{check_filter, check_hint};
     use crate::trial::{Trial, handle};
 
@@ -273,7 +273,7 @@ mod tests {
                 handle.informers.get::<PersistentVolumeClaim>().store().put(Arc::new(claim));
             }
             let plugin = Arc::new(VolumeRestrictions::new(&handle));
-            let mut trial = Trial::new(vec![Enabled { plugin, weight: 0 }]);
+            let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 0 }]);
             trial.set_node(&json!({"metadata": {"name": "node"}}));
             trial.place(placed.clone(), "node");
             let pod = trial.pod(wanted.clone());
@@ -298,7 +298,7 @@ mod tests {
         let node = trial.cluster.find("node").unwrap();
         let plugin = VolumeRestrictions::new(&handle());
         let mut state = CycleState::default();
-        state.set(Exclusive { claims: BTreeSet::from(["one".into()]), users: 1 });
+        state.set(ExclusiveClaims { claims: BTreeSet::from(["one".into()]), users: 1 });
         let fits = |state: &CycleState| plugin.filter(state, &pod, node, &trial.cluster).is_ok();
         assert!(!fits(&state));
         plugin.remove_pod(&mut state, &pod, &other, node);
@@ -321,7 +321,7 @@ mod tests {
         let mut state = CycleState::default();
         let done = VolumeRestrictions::new(&handle).pre_filter(&mut state, &wanted, &mut trial.cluster);
         assert_eq!(done, Ok(PreFilter::All));
-        assert_eq!(state.get::<Exclusive>().map(|exclusive| exclusive.users), Some(1));
+        assert_eq!(state.get::<ExclusiveClaims>().map(|exclusive| exclusive.users), Some(1));
     }
 
     #[test]

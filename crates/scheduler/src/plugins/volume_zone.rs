@@ -41,7 +41,7 @@ struct Zones {
 
 /// The zone requirements of all volumes of a pod.
 #[derive(Clone)]
-struct OfPod(Arc<Vec<Zones>>);
+struct PodZones(Arc<Vec<Zones>>);
 
 /// The zones that a volume's labels name, several joined with `__`.
 fn zones(volume: &PersistentVolume) -> Vec<Zones> {
@@ -136,7 +136,7 @@ impl Plugin for VolumeZone {
         if all.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        state.set(OfPod(Arc::new(all)));
+        state.set(PodZones(Arc::new(all)));
         Ok(PreFilter::All)
     }
 
@@ -147,7 +147,7 @@ impl Plugin for VolumeZone {
         node: &NodeInfo,
         _cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(OfPod(all)) = state.get::<OfPod>() else { return Ok(()) };
+        let Some(PodZones(all)) = state.get::<PodZones>() else { return Ok(()) };
         // In a cluster without zones every node will do.
         let has_zone = LABELS.iter().any(|(label, _)| node.node.label(label).is_some());
         if has_zone && !all.iter().all(|zones| zones.accept(&node.node)) {
@@ -162,7 +162,7 @@ mod tests {
     use tree::{Value, json};
 
     use super::*;
-    use crate::framework::Enabled;
+    use crate::framework::EnabledPlugin;
     use crate::plugins::test::check_hint;
     use crate::trial::{Trial, handle};
 
@@ -200,7 +200,7 @@ mod tests {
                 tree::from_value(json!({"metadata": {"name": "pv", "labels": volume}})).unwrap();
             handle.informers.get::<PersistentVolume>().store().put(Arc::new(volume));
             let plugin = Arc::new(VolumeZone::new(&handle));
-            let mut trial = Trial::new(vec![Enabled { plugin, weight: 0 }]);
+            let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 0 }]);
             trial.set_node(&json!({"metadata": {"name": "node", "labels": node}}));
             let pod = trial.pod(pod(claim));
             let said = trial.schedule(&pod, 0).err().unwrap_or_default();

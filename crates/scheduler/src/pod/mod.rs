@@ -38,21 +38,21 @@ pub struct PodInfo {
     /// `status.startTime` in seconds since 1970.
     pub started: Option<i64>,
     /// The reason in its status for being unschedulable, if any.
-    pub unscheduled: Option<Box<Unscheduled>>,
+    pub unscheduled: Option<Box<UnscheduledCondition>>,
     pub claim_statuses: Vec<PodResourceClaimStatus>,
-    resizing: Option<Box<Resizing>>,
+    resizing: Option<Box<ResizeRequests>>,
 }
 
 /// The pod's condition `PodScheduled` when it is False.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unscheduled {
+pub struct UnscheduledCondition {
     pub reason: Box<str>,
     pub message: Box<str>,
 }
 
 /// A pod's effective requests during an in-place resize.
 #[derive(Clone, Debug)]
-struct Resizing {
+struct ResizeRequests {
     requests: Resources,
     ranked: Resources,
 }
@@ -94,12 +94,12 @@ impl PodInfo {
     }
 
     /// Whether it occupied space on a node, by being placed on or nominated for one.
-    pub fn had_place(&self) -> bool {
+    pub fn occupied_node(&self) -> bool {
         !self.node_name.is_empty() || !self.nominated_node_name.is_empty()
     }
 
     /// Whether both pods have the same effect on a node for scheduling.
-    pub(crate) fn weighs_as(&self, other: &PodInfo) -> bool {
+    pub(crate) fn schedules_like(&self, other: &PodInfo) -> bool {
         Arc::ptr_eq(&self.template, &other.template)
             && Arc::ptr_eq(&self.group, &other.group)
             && self.is_terminating() == other.is_terminating()
@@ -153,7 +153,7 @@ impl From<wire::Pod> for PodInfo {
             .iter()
             .find(|condition| &*condition.kind == "PodScheduled" && &*condition.status == "False")
             .map(|condition| {
-                Box::new(Unscheduled {
+                Box::new(UnscheduledCondition {
                     reason: condition.reason.clone().unwrap_or_default(),
                     message: condition.message.clone().unwrap_or_default(),
                 })
@@ -179,7 +179,7 @@ impl From<wire::Pod> for PodInfo {
     }
 }
 
-fn resizing(spec: &str, status: &wire::Status) -> Option<Box<Resizing>> {
+fn resizing(spec: &str, status: &wire::Status) -> Option<Box<ResizeRequests>> {
     let status = json!({
         "conditions": status.conditions,
         "resources": status.resources,
@@ -192,7 +192,7 @@ fn resizing(spec: &str, status: &wire::Status) -> Option<Box<Resizing>> {
     let requests = Resources::new(&amounts);
     pod.spec = pod.spec.map(|spec| template::with_defaults(&spec, template::missing(&spec, &amounts)));
     let ranked = Resources::new(&resources::requests_with_status(&pod));
-    Some(Box::new(Resizing { requests, ranked }))
+    Some(Box::new(ResizeRequests { requests, ranked }))
 }
 
 /// A uid in 16 bytes.
@@ -229,12 +229,12 @@ impl Uid {
 /// Deduplicates equal templates and groups. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Interner {
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<InternTables>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    templates: Set<ByText>,
+struct InternTables {
+    templates: Set<TemplateKey>,
     groups: Set<Arc<Group>>,
     /// The size at which unused entries are next removed.
     sweep: usize,
@@ -243,17 +243,17 @@ struct Known {
 type Set<T> = HashSet<T, BuildHasherDefault<DefaultHasher>>;
 
 #[derive(Debug)]
-struct ByText(Arc<Template>);
+struct TemplateKey(Arc<Template>);
 
-impl PartialEq for ByText {
-    fn eq(&self, other: &ByText) -> bool {
+impl PartialEq for TemplateKey {
+    fn eq(&self, other: &TemplateKey) -> bool {
         self.0.text() == other.0.text()
     }
 }
 
-impl Eq for ByText {}
+impl Eq for TemplateKey {}
 
-impl Hash for ByText {
+impl Hash for TemplateKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.text().hash(state);
     }
@@ -262,7 +262,7 @@ impl Hash for ByText {
 impl Interner {
     pub fn share(&self, pod: &mut PodInfo) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let template = ByText(pod.template.clone());
+        let template = TemplateKey(pod.template.clone());
         match known.templates.get(&template) {
             Some(shared) => pod.template = shared.0.clone(),
             None => {

@@ -115,8 +115,8 @@ fn status() {
         "startTime": "1970-01-01T00:01:00Z", "nominatedNodeName": "m", "conditions": [
             {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no"},
             {"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]}}));
-    assert!(info.is_terminating() && info.preempted && info.had_place());
+    assert!(info.is_terminating() && info.preempted && info.occupied_node());
     assert_eq!((info.started, &*info.nominated_node_name), (Some(60), "m"));
-    let told = Unscheduled { reason: "Unschedulable".into(), message: "no".into() };
+    let told = UnscheduledCondition { reason: "Unschedulable".into(), message: "no".into() };
     assert_eq!(info.unscheduled.as_deref(), Some(&told));
 }

@@ -7,7 +7,7 @@ use api::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-type Raw = Option<Box<RawValue>>;
+type RawJson = Option<Box<RawValue>>;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -59,31 +59,31 @@ pub(super) struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<Vec<Volume>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    affinity: Raw,
+    affinity: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    host_network: Raw,
+    host_network: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    host_users: Raw,
+    host_users: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    node_selector: Raw,
+    node_selector: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    overhead: Raw,
+    overhead: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    preemption_policy: Raw,
+    preemption_policy: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    priority: Raw,
+    priority: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    resource_claims: Raw,
+    resource_claims: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    resources: Raw,
+    resources: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    scheduler_name: Raw,
+    scheduler_name: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    scheduling_gates: Raw,
+    scheduling_gates: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tolerations: Raw,
+    tolerations: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
-    topology_spread_constraints: Raw,
+    topology_spread_constraints: RawJson,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -92,15 +92,15 @@ struct Container {
     #[serde(default)]
     name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    image: Raw,
+    image: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    ports: Raw,
+    ports: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    resources: Raw,
+    resources: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    restart_policy: Raw,
+    restart_policy: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    restart_policy_rules: Raw,
+    restart_policy_rules: RawJson,
 }
 
 /// Other sources mount everywhere, and the names of service account tokens differ from pod to pod.
@@ -110,27 +110,27 @@ pub(super) struct Volume {
     #[serde(default)]
     name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    persistent_volume_claim: Raw,
+    persistent_volume_claim: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    ephemeral: Raw,
+    ephemeral: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    aws_elastic_block_store: Raw,
+    aws_elastic_block_store: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    azure_disk: Raw,
+    azure_disk: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    cinder: Raw,
+    cinder: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    gce_persistent_disk: Raw,
+    gce_persistent_disk: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    image: Raw,
+    image: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    iscsi: Raw,
+    iscsi: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    portworx_volume: Raw,
+    portworx_volume: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    rbd: Raw,
+    rbd: RawJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    vsphere_volume: Raw,
+    vsphere_volume: RawJson,
 }
 
 impl Volume {
@@ -160,8 +160,8 @@ pub(super) struct Status {
     pub conditions: Option<Vec<Condition>>,
     pub container_statuses: Option<Vec<ContainerStatus>>,
     pub init_container_statuses: Option<Vec<ContainerStatus>>,
-    pub resources: Option<Given>,
-    pub allocated_resources: Raw,
+    pub resources: Option<PodLevelResources>,
+    pub allocated_resources: RawJson,
     pub resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
 }
 
@@ -182,15 +182,15 @@ pub(super) struct ContainerStatus {
     #[serde(default)]
     name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    resources: Option<Given>,
+    resources: Option<PodLevelResources>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    allocated_resources: Raw,
+    allocated_resources: RawJson,
 }
 
 #[derive(Deserialize, Serialize)]
-pub(super) struct Given {
+pub(super) struct PodLevelResources {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    requests: Raw,
+    requests: RawJson,
 }
 
 impl Pod {
@@ -203,10 +203,10 @@ impl Pod {
     /// request.
     fn is_resizing_as_a_whole(&self) -> bool {
         let (Some(wanted), Some(has)) = (&self.spec.resources, &self.status.resources) else { return false };
-        let list = |raw: &Raw| -> BTreeMap<String, String> {
+        let list = |raw: &RawJson| -> BTreeMap<String, String> {
             raw.as_deref().and_then(|raw| serde_json::from_str(raw.get()).ok()).unwrap_or_default()
         };
-        let Ok(wanted) = serde_json::from_str::<Given>(wanted.get()) else { return false };
+        let Ok(wanted) = serde_json::from_str::<PodLevelResources>(wanted.get()) else { return false };
         let told = [list(&has.requests), list(&self.status.allocated_resources)];
         list(&wanted.requests)
             .iter()
@@ -214,7 +214,7 @@ impl Pod {
     }
 
     fn is_resizing_containers(&self) -> bool {
-        let text = |raw: &Raw| raw.as_deref().map(|raw| raw.get().to_owned()).filter(|text| text != "{}");
+        let text = |raw: &RawJson| raw.as_deref().map(|raw| raw.get().to_owned()).filter(|text| text != "{}");
         let statuses = [&self.status.container_statuses, &self.status.init_container_statuses];
         let containers = || self.spec.containers.iter().chain(self.spec.init_containers.iter().flatten());
         statuses.into_iter().flatten().flatten().any(|status| {
@@ -223,7 +223,7 @@ impl Pod {
                 return false;
             };
             let wanted = container.resources.as_deref().and_then(|raw| serde_json::from_str(raw.get()).ok());
-            text(&has.requests) != wanted.and_then(|wanted: Given| text(&wanted.requests))
+            text(&has.requests) != wanted.and_then(|wanted: PodLevelResources| text(&wanted.requests))
         })
     }
 }

@@ -16,8 +16,8 @@ use events::Events;
 
 /// The time after which an unschedulable pod is retried without an event (upstream's
 /// `DefaultPodMaxInUnschedulablePodsDuration`), and how often to check for such pods.
-const UNSCHEDULABLE_FOR: Duration = Duration::from_secs(300);
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const MAX_UNSCHEDULABLE_TIME: Duration = Duration::from_secs(300);
+const FLUSH_PERIOD: Duration = Duration::from_secs(30);
 /// Back-off expiry is rounded to whole seconds. Pods that expire in the same second are ordered by priority.
 const WINDOW: Duration = Duration::from_secs(1);
 
@@ -67,13 +67,13 @@ pub struct QueuedPod {
     pending: Plugins,
     gated: Option<&'static str>,
     /// While it is held: the strongest queueing strategy of the events since.
-    held: Option<Worth>,
+    held: Option<QueueingStrategy>,
     place: Place,
 }
 
 /// Why a pod is requeued.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Refused {
+pub struct RequeueReason {
     /// The plugins that rejected it. Empty means that an error occurred.
     pub plugins: Plugins,
     /// The plugins that are waiting for an operation that they started.
@@ -82,7 +82,7 @@ pub struct Refused {
 
 /// How an event requeues a pod (upstream's `queueingStrategy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Worth {
+enum QueueingStrategy {
     Nothing,
     AfterBackoff,
     Now,
@@ -187,7 +187,7 @@ impl Queue {
             Place::InFlight(_) => changes.iter().for_each(|change| self.events.add(change.clone())),
             Place::Unschedulable => {
                 let worth = changes.iter().map(|change| self.worth(uid, change)).max();
-                self.requeue(uid, worth.unwrap_or(Worth::Nothing), now);
+                self.requeue(uid, worth.unwrap_or(QueueingStrategy::Nothing), now);
             }
         }
     }
@@ -227,7 +227,7 @@ impl Queue {
     }
 
     /// Requeues a popped pod that got no node or could not be bound.
-    pub fn failed(&mut self, uid: Uid, refused: Refused, now: Duration) {
+    pub fn failed(&mut self, uid: Uid, refused: RequeueReason, now: Duration) {
         self.cause = Cause::Queue("ScheduleAttemptFailure");
         let Some(entry) = self.entries.get_mut(&uid) else { return };
         if !matches!(entry.place, Place::InFlight(_) | Place::Binding) {
@@ -245,10 +245,10 @@ impl Queue {
         let worth = match entry.place {
             Place::InFlight(position) if !error => {
                 let missed = self.events.since(position);
-                missed.iter().map(|change| self.worth(uid, change)).max().unwrap_or(Worth::Nothing)
+                missed.iter().map(|change| self.worth(uid, change)).max().unwrap_or(QueueingStrategy::Nothing)
             }
-            _ if error => Worth::AfterBackoff,
-            _ => Worth::Nothing,
+            _ if error => QueueingStrategy::AfterBackoff,
+            _ => QueueingStrategy::Nothing,
         };
         self.requeue(uid, worth, now);
     }
@@ -261,7 +261,7 @@ impl Queue {
         let waiting: BTreeSet<(u64, Uid)> = waiting.flat_map(|(_, pods)| pods.iter().copied()).collect();
         for (_, uid) in waiting {
             let worth = self.worth(uid, change);
-            if worth > Worth::Nothing {
+            if worth > QueueingStrategy::Nothing {
                 self.requeue(uid, worth, now);
             }
         }
@@ -273,7 +273,7 @@ impl Queue {
     /// further victims.
     pub fn hold(&mut self, uid: Uid) {
         if let Some(entry) = self.entries.get_mut(&uid) {
-            entry.held = Some(Worth::Nothing);
+            entry.held = Some(QueueingStrategy::Nothing);
         }
     }
 
@@ -281,7 +281,7 @@ impl Queue {
     pub fn release(&mut self, uid: Uid, now: Duration) {
         self.cause = Cause::Queue("ForceActivate");
         let missed = self.entries.get_mut(&uid).and_then(|entry| entry.held.take());
-        if let Some(worth) = missed.filter(|worth| *worth > Worth::Nothing) {
+        if let Some(worth) = missed.filter(|worth| *worth > QueueingStrategy::Nothing) {
             self.requeue(uid, worth, now);
         }
     }
@@ -309,17 +309,18 @@ impl Queue {
             let order = self.order(uid);
             self.put(uid, Place::Active(order));
         }
-        if now < self.looked + LOOK_EVERY {
+        if now < self.looked + FLUSH_PERIOD {
             return;
         }
         self.looked = now;
         self.cause = Cause::Queue("UnschedulableTimeout");
-        let stale = |(since, _, _): &&(Duration, u64, Uid)| now.saturating_sub(*since) > UNSCHEDULABLE_FOR;
+        let stale =
+            |(since, _, _): &&(Duration, u64, Uid)| now.saturating_sub(*since) > MAX_UNSCHEDULABLE_TIME;
         let stale: Vec<Uid> = self.unschedulable.iter().take_while(stale).map(|(_, _, uid)| *uid).collect();
         for uid in stale {
             if let Some(entry) = self.entries.get_mut(&uid) {
                 (entry.flushed, entry.held) = (true, None);
-                self.requeue(uid, Worth::AfterBackoff, now);
+                self.requeue(uid, QueueingStrategy::AfterBackoff, now);
             }
         }
     }
@@ -329,7 +330,7 @@ impl Queue {
         let backoff =
             [&self.backoff, &self.errors].map(|queue| queue.first_key_value().map(|((at, _), _)| *at));
         let stale = self.unschedulable.first().map(|(since, _, _)| {
-            (*since + UNSCHEDULABLE_FOR + Duration::from_millis(1)).max(self.looked + LOOK_EVERY)
+            (*since + MAX_UNSCHEDULABLE_TIME + Duration::from_millis(1)).max(self.looked + FLUSH_PERIOD)
         });
         backoff.into_iter().flatten().chain(stale).min()
     }
@@ -371,36 +372,36 @@ impl Queue {
     }
 
     /// How an event requeues a pod. That takes a hint from a plugin that rejected it.
-    fn worth(&self, uid: Uid, change: &Change) -> Worth {
-        let Some(entry) = self.entries.get(&uid) else { return Worth::Nothing };
+    fn worth(&self, uid: Uid, change: &Change) -> QueueingStrategy {
+        let Some(entry) = self.entries.get(&uid) else { return QueueingStrategy::Nothing };
         // The pod's own attempt changed its nomination. A retry before its victims are seen to terminate
         // could pick more.
         let is_own = change.before::<PodInfo>().is_some_and(|pod| pod.uid == uid);
         if entry.held.is_some() && is_own && !change.is_of(&entry.pod) {
-            return Worth::Nothing;
+            return QueueingStrategy::Nothing;
         }
         let helps = |plugins: &Plugins| {
             plugins.iter().any(|plugin| self.profiles.may_help(plugin, &entry.pod, change))
         };
         if helps(&entry.pending) {
-            Worth::Now
+            QueueingStrategy::Now
         } else if helps(&entry.plugins) {
-            Worth::AfterBackoff
+            QueueingStrategy::AfterBackoff
         } else {
-            Worth::Nothing
+            QueueingStrategy::Nothing
         }
     }
 
-    fn requeue(&mut self, uid: Uid, mut worth: Worth, now: Duration) {
+    fn requeue(&mut self, uid: Uid, mut worth: QueueingStrategy, now: Duration) {
         if let Some(missed) = self.entries.get_mut(&uid).and_then(|entry| entry.held.as_mut()) {
             *missed = worth.max(*missed);
-            worth = Worth::Nothing;
+            worth = QueueingStrategy::Nothing;
         }
         let Some(entry) = self.entries.get(&uid) else { return };
         let until = self.backoff_until(entry);
         match worth {
-            Worth::Nothing => self.put(uid, Place::Unschedulable),
-            Worth::AfterBackoff if until > now => {
+            QueueingStrategy::Nothing => self.put(uid, Place::Unschedulable),
+            QueueingStrategy::AfterBackoff if until > now => {
                 if self.passes(uid) {
                     let order = self.order(uid);
                     let error =
@@ -411,7 +412,7 @@ impl Queue {
                     );
                 }
             }
-            Worth::AfterBackoff | Worth::Now => self.ready(uid, now),
+            QueueingStrategy::AfterBackoff | QueueingStrategy::Now => self.ready(uid, now),
         }
     }
 

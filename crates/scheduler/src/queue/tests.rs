@@ -4,7 +4,7 @@ use tree::json;
 
 use super::*;
 use crate::framework::{
-    Action, ClusterEvent, Enabled, Plugin, Point, Profile, Profiles, Rejection, Resource,
+    Action, ClusterEvent, EnabledPlugin, Plugin, Point, Profile, Profiles, Rejection, Resource,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ fn pod(name: &str, priority: i32, gates: &[&str]) -> Arc<PodInfo> {
 
 fn queue() -> Queue {
     let plugins: [Arc<dyn Plugin>; 2] = [Arc::new(Gate), Arc::new(Fit)];
-    let plugins = plugins.map(|plugin| Enabled { plugin, weight: 0 });
+    let plugins = plugins.map(|plugin| EnabledPlugin { plugin, weight: 0 });
     let profiles = Profiles::new(vec![Profile::new("default-scheduler", plugins.into())]);
     Queue::new(Backoff { initial: SECOND, most: 10 * SECOND }, Arc::new(profiles))
 }
@@ -77,8 +77,8 @@ fn pop(queue: &mut Queue, seconds: u32) -> String {
     queue.pop(seconds * SECOND).map_or_else(String::new, |pod| pod.name().to_owned())
 }
 
-fn by(plugins: &[&'static str]) -> Refused {
-    Refused { plugins: plugins.iter().copied().collect(), pending: BTreeSet::new() }
+fn by(plugins: &[&'static str]) -> RequeueReason {
+    RequeueReason { plugins: plugins.iter().copied().collect(), pending: BTreeSet::new() }
 }
 
 fn node(action: Action) -> Change {
@@ -125,7 +125,7 @@ fn errors_back_off() {
     for (attempt, wait) in [(1, 2), (2, 3), (3, 5), (4, 9), (5, 11), (6, 11)] {
         let now = attempt * 100;
         assert_eq!(pop(&mut queue, now), "p");
-        queue.failed(uid("p"), Refused::default(), now * SECOND);
+        queue.failed(uid("p"), RequeueReason::default(), now * SECOND);
         assert_eq!(queue.next(), Some((now + wait) * SECOND));
         assert_eq!(pop(&mut queue, now + wait - 1), "", "errors wait to the end");
     }
@@ -166,7 +166,7 @@ fn gates_keep_out() {
     queue.set(free.clone(), &[Change::new(event, Some(gated), Some(free))], Duration::ZERO);
     assert_eq!(pop(&mut queue, 1000), "p");
     queue.remove(uid("p"));
-    queue.failed(uid("p"), Refused::default(), Duration::ZERO);
+    queue.failed(uid("p"), RequeueReason::default(), Duration::ZERO);
     assert_eq!(queue.lengths(), [0, 0, 0, 0]);
 }
 
@@ -175,7 +175,11 @@ fn pending_plugins_need_no_backoff() {
     let mut queue = queue();
     queue.set(pod("p", 0, &[]), &[], Duration::ZERO);
     assert_eq!(pop(&mut queue, 0), "p");
-    queue.failed(uid("p"), Refused { pending: ["Fit"].into(), ..Refused::default() }, Duration::ZERO);
+    queue.failed(
+        uid("p"),
+        RequeueReason { pending: ["Fit"].into(), ..RequeueReason::default() },
+        Duration::ZERO,
+    );
     queue.event(&node(Action::ADD), Duration::ZERO);
     assert_eq!(queue.lengths(), [1, 0, 0, 0]);
 }

@@ -8,14 +8,14 @@ use client::{EventType, Patch};
 use tokio::time::Instant;
 use tree::json;
 
-use super::Shared;
-use super::decide::{Attempt, Failed, Outcome, Place, on_one_node, refused_by};
+use super::SchedulerState;
+use super::decide::{Attempt, Outcome, Reservation, SchedulingFailure, on_one_node, refused_by};
 use crate::framework::{Point, Profile, Rejection};
 use crate::metrics;
 use crate::pod::PodInfo;
 
-impl Shared {
-    pub(super) async fn finish(self: Arc<Shared>, attempt: Attempt) {
+impl SchedulerState {
+    pub(super) async fn finish(self: Arc<SchedulerState>, attempt: Attempt) {
         let Attempt { pod, profile: number, begun, mut counts, outcome } = attempt;
         let Some(profile) = self.profiles.iter().nth(number) else { return };
         let (metrics, recorder) = (&self.metrics, &self.recorders[number]);
@@ -52,7 +52,12 @@ impl Shared {
         }
     }
 
-    async fn bind(&self, pod: &Arc<PodInfo>, profile: &Profile, place: &mut Place) -> Result<(), Rejection> {
+    async fn bind(
+        &self,
+        pod: &Arc<PodInfo>,
+        profile: &Profile,
+        place: &mut Reservation,
+    ) -> Result<(), Rejection> {
         let name = &profile.scheduler_name;
         if place.permit.is_some() {
             self.nominate(pod, place).await;
@@ -74,7 +79,12 @@ impl Shared {
         bound
     }
 
-    async fn bind_with(&self, pod: &Arc<PodInfo>, profile: &Profile, place: &Place) -> Result<(), Rejection> {
+    async fn bind_with(
+        &self,
+        pod: &Arc<PodInfo>,
+        profile: &Profile,
+        place: &Reservation,
+    ) -> Result<(), Rejection> {
         if let Some(bound) = self.handle.extenders.bind(pod, &place.node).await {
             return bound;
         }
@@ -99,7 +109,7 @@ impl Shared {
 
     /// Publishes the node of a pod whose binding takes a while, for autoscalers and for the next leader
     /// (KEP-5278).
-    async fn nominate(&self, pod: &PodInfo, place: &mut Place) {
+    async fn nominate(&self, pod: &PodInfo, place: &mut Reservation) {
         if std::mem::replace(&mut place.nominated, true) {
             return;
         }
@@ -118,7 +128,7 @@ impl Shared {
         &self,
         pod: &Arc<PodInfo>,
         profile: &Profile,
-        place: &mut Place,
+        place: &mut Reservation,
     ) -> Result<(), Rejection> {
         for plugin in profile.at(Point::PreBind) {
             let Some(step) = plugin.pre_bind(&place.state, pod, &place.node) else { continue };
@@ -141,7 +151,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn wait_for_permit(&self, pod: &Arc<PodInfo>, place: &mut Place) -> Result<(), Rejection> {
+    async fn wait_for_permit(&self, pod: &Arc<PodInfo>, place: &mut Reservation) -> Result<(), Rejection> {
         let Some(mut permit) = place.permit.take() else { return Ok(()) };
         let begun = Instant::now();
         place.waits.sort_by_key(|(_, longest)| *longest);
@@ -165,9 +175,9 @@ impl Shared {
         &self,
         pod: &Arc<PodInfo>,
         profile: &Profile,
-        mut place: Place,
+        mut place: Reservation,
         rejection: &Rejection,
-    ) -> Failed {
+    ) -> SchedulingFailure {
         for plugin in profile.at(Point::Reserve).rev() {
             if let Some(undo) = plugin.unreserve(&mut place.state, pod, &place.node) {
                 undo.await;
@@ -182,7 +192,7 @@ impl Shared {
     }
 }
 
-fn outcome_of(failed: &Failed) -> metrics::Outcome {
+fn outcome_of(failed: &SchedulingFailure) -> metrics::Outcome {
     match failed.reason {
         "Unschedulable" => metrics::Outcome::Unschedulable,
         _ => metrics::Outcome::Error,

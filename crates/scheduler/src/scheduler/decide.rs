@@ -7,16 +7,18 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Core, Shared};
+use super::{Core, SchedulerState};
 use crate::cluster::Cluster;
 use crate::cycle::{Decision, Failure};
-use crate::framework::{Code, CycleState, Diagnosis, Permit, Point, PostFilter, Profile, Rejection, Unfit};
-use crate::metrics::Scheduled;
+use crate::framework::{
+    Code, CycleState, Diagnosis, Permit, Point, PostFilter, Profile, Rejection, UnschedulablePod,
+};
+use crate::metrics::SchedulingStats;
 use crate::pod::PodInfo;
-use crate::queue::Refused;
+use crate::queue::RequeueReason;
 
 /// The number of pods to schedule before yielding the thread.
-const AT_ONCE: usize = 64;
+const BATCH_SIZE: usize = 64;
 
 /// A scheduling attempt for one pod.
 pub(super) struct Attempt {
@@ -25,19 +27,19 @@ pub(super) struct Attempt {
     pub profile: usize,
     pub begun: Instant,
     /// The metrics to record when it is bound. The waiting time is measured up to this attempt.
-    pub counts: Scheduled,
+    pub counts: SchedulingStats,
     pub outcome: Outcome,
 }
 
 pub(super) enum Outcome {
     /// It is reserved on a node.
-    Place(Place),
-    Refused(Failed),
+    Place(Reservation),
+    Refused(SchedulingFailure),
     /// It is being deleted.
     Skipped,
 }
 
-pub(super) struct Place {
+pub(super) struct Reservation {
     pub node: Arc<str>,
     pub state: CycleState,
     /// The Permit plugins that must allow the binding, each with its timeout.
@@ -48,7 +50,7 @@ pub(super) struct Place {
 }
 
 /// Why a pod was not scheduled, for its condition and event.
-pub(super) struct Failed {
+pub(super) struct SchedulingFailure {
     pub reason: &'static str,
     pub message: String,
     /// The new `status.nominatedNodeName`, if it changes.
@@ -59,9 +61,9 @@ pub(super) struct Failed {
     pub held: bool,
 }
 
-impl Failed {
-    pub fn error(rejection: &Rejection) -> Failed {
-        Failed {
+impl SchedulingFailure {
+    pub fn error(rejection: &Rejection) -> SchedulingFailure {
+        SchedulingFailure {
             reason: "SchedulerError",
             message: rejection.message(),
             nominated: Some(Box::default()),
@@ -70,8 +72,8 @@ impl Failed {
         }
     }
 
-    pub fn unfit(diagnosis: &Diagnosis) -> Failed {
-        Failed {
+    pub fn unfit(diagnosis: &Diagnosis) -> SchedulingFailure {
+        SchedulingFailure {
             reason: "Unschedulable",
             message: diagnosis.to_string(),
             nominated: Some(Box::default()),
@@ -82,17 +84,17 @@ impl Failed {
 }
 
 /// A pod that was popped from the queue.
-pub(super) struct Next {
+pub(super) struct NextPod {
     pub pod: Arc<PodInfo>,
     /// The index of its profile.
     pub profile: usize,
     begun: Instant,
-    counts: Scheduled,
+    counts: SchedulingStats,
 }
 
-impl Next {
+impl NextPod {
     pub fn ended(self, outcome: Outcome) -> Attempt {
-        let Next { pod, profile, begun, counts } = self;
+        let NextPod { pod, profile, begun, counts } = self;
         Attempt { pod, profile, begun, counts, outcome }
     }
 }
@@ -105,18 +107,18 @@ impl Core {
     }
 }
 
-impl Shared {
+impl SchedulerState {
     /// Schedules the next pods, and assumes those that fit on their nodes. It stops at a pod that needs
     /// extenders, and returns that one separately.
-    pub(super) fn decide(&self) -> (Vec<Attempt>, Option<Next>) {
+    pub(super) fn decide(&self) -> (Vec<Attempt>, Option<NextPod>) {
         let mut core = self.settled_core();
         let mut attempts = Vec::new();
-        while attempts.len() < AT_ONCE {
+        while attempts.len() < BATCH_SIZE {
             let Some(next) = self.next(&mut core) else { break };
             let outcome = if next.pod.is_terminating() {
                 core.queue.remove(next.pod.uid);
                 Outcome::Skipped
-            } else if self.handle.extenders.decide_about(&next.pod) {
+            } else if self.handle.extenders.any_interested(&next.pod) {
                 return (attempts, Some(next));
             } else {
                 self.attempt(&mut core, &next)
@@ -127,14 +129,14 @@ impl Shared {
         (attempts, None)
     }
 
-    fn next(&self, core: &mut Core) -> Option<Next> {
+    fn next(&self, core: &mut Core) -> Option<NextPod> {
         let pod = core.queue.pop(self.now())?;
         let begun = Instant::now();
         let queued = core.queue.get(pod.uid)?;
         let waited = self.now().saturating_sub(queued.first_ready.unwrap_or_default());
-        let counts = Scheduled { attempts: queued.attempts, waited, flushed: queued.flushed };
+        let counts = SchedulingStats { attempts: queued.attempts, waited, flushed: queued.flushed };
         let (profile, _) = self.profiles.find(&pod)?;
-        Some(Next { pod: core.with_nomination(pod), profile, begun, counts })
+        Some(NextPod { pod: core.with_nomination(pod), profile, begun, counts })
     }
 
     /// A random number for breaking ties.
@@ -144,7 +146,7 @@ impl Shared {
         u64::from_le_bytes(tie)
     }
 
-    fn attempt(&self, core: &mut Core, next: &Next) -> Outcome {
+    fn attempt(&self, core: &mut Core, next: &NextPod) -> Outcome {
         let Some(profile) = self.profiles.iter().nth(next.profile) else { return Outcome::Skipped };
         let Core { cluster, deciders, .. } = &mut *core;
         match deciders[next.profile].schedule(&next.pod, cluster, profile, self.tie()) {
@@ -181,9 +183,9 @@ impl Shared {
 
     /// Handles an error. The pod is retried after a back-off.
     pub(super) fn failed(&self, core: &mut Core, pod: &Arc<PodInfo>, rejection: &Rejection) -> Outcome {
-        core.queue.failed(pod.uid, Refused::default(), self.now());
+        core.queue.failed(pod.uid, RequeueReason::default(), self.now());
         self.end_nomination(core, pod, "");
-        Outcome::Refused(Failed::error(rejection))
+        Outcome::Refused(SchedulingFailure::error(rejection))
     }
 
     /// Handles a pod that fits no node, given the result of PostFilter.
@@ -199,7 +201,7 @@ impl Shared {
             return Outcome::Skipped;
         }
         diagnosis.post_filter = done.message;
-        let mut refused = Refused { plugins: diagnosis.plugins(), pending: diagnosis.pending() };
+        let mut refused = RequeueReason { plugins: diagnosis.plugins(), pending: diagnosis.pending() };
         refused.plugins.extend(also_by);
         if diagnosis.is_empty() {
             // Any new node could help, and this plugin registers for all of them.
@@ -215,10 +217,10 @@ impl Shared {
         }
         core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
-        let unfit = Failed::unfit(&diagnosis);
+        let unfit = SchedulingFailure::unfit(&diagnosis);
         // An unchanged nomination may never have been written.
         let nominated = done.nominated.or_else(|| core.cluster.nominated().node_of(pod.uid).map(Box::from));
-        Outcome::Refused(Failed { nominated, work: done.work, held: true, ..unfit })
+        Outcome::Refused(SchedulingFailure { nominated, work: done.work, held: true, ..unfit })
     }
 
     /// Assumes the pod on the node, and reserves it with the plugins.
@@ -228,7 +230,7 @@ impl Shared {
         pod: &Arc<PodInfo>,
         profile: &Profile,
         decision: Decision,
-    ) -> Result<Place, Rejection> {
+    ) -> Result<Reservation, Rejection> {
         let Decision { node, mut state } = decision;
         let name = core.cluster.node(node).name.clone();
         core.cluster.assume(pod.clone(), node);
@@ -265,7 +267,7 @@ impl Shared {
         if permit.is_none() {
             core.queue.binding(pod.uid);
         }
-        Ok(Place { node: name, state, waits, permit, nominated: false })
+        Ok(Reservation { node: name, state, waits, permit, nominated: false })
     }
 }
 
@@ -282,7 +284,13 @@ pub(super) fn post_filter(
         return done;
     }
     for plugin in profile.at(Point::PostFilter) {
-        done = done.then(plugin.post_filter(&Unfit { state, pod, cluster, diagnosis: &*diagnosis, profile }));
+        done = done.then(plugin.post_filter(&UnschedulablePod {
+            state,
+            pod,
+            cluster,
+            diagnosis: &*diagnosis,
+            profile,
+        }));
         diagnosis.post_filter.clone_from(&done.message);
         if done.later.is_some() || done.last || done.has_nominated() {
             break;
@@ -292,21 +300,23 @@ pub(super) fn post_filter(
 }
 
 /// The plugins whose events can requeue a pod after this rejection.
-pub(super) fn refused_by(rejection: &Rejection) -> Refused {
+pub(super) fn refused_by(rejection: &Rejection) -> RequeueReason {
     let plugin = BTreeSet::from([rejection.plugin]);
     match rejection.code {
-        Code::Error => Refused::default(),
-        Code::Pending => Refused { pending: plugin, ..Refused::default() },
-        Code::Unschedulable | Code::Unresolvable => Refused { plugins: plugin, ..Refused::default() },
+        Code::Error => RequeueReason::default(),
+        Code::Pending => RequeueReason { pending: plugin, ..RequeueReason::default() },
+        Code::Unschedulable | Code::Unresolvable => {
+            RequeueReason { plugins: plugin, ..RequeueReason::default() }
+        }
     }
 }
 
 /// The failure when the chosen node is rejected after all.
-pub(super) fn on_one_node(rejection: &Rejection) -> Failed {
+pub(super) fn on_one_node(rejection: &Rejection) -> SchedulingFailure {
     if rejection.code == Code::Error {
-        return Failed::error(rejection);
+        return SchedulingFailure::error(rejection);
     }
     let mut diagnosis = Diagnosis::new(1);
     diagnosis.add(Default::default(), rejection);
-    Failed::unfit(&diagnosis)
+    SchedulingFailure::unfit(&diagnosis)
 }

@@ -10,14 +10,14 @@ use client::{Event, Kind};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, Shared};
+use super::{Core, SchedulerState};
 use crate::framework::{Action, Change, ClusterEvent, Rejection, Resource};
 use crate::node::Node;
 use crate::pod::PodInfo;
 
-impl Shared {
+impl SchedulerState {
     /// Starts all informers and waits until they have synced. Returns false if `shutdown` came first.
-    pub(super) async fn follow(self: &Arc<Shared>, shutdown: &CancellationToken) -> bool {
+    pub(super) async fn follow(self: &Arc<SchedulerState>, shutdown: &CancellationToken) -> bool {
         let (on_node, on_pod) = (self.clone(), self.clone());
         self.nodes.add_handler(move |event| on_node.node_event(event));
         self.pods.add_handler(move |event| on_pod.pod_event(event));
@@ -33,7 +33,7 @@ impl Shared {
     }
 
     /// Watches the other kinds that some plugin has registered for.
-    fn follow_others(self: &Arc<Shared>) {
+    fn follow_others(self: &Arc<SchedulerState>) {
         let plugins = self.profiles.iter().flat_map(|profile| profile.plugins());
         let wanted: BTreeSet<Resource> =
             plugins.flat_map(|plugin| plugin.events()).map(|event| event.resource).collect();
@@ -62,7 +62,7 @@ impl Shared {
     }
 
     /// Watches DeviceClasses. A node that lacks a resource may still fit a pod if a class provides it.
-    fn follow_device_classes(self: &Arc<Shared>) {
+    fn follow_device_classes(self: &Arc<SchedulerState>) {
         let (shared, classes) = (self.clone(), self.handle.informers.get::<DeviceClass>());
         let store = classes.store().clone();
         classes.add_handler(move |_| {
@@ -73,7 +73,7 @@ impl Shared {
         });
     }
 
-    fn follow_kind<K: Kind>(self: &Arc<Shared>, resource: Resource) {
+    fn follow_kind<K: Kind>(self: &Arc<SchedulerState>, resource: Resource) {
         let shared = self.clone();
         self.handle.informers.get::<K>().add_handler(move |event| {
             let change =

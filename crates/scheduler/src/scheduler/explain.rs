@@ -6,18 +6,18 @@ use api::core::v1::Pod;
 use client::{EventType, Patch, Recorder};
 use tree::json;
 
-use super::Shared;
-use super::decide::Failed;
-use crate::framework::may_pass;
+use super::SchedulerState;
+use super::decide::SchedulingFailure;
+use crate::framework::is_retryable;
 use crate::pod::{PodInfo, Uid};
 
-impl Shared {
+impl SchedulerState {
     /// `was_nominated` means that its binding cycle wrote a nomination, which the informer may not show yet.
     pub(super) async fn explain(
-        self: &Arc<Shared>,
+        self: &Arc<SchedulerState>,
         pod: &Arc<PodInfo>,
         recorder: &Recorder,
-        mut failed: Failed,
+        mut failed: SchedulingFailure,
         was_nominated: bool,
     ) {
         let (work, held) = (failed.work.take().map(tokio::spawn), failed.held);
@@ -48,10 +48,10 @@ impl Shared {
         &self,
         pod: &PodInfo,
         recorder: &Recorder,
-        failed: Failed,
+        failed: SchedulingFailure,
         was_nominated: bool,
     ) -> bool {
-        let Failed { reason, message, nominated, .. } = failed;
+        let SchedulingFailure { reason, message, nominated, .. } = failed;
         // A pod that was deleted, recreated or bound after all needs no explanation.
         let Some(current) = self.pods.store().get_key(&pod.key()) else { return true };
         if current.uid != pod.uid || !current.node_name.is_empty() {
@@ -84,6 +84,6 @@ impl Shared {
         {
             tracing::warn!(pod = %pod.key(), "failed to write the pod's PodScheduled condition: {error}");
         }
-        !patched.is_err_and(|error| may_pass(&error))
+        !patched.is_err_and(|error| is_retryable(&error))
     }
 }

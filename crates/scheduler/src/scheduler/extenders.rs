@@ -3,23 +3,23 @@
 
 use std::sync::Arc;
 
-use super::Shared;
-use super::decide::{Attempt, Next, Outcome, post_filter};
-use crate::cycle::{Failure, Feasible};
+use super::SchedulerState;
+use super::decide::{Attempt, NextPod, Outcome, post_filter};
+use crate::cycle::{Failure, FeasibleNodes};
 use crate::extender;
 use crate::framework::{CycleState, Diagnosis, Profile, Rejection};
 use crate::pod::PodInfo;
 
 /// The extenders' results.
-struct Judged {
+struct ExtenderResults {
     /// The remaining nodes, each with the extenders' score.
     nodes: Vec<(Arc<str>, i64)>,
     refused: Vec<(Arc<str>, Rejection)>,
 }
 
-impl Shared {
+impl SchedulerState {
     /// Schedules one pod. Other pods wait meanwhile, as they do upstream.
-    pub(super) async fn consult(&self, next: Next) -> Attempt {
+    pub(super) async fn consult(&self, next: NextPod) -> Attempt {
         let Some(profile) = self.profiles.iter().nth(next.profile) else {
             return next.ended(Outcome::Skipped);
         };
@@ -34,7 +34,7 @@ impl Shared {
     }
 
     /// `None` if the extenders reject the pod's nominated node.
-    async fn find(&self, next: &Next, pod: &Arc<PodInfo>, profile: &Profile) -> Option<Outcome> {
+    async fn find(&self, next: &NextPod, pod: &Arc<PodInfo>, profile: &Profile) -> Option<Outcome> {
         let (found, names) = {
             let mut core = self.settled_core();
             let super::Core { cluster, deciders, .. } = &mut *core;
@@ -79,7 +79,7 @@ impl Shared {
                 }
             }
         }
-        let Feasible { refused, state, .. } = feasible;
+        let FeasibleNodes { refused, state, .. } = feasible;
         Some(self.make_room(&next.pod, profile, Box::new(refused), &state, Some(extender::NAME)).await)
     }
 
@@ -100,7 +100,7 @@ impl Shared {
         self.refuse(&mut self.core(), pod, diagnosis, done, refused_by)
     }
 
-    async fn judge(&self, pod: &PodInfo, names: Vec<Arc<str>>) -> Result<Judged, Rejection> {
+    async fn judge(&self, pod: &PodInfo, names: Vec<Arc<str>>) -> Result<ExtenderResults, Rejection> {
         let extenders = &self.handle.extenders;
         let whole = extenders.whole(pod).await?;
         let left = extenders.filter(pod, &whole, names).await?;
@@ -108,7 +108,7 @@ impl Shared {
             [] | [_] => vec![0; left.nodes.len()],
             nodes => extenders.prioritize(pod, &whole, nodes).await,
         };
-        Ok(Judged { nodes: left.nodes.into_iter().zip(scores).collect(), refused: left.refused })
+        Ok(ExtenderResults { nodes: left.nodes.into_iter().zip(scores).collect(), refused: left.refused })
     }
 }
 
@@ -154,14 +154,14 @@ mod tests {
     }
 
     /// Schedules a pod in a cluster with nodes a, b and c.
-    async fn decide(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Attempt) {
+    async fn decide(each: &[(Value, Value)], nominated: &str) -> (Arc<SchedulerState>, Attempt) {
         let (shared, next) = taken_up(each, nominated);
         let attempt = shared.consult(next).await;
         (shared, attempt)
     }
 
     /// The same setup, stopped before the extenders are called.
-    fn taken_up(each: &[(Value, Value)], nominated: &str) -> (Arc<Shared>, Next) {
+    fn taken_up(each: &[(Value, Value)], nominated: &str) -> (Arc<SchedulerState>, NextPod) {
         let client = Client::new(Arc::new(World), "test");
         let informers = SharedInformers::new(client.clone(), Arc::new(World));
         let mut scheduler =

@@ -1,13 +1,13 @@
 //! The scheduler's asynchronous shell. Informers feed the cluster cache and the queue, one loop makes the
 //! decisions, and bindings run concurrently.
 
-mod ask;
 mod binding;
-mod consult;
 mod decide;
 mod events;
 mod explain;
+mod extenders;
 mod nomination;
+mod query;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster::Cluster;
-use crate::config::{self, Config, Unbuildable};
+use crate::config::{self, Config, ProfileError};
 use crate::cycle::Decider;
 use crate::device_classes::DeviceClasses;
 use crate::extender::Extenders;
@@ -34,7 +34,7 @@ use crate::queue::{Backoff, Queue};
 
 /// How long a stopping scheduler waits for its bindings. It still holds its lease then, so no pods are
 /// scheduled.
-const LAST_BINDINGS: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the scheduler cannot be built.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     #[error("creating profile for scheduler name {name}")]
-    Profile { name: String, source: Unbuildable },
+    Profile { name: String, source: ProfileError },
     #[error("building extenders")]
     Extenders(#[from] TransportError),
 }
@@ -57,12 +57,12 @@ struct Core {
 
 /// A scheduler, ready to [`Scheduler::run`].
 pub struct Scheduler {
-    shared: Arc<Shared>,
+    shared: Arc<SchedulerState>,
     /// Stops the event recorders.
     recording: CancellationToken,
 }
 
-struct Shared {
+struct SchedulerState {
     profiles: Arc<Profiles>,
     core: Mutex<Core>,
     wake: Notify,
@@ -79,7 +79,7 @@ struct Shared {
 /// A view of a running scheduler for its metrics endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct View {
-    shared: Arc<Shared>,
+    shared: Arc<SchedulerState>,
 }
 
 impl View {
@@ -115,7 +115,7 @@ impl Scheduler {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
         informers: SharedInformers,
-        arrange: impl Fn(&config::Profile, &Handle) -> Result<Profile, Unbuildable>,
+        arrange: impl Fn(&config::Profile, &Handle) -> Result<Profile, ProfileError>,
     ) -> Result<Scheduler, Error> {
         if let Some(faults) = field::aggregate(&config.validate()) {
             return Err(Error::Invalid(faults));
@@ -170,7 +170,7 @@ impl Scheduler {
             queue: Queue::new(backoff, profiles.clone()),
             deciders: profiles.iter().map(|_| Decider::default()).collect(),
         };
-        let shared = Shared {
+        let shared = SchedulerState {
             metrics: Metrics::default(),
             recorders,
             profiles,
@@ -230,11 +230,11 @@ impl Scheduler {
         }
         shared.handle.waiting.close();
         bindings.close();
-        let _ = tokio::time::timeout(LAST_BINDINGS, bindings.wait()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, bindings.wait()).await;
     }
 }
 
-impl Shared {
+impl SchedulerState {
     fn core(&self) -> MutexGuard<'_, Core> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Core, Shared};
+use super::{Core, SchedulerState};
 use crate::framework::{Change, ClusterEvent};
 use crate::pod::PodInfo;
 
@@ -17,7 +17,7 @@ impl Core {
     }
 }
 
-impl Shared {
+impl SchedulerState {
     /// Nominates the pod for a node. An empty name clears the nomination.
     pub(super) fn set_nomination(&self, core: &mut Core, pod: &Arc<PodInfo>, node: &str) {
         self.end_nomination(core, pod, node);

@@ -3,7 +3,7 @@
 use client::Key;
 use tokio_util::sync::CancellationToken;
 
-use super::{Scheduler, Shared, View};
+use super::{Scheduler, SchedulerState, View};
 use crate::advice;
 
 impl View {
@@ -26,7 +26,7 @@ impl Scheduler {
     }
 }
 
-impl Shared {
+impl SchedulerState {
     fn explain_pod(&self, key: &Key) -> Option<String> {
         let pod = self.pods.store().get_key(key)?;
         if !pod.node_name.is_empty() {

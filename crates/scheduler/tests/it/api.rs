@@ -13,11 +13,11 @@ use tree::{Value, json};
 
 #[derive(Clone, Default)]
 pub struct Api {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<ServerState>>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct ServerState {
     revision: u64,
     /// By resource and name; all pods are in one namespace.
     objects: BTreeMap<(String, String), Value>,
@@ -29,7 +29,7 @@ struct Inner {
     bindings: usize,
     /// The pod whose status cannot be written.
     unwritable: &'static str,
-    silent: Silent,
+    silent: Outage,
     /// The delay of the next write to a pod's status.
     delay: Option<Duration>,
     /// The delay of the next write to a claim's status.
@@ -38,7 +38,7 @@ struct Inner {
 
 /// The simulated outage for bindings and for reads of a pod.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Silent {
+pub enum Outage {
     #[default]
     Never,
     /// Requests take effect, but bindings get no response.
@@ -47,7 +47,7 @@ pub enum Silent {
     Always,
 }
 
-impl Inner {
+impl ServerState {
     fn put(&mut self, resource: &str, mut object: Value) -> Value {
         self.revision += 1;
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
@@ -203,7 +203,7 @@ impl Api {
     }
 
     /// Sets the outage from now on.
-    pub fn be_silent(&self, silent: Silent) {
+    pub fn set_outage(&self, silent: Outage) {
         self.inner.lock().unwrap().silent = silent;
     }
 
@@ -244,9 +244,9 @@ impl Transport for Api {
         let binds = path.ends_with("/binding");
         let asks = request.method() == "GET" && path.contains("/pods/");
         let lost = match inner.silent {
-            Silent::Never => false,
-            Silent::AfterBinding => binds && inner.handle(&request).is_ok(),
-            Silent::Always => binds || asks,
+            Outage::Never => false,
+            Outage::AfterBinding => binds && inner.handle(&request).is_ok(),
+            Outage::Always => binds || asks,
         };
         if lost {
             let source = "the connection was closed".into();

@@ -4,35 +4,42 @@ mod api;
 mod devices;
 mod faults;
 mod permit;
-mod recorded;
+mod upstream_replay;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, Silent};
+use api::{Api, Outage};
 use apimachinery::clock::{Clock, Entropy};
 use client::SharedInformers;
 use scheduler::{Config, Scheduler};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-struct Fixed;
+struct FixedEnvironment;
 
-impl Clock for Fixed {
+impl Clock for FixedEnvironment {
     fn now(&self) -> jiff::Timestamp {
         "2026-01-01T00:00:00Z".parse().unwrap()
     }
 }
 
-impl Entropy for Fixed {
+impl Entropy for FixedEnvironment {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(0);
     }
 }
 
 fn scheduler(api: &Api) -> Scheduler {
-    let informers = SharedInformers::new(api.client(), Arc::new(Fixed));
-    Scheduler::build(Config::default(), api.client(), Arc::new(Fixed), Arc::new(Fixed), informers).unwrap()
+    let informers = SharedInformers::new(api.client(), Arc::new(FixedEnvironment));
+    Scheduler::build(
+        Config::default(),
+        api.client(),
+        Arc::new(FixedEnvironment),
+        Arc::new(FixedEnvironment),
+        informers,
+    )
+    .unwrap()
 }
 
 fn start(api: &Api) -> CancellationToken {
@@ -154,20 +161,20 @@ async fn a_binding_without_an_answer_holds_the_place() {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
     let _shutdown = start(&api).drop_guard();
-    api.be_silent(Silent::AfterBinding);
+    api.set_outage(Outage::AfterBinding);
     api.put("pods", pod("p", "1"));
     pass(1).await;
     assert_eq!(api.events(), ["Scheduled p: Successfully assigned n/p to one"]);
     api.delete("pods", "p");
 
-    api.be_silent(Silent::Always);
+    api.set_outage(Outage::Always);
     api.put("pods", pod("q", "1"));
     pass(1).await;
     api.put("pods", pod("r", "1"));
     pass(20).await;
     assert_eq!(api.pod("r")["status"]["conditions"][0]["reason"], "Unschedulable");
     assert_eq!(node_of(&api, "q"), "");
-    api.be_silent(Silent::Never);
+    api.set_outage(Outage::Never);
     pass(20).await;
     let bound = ["q", "r"].map(|name| node_of(&api, name));
     assert!(bound == ["one", ""] || bound == ["", "one"], "{bound:?}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::SharedInformers;
 use scheduler::framework::{
-    ClusterEvent, CycleState, Enabled, Permit, Plugin, Point, Profile, Rejection, WaitingPods,
+    ClusterEvent, CycleState, EnabledPlugin, Permit, Plugin, Point, Profile, Rejection, WaitingPods,
 };
 use scheduler::plugins::default_plugins;
 use scheduler::pod::PodInfo;
@@ -13,18 +13,18 @@ use scheduler::{Config, Scheduler};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::api::Api;
-use crate::{Fixed, node, node_of, pass, pod};
+use crate::{FixedEnvironment, node, node_of, pass, pod};
 
 const NAME: &str = "Doorman";
 
 /// A Permit plugin that decides by the pod's name, and records the bound pods.
 #[derive(Default)]
-struct Doorman {
+struct PermitPlugin {
     waiting: OnceLock<WaitingPods>,
     bound: Mutex<Vec<String>>,
 }
 
-impl Plugin for Doorman {
+impl Plugin for PermitPlugin {
     fn name(&self) -> &'static str {
         NAME
     }
@@ -52,22 +52,22 @@ impl Plugin for Doorman {
 }
 
 /// The state one second after a pod was added to a cluster with capacity for one.
-async fn arrived(name: &str) -> (Api, Arc<Doorman>, DropGuard) {
+async fn arrived(name: &str) -> (Api, Arc<PermitPlugin>, DropGuard) {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
     api.put("pods", pod(name, "1"));
-    let doorman = Arc::new(Doorman::default());
-    let informers = SharedInformers::new(api.client(), Arc::new(Fixed));
+    let doorman = Arc::new(PermitPlugin::default());
+    let informers = SharedInformers::new(api.client(), Arc::new(FixedEnvironment));
     let built = Scheduler::build_with(
         Config::default(),
         api.client(),
-        Arc::new(Fixed),
-        Arc::new(Fixed),
+        Arc::new(FixedEnvironment),
+        Arc::new(FixedEnvironment),
         informers,
         |_, handle| {
             doorman.waiting.get_or_init(|| handle.waiting.clone());
             let mut plugins = default_plugins(handle).unwrap();
-            plugins.push(Enabled { plugin: doorman.clone(), weight: 0 });
+            plugins.push(EnabledPlugin { plugin: doorman.clone(), weight: 0 });
             Ok(Profile::new("default-scheduler", plugins))
         },
     );
@@ -78,7 +78,7 @@ async fn arrived(name: &str) -> (Api, Arc<Doorman>, DropGuard) {
 }
 
 /// Checks that the pod is marked with the reason, and that the next pod gets its space.
-async fn check_refused(api: &Api, doorman: &Doorman, name: &str, why: &str) {
+async fn check_refused(api: &Api, doorman: &PermitPlugin, name: &str, why: &str) {
     let told = api.pod(name)["status"]["conditions"][0].clone();
     assert_eq!(told["reason"], "Unschedulable");
     assert!(told["message"].as_str().unwrap().contains(why), "{told}");

@@ -15,8 +15,8 @@ use client::{Body, Client, Kind, Transport, TransportError, full_body};
 use flate2::read::GzDecoder;
 use futures::future::BoxFuture;
 use scheduler::Config;
-use scheduler::cycle::{Decider, Failure, Feasible};
-use scheduler::framework::{Code, Diagnosis, Handle, Point, Rejection, Unfit};
+use scheduler::cycle::{Decider, Failure, FeasibleNodes};
+use scheduler::framework::{Code, Diagnosis, Handle, Point, Rejection, UnschedulablePod};
 use scheduler::node::NodeId;
 use scheduler::owners::{ReplicaSet, ReplicationController, StatefulSet};
 use scheduler::pod::PodInfo;
@@ -183,7 +183,7 @@ impl Replay {
             }
             Err(Failure::Unfit(mut diagnosis, state)) => {
                 let Trial { cluster, profile, .. } = &self.trial;
-                let unfit = Unfit { state: &state, pod, cluster, diagnosis: &diagnosis, profile };
+                let unfit = UnschedulablePod { state: &state, pod, cluster, diagnosis: &diagnosis, profile };
                 let done = profile.at(Point::PostFilter).next().unwrap().post_filter(&unfit);
                 if let Some(work) = done.work {
                     work.await;
@@ -203,7 +203,7 @@ impl Replay {
         }
     }
 
-    fn fits(&mut self, pod: &Arc<PodInfo>, feasible: &Feasible) -> Answer {
+    fn fits(&mut self, pod: &Arc<PodInfo>, feasible: &FeasibleNodes) -> Answer {
         let fits = self.names(feasible.nodes().iter().copied());
         let names: Vec<&str> = fits.iter().map(String::as_str).collect();
         let scores = self.trial.scores(pod, &names).into_iter().map(|(plugin, scores)| {

@@ -12,16 +12,16 @@ use tokio::time::Instant;
 use super::capacity::{Amounts, consumed, is_enough};
 use super::ledger::Ledger;
 use super::pools::{Counters, Offer, Pool, State};
-use super::request::{Alternatives, Count, Request, Wanted};
+use super::request::{Alternatives, ClaimToAllocate, Count, Request};
 
 /// The maximum number of devices in one claim.
-const MOST: usize = 32;
+const MAX_DEVICES_PER_CLAIM: usize = 32;
 /// The maximum number of devices over all claims of one search. Each device adds to the recursion depth.
-const MOST_IN_ALL: usize = 512;
+const MAX_DEVICES_PER_POD: usize = 512;
 
 /// Why devices cannot be allocated on a node.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(super) enum AllocationError {
     TooFew,
     /// Suitable devices may exist in invalid pools.
     InvalidPools,
@@ -32,7 +32,7 @@ pub(super) enum Refusal {
 
 /// A device chosen for a request.
 #[derive(Clone)]
-pub(super) struct Picked<'a> {
+pub(super) struct DeviceChoice<'a> {
     /// The claim's index.
     pub claim: usize,
     pub request: &'a Request,
@@ -44,7 +44,7 @@ pub(super) struct Picked<'a> {
 
 /// How a part of the search ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum SearchOutcome {
     Found,
     Nothing,
     /// The claim would have too many devices, whichever they are.
@@ -53,20 +53,20 @@ enum End {
 
 /// The inputs and the current state of a search.
 struct Search<'a> {
-    claims: &'a [Arc<Wanted>],
+    claims: &'a [Arc<ClaimToAllocate>],
     pools: &'a [Arc<Pool>],
     inventory: u64,
     ledger: &'a Ledger,
     /// The devices for requests with allocation mode All, by claim, request and alternative.
-    all: BTreeMap<At, Vec<(usize, &'a Arc<Offer>)>>,
-    picked: Vec<Picked<'a>>,
+    all: BTreeMap<RequestPosition, Vec<(usize, &'a Arc<Offer>)>>,
+    picked: Vec<DeviceChoice<'a>>,
     /// The remaining counters of each pool, computed on demand.
     counters: Vec<Option<Counters>>,
     until: Option<Instant>,
 }
 
 /// Claim, request and alternative.
-type At = (usize, usize, usize);
+type RequestPosition = (usize, usize, usize);
 
 /// Looks up an attribute by its full name, or by its short name if the domain is the driver's.
 fn attribute<'a>(offer: &'a Offer, name: &str) -> Option<&'a DeviceAttribute> {
@@ -87,21 +87,25 @@ fn is_same(one: &DeviceAttribute, other: &DeviceAttribute) -> Option<bool> {
 }
 
 impl<'a> Search<'a> {
-    fn request(&self, (claim, request, alternative): At) -> &'a Request {
+    fn request(&self, (claim, request, alternative): RequestPosition) -> &'a Request {
         &self.claims[claim].requests[request].all[alternative]
     }
 
-    fn wrong(&self, at: At, why: &str) -> Refusal {
+    fn wrong(&self, at: RequestPosition, why: &str) -> AllocationError {
         let (claim, request) = (key_of(&*self.claims[at.0].claim), self.request(at).short_name());
-        Refusal::Wrong(format!("claim {claim}, request {request}: {why}"))
+        AllocationError::Wrong(format!("claim {claim}, request {request}: {why}"))
     }
 
-    fn in_time(&self) -> Result<(), Refusal> {
-        if self.until.is_some_and(|until| Instant::now() >= until) { Err(Refusal::TimedOut) } else { Ok(()) }
+    fn in_time(&self) -> Result<(), AllocationError> {
+        if self.until.is_some_and(|until| Instant::now() >= until) {
+            Err(AllocationError::TimedOut)
+        } else {
+            Ok(())
+        }
     }
 
     /// Before the search, resolves the devices of All requests and checks the device limits.
-    fn prepare(&mut self) -> Result<(), Refusal> {
+    fn prepare(&mut self) -> Result<(), AllocationError> {
         let mut in_all = 0;
         for (index, wanted) in self.claims.iter().enumerate() {
             let (mut least, mut most) = (0usize, 0usize);
@@ -122,22 +126,24 @@ impl<'a> Search<'a> {
                 }
                 (least, most) = (least.saturating_add(fewest), most.saturating_add(largest));
             }
-            if least > MOST {
+            if least > MAX_DEVICES_PER_CLAIM {
                 let claim = key_of(&*wanted.claim);
                 let why = format!(
-                    "claim {claim}: number of requested devices {least} exceeds the claim limit of {MOST}"
+                    "claim {claim}: number of requested devices {least} exceeds the claim limit of {MAX_DEVICES_PER_CLAIM}"
                 );
-                return Err(Refusal::Wrong(why));
+                return Err(AllocationError::Wrong(why));
             }
-            in_all += most.min(MOST);
-            if in_all > MOST_IN_ALL {
-                return Err(Refusal::Wrong(format!("the pod asks for more than {MOST_IN_ALL} devices")));
+            in_all += most.min(MAX_DEVICES_PER_CLAIM);
+            if in_all > MAX_DEVICES_PER_POD {
+                return Err(AllocationError::Wrong(format!(
+                    "the pod asks for more than {MAX_DEVICES_PER_POD} devices"
+                )));
             }
             for (place, constraint) in wanted.constraints().iter().enumerate() {
                 if constraint.match_attribute.is_none() && constraint.distinct_attribute.is_none() {
                     let claim = key_of(&*wanted.claim);
                     let why = "empty constraint (unsupported constraint type?)";
-                    return Err(Refusal::Wrong(format!("claim {claim}, constraint #{place}: {why}")));
+                    return Err(AllocationError::Wrong(format!("claim {claim}, constraint #{place}: {why}")));
                 }
             }
         }
@@ -145,7 +151,7 @@ impl<'a> Search<'a> {
     }
 
     /// Every device that a request selects, in use or not.
-    fn all(&self, at: At) -> Result<Vec<(usize, &'a Arc<Offer>)>, Refusal> {
+    fn all(&self, at: RequestPosition) -> Result<Vec<(usize, &'a Arc<Offer>)>, AllocationError> {
         let (pools, mut all) = (self.pools, Vec::new());
         for (place, pool) in pools.iter().enumerate() {
             let why = match pool.state {
@@ -167,7 +173,7 @@ impl<'a> Search<'a> {
         Ok(all)
     }
 
-    fn selects(&self, at: At, offer: &Offer) -> Result<bool, Refusal> {
+    fn selects(&self, at: RequestPosition, offer: &Offer) -> Result<bool, AllocationError> {
         let request = self.request(at);
         for selecting in &request.selectors {
             // Each selector may be slow, and many run before the search starts.
@@ -177,7 +183,7 @@ impl<'a> Search<'a> {
                     true => format!("class {}", request.class.metadata.name.as_deref().unwrap_or_default()),
                     false => format!("claim {}", key_of(&*self.claims[at.0].claim)),
                 };
-                Refusal::Wrong(format!("{whose}: selector #{}: {fault}", selecting.index))
+                AllocationError::Wrong(format!("{whose}: selector #{}: {fault}", selecting.index))
             })?;
             if !selected {
                 return Ok(false);
@@ -186,7 +192,7 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
-    fn same(&self, offer: &Offer) -> impl Iterator<Item = &Picked<'a>> {
+    fn same(&self, offer: &Offer) -> impl Iterator<Item = &DeviceChoice<'a>> {
         self.picked.iter().filter(move |picked| picked.offer.number == offer.number)
     }
 
@@ -207,7 +213,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether a constraint still holds with one more device.
-    fn agrees(&self, constraint: &DeviceConstraint, at: At, offer: &Offer) -> bool {
+    fn agrees(&self, constraint: &DeviceConstraint, at: RequestPosition, offer: &Offer) -> bool {
         if !self.request(at).is_in(constraint.requests.as_ref()) {
             return true;
         }
@@ -222,19 +228,19 @@ impl<'a> Search<'a> {
     }
 
     /// Continues the search with a request of a claim.
-    fn next(&mut self, claim: usize, request: usize) -> Result<End, Refusal> {
+    fn next(&mut self, claim: usize, request: usize) -> Result<SearchOutcome, AllocationError> {
         let claims = self.claims;
-        let Some(wanted) = claims.get(claim) else { return Ok(End::Found) };
+        let Some(wanted) = claims.get(claim) else { return Ok(SearchOutcome::Found) };
         let Some(Alternatives { all, listed }) = wanted.requests.get(request) else {
             // Different devices for this claim may let the next claim fit its limit.
             let end = self.next(claim + 1, 0)?;
-            return Ok(if end == End::TooMany { End::Nothing } else { end });
+            return Ok(if end == SearchOutcome::TooMany { SearchOutcome::Nothing } else { end });
         };
-        let mut end = End::TooMany;
+        let mut end = SearchOutcome::TooMany;
         for alternative in 0..all.len() {
             match self.pick((claim, request, alternative), 0, (0, 0))? {
-                End::TooMany => {}
-                other if other == End::Found || !listed => return Ok(other),
+                SearchOutcome::TooMany => {}
+                other if other == SearchOutcome::Found || !listed => return Ok(other),
                 other => end = other,
             }
         }
@@ -243,12 +249,17 @@ impl<'a> Search<'a> {
 
     /// Picks the remaining devices of a request, `done` being picked already, and continues the search. Their
     /// order does not matter, so devices before `from` (pool and device) are not tried again.
-    fn pick(&mut self, at: At, done: usize, from: (usize, usize)) -> Result<End, Refusal> {
+    fn pick(
+        &mut self,
+        at: RequestPosition,
+        done: usize,
+        from: (usize, usize),
+    ) -> Result<SearchOutcome, AllocationError> {
         self.in_time()?;
         let count = match self.request(at).count {
             Count::Exactly(count) => count,
             Count::All => match self.all.get(&at).map_or(0, Vec::len) {
-                0 => return Ok(End::Nothing),
+                0 => return Ok(SearchOutcome::Nothing),
                 count => count,
             },
         };
@@ -256,16 +267,16 @@ impl<'a> Search<'a> {
             return self.next(at.0, at.1 + 1);
         }
         let has = self.picked.iter().filter(|picked| picked.claim == at.0).count();
-        if has + count - done > MOST {
-            return Ok(End::TooMany);
+        if has + count - done > MAX_DEVICES_PER_CLAIM {
+            return Ok(SearchOutcome::TooMany);
         }
         if let Some((pool, offer)) = self.all.get(&at).map(|all| all[done]) {
             // If one device is unavailable, the All request fails.
             if !self.take(at, pool, offer, true)? {
-                return Ok(End::Nothing);
+                return Ok(SearchOutcome::Nothing);
             }
             let end = self.pick(at, done + 1, (0, 0))?;
-            if end != End::Found {
+            if end != SearchOutcome::Found {
                 self.give_back(pool);
             }
             return Ok(end);
@@ -282,25 +293,31 @@ impl<'a> Search<'a> {
                     continue;
                 }
                 let end = self.pick(at, done + 1, (place, index + 1))?;
-                if end == End::Found {
+                if end == SearchOutcome::Found {
                     return Ok(end);
                 }
                 self.give_back(place);
-                if end == End::TooMany {
+                if end == SearchOutcome::TooMany {
                     return Ok(end);
                 }
             }
         }
-        Ok(End::Nothing)
+        Ok(SearchOutcome::Nothing)
     }
 
     /// Takes a selected device if it is available. With `must`, a violated constraint is an error.
-    fn take(&mut self, at: At, pool: usize, offer: &'a Arc<Offer>, must: bool) -> Result<bool, Refusal> {
+    fn take(
+        &mut self,
+        at: RequestPosition,
+        pool: usize,
+        offer: &'a Arc<Offer>,
+        must: bool,
+    ) -> Result<bool, AllocationError> {
         let request = self.request(at);
         let has_room = self.has_room(request, offer);
         if !self.is_free(at.0, request, offer)
             || !has_room && !must
-            || request.is_kept_out(offer.device().taints.as_ref())
+            || request.has_untolerated_taint(offer.device().taints.as_ref())
         {
             return Ok(false);
         }
@@ -319,7 +336,7 @@ impl<'a> Search<'a> {
         let constraints = self.claims[at.0].constraints();
         let agreed = constraints.iter().all(|constraint| self.agrees(constraint, at, offer));
         let share = shared.then(|| consumed(&offer.capacity, request.capacity.as_ref()));
-        self.picked.push(Picked { claim: at.0, request, offer, share, counts });
+        self.picked.push(DeviceChoice { claim: at.0, request, offer, share, counts });
         if agreed && has_room {
             return Ok(true);
         }
@@ -344,19 +361,19 @@ impl<'a> Search<'a> {
 
 /// Allocates devices for all claims from these pools, in the order of claims and requests.
 pub(super) fn allocate<'a>(
-    claims: &'a [Arc<Wanted>],
+    claims: &'a [Arc<ClaimToAllocate>],
     pools: &'a [Arc<Pool>],
     inventory: u64,
     ledger: &'a Ledger,
     until: Option<Instant>,
-) -> Result<Vec<Picked<'a>>, Refusal> {
+) -> Result<Vec<DeviceChoice<'a>>, AllocationError> {
     let counters = pools.iter().map(|_| None).collect();
     let (all, picked) = (BTreeMap::new(), Vec::new());
     let mut search = Search { claims, pools, inventory, ledger, all, picked, counters, until };
     search.prepare()?;
     match search.next(0, 0)? {
-        End::Found => Ok(search.picked),
-        _ if pools.iter().any(|pool| pool.state == State::Invalid) => Err(Refusal::InvalidPools),
-        _ => Err(Refusal::TooFew),
+        SearchOutcome::Found => Ok(search.picked),
+        _ if pools.iter().any(|pool| pool.state == State::Invalid) => Err(AllocationError::InvalidPools),
+        _ => Err(AllocationError::TooFew),
     }
 }

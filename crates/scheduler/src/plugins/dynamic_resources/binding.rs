@@ -17,8 +17,8 @@ use tree::json;
 use super::allocation;
 use super::claims::{Claims, is_reserved_for, uid};
 use super::conditions::{self, Progress};
-use super::extended::UNNAMED;
-use crate::framework::{Handle, is_open};
+use super::extended_resources::UNNAMED;
+use crate::framework::{Handle, has_unknown_outcome};
 use crate::pod::PodInfo;
 
 /// The finalizer that keeps an allocated claim until its devices are deallocated.
@@ -27,10 +27,10 @@ const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The number of attempts to write a claim on conflicts, and the delay between them (upstream's
 /// `retry.DefaultRetry`).
 const ATTEMPTS: usize = 5;
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// How long to wait for the informer to show a newly created claim.
-const SEEN: Duration = Duration::from_secs(120);
+const INFORMER_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Binder {
     pub handle: Handle,
@@ -40,7 +40,7 @@ pub(super) struct Binder {
 }
 
 /// A claim that is reserved for a pod on its chosen node.
-pub(super) struct Taken {
+pub(super) struct ClaimReservation {
     /// The claim when the decision was made. A claim for extended resources gets a new UID when it is
     /// created.
     decided: Arc<ResourceClaim>,
@@ -63,9 +63,9 @@ enum WriteError {
     Other(String),
 }
 
-impl Taken {
-    pub fn new(claim: Arc<ResourceClaim>, allocation: Option<AllocationResult>) -> Taken {
-        Taken {
+impl ClaimReservation {
+    pub fn new(claim: Arc<ResourceClaim>, allocation: Option<AllocationResult>) -> ClaimReservation {
+        ClaimReservation {
             decided: claim.clone(),
             claim: Mutex::new(claim),
             allocation,
@@ -78,8 +78,8 @@ impl Taken {
         claim: Arc<ResourceClaim>,
         allocation: AllocationResult,
         mappings: Vec<Mapping>,
-    ) -> Taken {
-        Taken { mappings, ..Taken::new(claim, Some(allocation)) }
+    ) -> ClaimReservation {
+        ClaimReservation { mappings, ..ClaimReservation::new(claim, Some(allocation)) }
     }
 
     fn claim(&self) -> Arc<ResourceClaim> {
@@ -105,7 +105,7 @@ fn is_unnamed(claim: &ResourceClaim) -> bool {
 
 impl Binder {
     /// Marks the devices as in use, so that other pods cannot get them.
-    pub fn hold(&self, taken: &[Taken]) {
+    pub fn hold(&self, taken: &[ClaimReservation]) {
         let mut known = self.claims.known();
         for it in taken {
             if let Some(allocation) = &it.allocation {
@@ -117,7 +117,7 @@ impl Binder {
     /// Writes the allocations, and waits until the devices are prepared.
     pub async fn bind(
         self: &Arc<Binder>,
-        taken: &[Taken],
+        taken: &[ClaimReservation],
         pod: &Arc<PodInfo>,
         node: &str,
     ) -> Result<(), String> {
@@ -144,7 +144,7 @@ impl Binder {
 
     async fn write(
         self: &Arc<Binder>,
-        it: &Taken,
+        it: &ClaimReservation,
         claim: &Arc<ResourceClaim>,
         pod: &Arc<PodInfo>,
     ) -> Result<(), String> {
@@ -180,7 +180,7 @@ impl Binder {
     }
 
     /// Waits for the write in flight, if there is one, and records its result.
-    async fn until_written(&self, it: &Taken) -> Result<(), String> {
+    async fn until_written(&self, it: &ClaimReservation) -> Result<(), String> {
         let Some(write) = it.pending().clone() else { return Ok(()) };
         let written = write.await;
         *it.pending() = None;
@@ -193,7 +193,7 @@ impl Binder {
     }
 
     /// Drops the claim's assumed allocation, so that only its state in the API counts.
-    fn give_up(&self, it: &Taken) {
+    fn give_up(&self, it: &ClaimReservation) {
         if it.allocation.is_some() {
             self.claims.give_up(&it.decided);
         }
@@ -214,7 +214,7 @@ impl Binder {
                 Err(WriteError::Other(error)) => return Err(error),
                 Err(WriteError::Open(error)) => why = error,
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             let newest = self.handle.read::<ResourceClaim>(&key).await;
             claim = newest.map_err(|error| format!("get updated claim {key} after conflict: {error}"))?;
             // A new claim with the same name may request different devices.
@@ -241,7 +241,7 @@ impl Binder {
         }
         let failed = |doing: &str, error: &client::Error| {
             let message = format!("{doing} to claim {key}: {error}");
-            if error.is_conflict() || is_open(error) {
+            if error.is_conflict() || has_unknown_outcome(error) {
                 WriteError::Open(message)
             } else {
                 WriteError::Other(message)
@@ -287,12 +287,12 @@ impl Binder {
                 changed.await;
             }
         };
-        if tokio::time::timeout(SEEN, seen).await.is_err() {
+        if tokio::time::timeout(INFORMER_TIMEOUT, seen).await.is_err() {
             tracing::warn!(claim = %key_of(claim), "timed out waiting for the informer to show an extended resource claim");
         }
     }
 
-    async fn until_ready(&self, taken: &[Taken]) -> Result<(), String> {
+    async fn until_ready(&self, taken: &[ClaimReservation]) -> Result<(), String> {
         loop {
             let mut changed = std::pin::pin!(self.claims.changed.notified());
             changed.as_mut().enable();
@@ -304,7 +304,7 @@ impl Binder {
     }
 
     /// The name and remaining time of a claim whose devices are not ready. `None` if all are ready.
-    fn waiting(&self, taken: &[Taken]) -> Result<Option<(String, Duration)>, String> {
+    fn waiting(&self, taken: &[ClaimReservation]) -> Result<Option<(String, Duration)>, String> {
         for it in taken {
             let before = it.claim();
             let Key { namespace, name } = key_of(&*before);
@@ -331,7 +331,7 @@ impl Binder {
     /// Releases the pod's claims after a failed binding. Returns the remaining API calls.
     pub fn release(
         self: &Arc<Binder>,
-        taken: &Arc<Vec<Taken>>,
+        taken: &Arc<Vec<ClaimReservation>>,
         pod: &PodInfo,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut written = false;
@@ -354,7 +354,7 @@ impl Binder {
         })
     }
 
-    async fn undo(&self, it: &Taken, pod: &PodInfo) {
+    async fn undo(&self, it: &ClaimReservation, pod: &PodInfo) {
         let unanswered = it.pending().is_some();
         if unanswered {
             if let Err(error) = self.until_written(it).await {
@@ -396,7 +396,7 @@ impl Binder {
     }
 
     /// Deallocates the devices of an unused claim.
-    pub async fn let_go(&self, claim: &ResourceClaim) {
+    pub async fn deallocate(&self, claim: &ResourceClaim) {
         let free = ResourceClaim { status: Some(ResourceClaimStatus::default()), ..claim.clone() };
         if let Err(error) = self.handle.client.update_status(&free).await {
             tracing::warn!(claim = %key_of(claim), "failed to deallocate the claim: {error}");
@@ -422,13 +422,14 @@ mod tests {
         let binder = Arc::new(Binder { handle, claims, longest: Duration::ZERO });
         let pod = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": []}});
         let pod = Trial::new(Vec::new()).pod(pod);
-        let wanted = super::super::extended::claim(&pod, Vec::new());
+        let wanted = super::super::extended_resources::claim(&pod, Vec::new());
         let mut made = wanted.clone();
         (made.metadata.name, made.metadata.uid) = (Some("made".to_owned()), Some("other".to_owned()));
         let found =
             json!({"devices": {"results": [{"request": "r", "driver": "d", "pool": "p", "device": "x"}]}});
         let found: AllocationResult = tree::from_value(found).unwrap();
-        let taken = Arc::new(vec![Taken::extended(Arc::new(wanted), found, vec![Mapping::default()])]);
+        let taken =
+            Arc::new(vec![ClaimReservation::extended(Arc::new(wanted), found, vec![Mapping::default()])]);
         binder.hold(&taken);
         assert!(binder.claims.known().ledger.is_taken("d/p/x"));
         taken[0].set(Arc::new(made));

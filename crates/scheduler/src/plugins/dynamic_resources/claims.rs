@@ -8,7 +8,7 @@ use client::{Event, Informer, Key, key_of};
 use tokio::sync::Notify;
 
 use super::allocation;
-use super::extended::ANNOTATION;
+use super::extended_resources::ANNOTATION;
 use super::ledger::Ledger;
 use crate::framework::Handle;
 use crate::pod::PodInfo;
@@ -19,13 +19,13 @@ const EXTENDED: &str = "extended resources of";
 /// Shared by all profiles, so that none allocates a device that another has assumed.
 pub(crate) struct Claims {
     informer: Informer<ResourceClaim>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<ClaimCache>>,
     /// Notified when any claim changes.
     pub(super) changed: Arc<Notify>,
 }
 
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct ClaimCache {
     pub ledger: Ledger,
     /// The responses to writes, until the informer shows them.
     written: BTreeMap<Key, Arc<ResourceClaim>>,
@@ -51,7 +51,7 @@ pub(super) fn is_owned_by(claim: &ResourceClaim, pod: &PodInfo) -> bool {
     owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.meta.uid.as_ref())
 }
 
-impl Known {
+impl ClaimCache {
     fn show(&mut self, event: &Event<ResourceClaim>) {
         let (claim, deleted) = (event.object(), matches!(event, Event::Deleted(_)));
         let key = key_of(&**claim);
@@ -83,7 +83,7 @@ impl Claims {
             let owners = owners.filter(|owner| made && owner.controller == Some(true));
             owners.map(|owner| owner.uid.clone()).collect()
         });
-        let (known, changed) = (Arc::<Mutex<Known>>::default(), Arc::new(Notify::new()));
+        let (known, changed) = (Arc::<Mutex<ClaimCache>>::default(), Arc::new(Notify::new()));
         let (also_known, also_changed) = (known.clone(), changed.clone());
         informer.add_handler(move |event| {
             also_known.lock().unwrap_or_else(PoisonError::into_inner).show(event);
@@ -92,7 +92,7 @@ impl Claims {
         Claims { informer, known, changed }
     }
 
-    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+    pub(super) fn known(&self) -> MutexGuard<'_, ClaimCache> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,7 +103,7 @@ impl Claims {
 
     /// Needs the lock. Otherwise the informer could show a written claim, and clear it, between the two
     /// lookups.
-    fn newest(&self, known: &Known, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
+    fn newest(&self, known: &ClaimCache, namespace: &str, name: &str) -> Option<Arc<ResourceClaim>> {
         let shown = self.informer.store().get(namespace, name)?;
         let written = known.written.get(&Key::new(namespace, name));
         let newer =

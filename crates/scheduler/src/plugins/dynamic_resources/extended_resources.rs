@@ -20,7 +20,7 @@ pub(super) const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-cl
 pub(super) const UNNAMED: &str = "<extended-resources>";
 
 /// A container with its index among all containers of the pod.
-type Numbered<'a> = (usize, &'a Container);
+type IndexedContainer<'a> = (usize, &'a Container);
 
 /// Builds the extended resource claim for a pod.
 pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClaim {
@@ -53,7 +53,7 @@ pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClai
 /// Builds a container's device request. It first reuses the devices of the `before` requests, whose
 /// containers run later.
 fn request(
-    (index, container): Numbered<'_>,
+    (index, container): IndexedContainer<'_>,
     resource: &str,
     class: &str,
     before: &[&DeviceRequest],
@@ -96,7 +96,7 @@ pub(super) fn requests(
     let first = spec.init_containers.as_deref().unwrap_or_default();
     let all = || first.iter().chain(&spec.containers).enumerate();
     // Init containers run one after another, so they can reuse devices.
-    let (passing, staying): (Vec<Numbered<'_>>, Vec<Numbered<'_>>) =
+    let (passing, staying): (Vec<IndexedContainer<'_>>, Vec<IndexedContainer<'_>>) =
         all().partition(|(index, container)| *index < first.len() && !is_sidecar(container));
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
     for (resource, class) in resources {

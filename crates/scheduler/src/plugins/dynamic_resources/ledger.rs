@@ -19,33 +19,33 @@ pub(super) struct Ledger {
     /// Exclusively allocated devices, with the number of their claims. There may briefly be two.
     whole: Map<Arc<str>, usize>,
     /// Devices that claims share.
-    shared: Map<Arc<str>, Shared>,
+    shared: Map<Arc<str>, SharedDevice>,
 }
 
 struct Entry {
-    held: Vec<Held>,
+    held: Vec<DeviceUse>,
     /// The allocation is assumed, and not yet confirmed by the API.
     decided: bool,
 }
 
-struct Held {
+struct DeviceUse {
     device: Arc<str>,
     /// The consumed capacity, unless the device is allocated whole.
     share: Option<Amounts>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedDevice {
     claims: usize,
     consumed: Amounts,
 }
 
 /// The devices of a claim. Admin access does not count as use.
-fn held(allocation: &AllocationResult) -> Vec<Held> {
+fn held(allocation: &AllocationResult) -> Vec<DeviceUse> {
     let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
     let held = |result: &DeviceRequestAllocationResult| {
         let consumed = || result.consumed_capacity.iter().flatten();
-        Held {
+        DeviceUse {
             device: format!("{}/{}/{}", result.driver, result.pool, result.device).into(),
             share: result
                 .share_id
@@ -80,7 +80,8 @@ impl Ledger {
     }
 
     fn set(&mut self, claim: &str, allocation: Option<&AllocationResult>, decided: bool) {
-        for Held { device, share } in self.claims.remove(claim).into_iter().flat_map(|entry| entry.held) {
+        for DeviceUse { device, share } in self.claims.remove(claim).into_iter().flat_map(|entry| entry.held)
+        {
             let Some(share) = share else {
                 let count = self.whole.entry(device.clone()).or_default();
                 *count = count.saturating_sub(1);
@@ -99,7 +100,7 @@ impl Ledger {
             }
         }
         let Some(held) = allocation.map(held) else { return };
-        for Held { device, share } in &held {
+        for DeviceUse { device, share } in &held {
             let Some(share) = share else {
                 *self.whole.entry(device.clone()).or_default() += 1;
                 continue;

@@ -1,7 +1,7 @@
 //! DynamicResources (KEP-4381, structured parameters): places a pod where the devices of its ResourceClaims
 //! are available, and allocates devices for unallocated claims.
 //!
-//! [`claimed`] holds the state of a pod's claims during one cycle. [`allocator`] finds devices on a node,
+//! [`pod_claims`] holds the state of a pod's claims during one cycle. [`allocator`] finds devices on a node,
 //! [`pools`] lists the published devices, and [`ledger`] tracks those in use. [`binding`] writes the result
 //! to the API.
 //!
@@ -15,11 +15,11 @@
 mod allocator;
 mod binding;
 mod capacity;
-mod claimed;
 mod claims;
 mod conditions;
-mod extended;
+mod extended_resources;
 mod ledger;
+mod pod_claims;
 mod pools;
 mod request;
 mod result;
@@ -37,18 +37,18 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use tree::Value;
 
-use self::allocator::{Refusal, allocate};
-use self::binding::{Binder, Taken};
-use self::claimed::{Claimed, Found};
+use self::allocator::{AllocationError, allocate};
+use self::binding::{Binder, ClaimReservation};
 pub(crate) use self::claims::Claims;
 use self::claims::{is_owned_by, uid};
+use self::pod_claims::{NodeAllocation, PodClaims};
 use self::request::Sources;
 use self::selectors::Expressions;
-pub(crate) use self::stock::{Offered, Stock};
+pub(crate) use self::stock::{InventoryCache, Stock};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, Code, CycleState, Handle, Normalization, Plugin, Point, PostFilter,
-    PreFilter, Rejection, Resource, Step, Undo, Unfit,
+    PreFilter, Rejection, Resource, Step, Undo, UnschedulablePod,
 };
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
@@ -78,18 +78,18 @@ impl Default for Args {
 pub struct DynamicResources {
     binder: Arc<Binder>,
     classes: Informer<DeviceClass>,
-    offered: Arc<Offered>,
+    offered: Arc<InventoryCache>,
     expressions: Expressions,
     filter_timeout: Duration,
 }
 
 /// The cycle state for the pod's claims. Devices do not depend on other pods, so clones share it.
 #[derive(Clone)]
-struct Asked(Arc<Claimed>);
+struct ClaimsState(Arc<PodClaims>);
 
 /// The cycle state with the claims that Reserve has held for the pod.
 #[derive(Clone)]
-struct Kept(Arc<Vec<Taken>>);
+struct ReserveState(Arc<Vec<ClaimReservation>>);
 
 fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
@@ -108,7 +108,7 @@ impl DynamicResources {
         Ok(DynamicResources {
             binder: Arc::new(Binder { handle: handle.clone(), claims, longest: args.binding_timeout }),
             classes: handle.informers.get(),
-            offered: Offered::of(handle),
+            offered: InventoryCache::of(handle),
             expressions: Expressions::default(),
             filter_timeout: args.filter_timeout,
         })
@@ -123,7 +123,7 @@ impl DynamicResources {
     }
 
     /// Looks for devices on a node.
-    fn find(&self, claimed: &Claimed, node: &NodeInfo) -> Result<Option<Found>, Rejection> {
+    fn find(&self, claimed: &PodClaims, node: &NodeInfo) -> Result<Option<NodeAllocation>, Rejection> {
         let class = |name: &str| self.classes.store().get("", name);
         let sources = Sources { class: &class, expressions: &self.expressions };
         let extended = claimed.extended_on(node, &self.binder.handle.device_classes, &sources)?;
@@ -142,20 +142,20 @@ impl DynamicResources {
             Ok(picked) => {
                 let entropy = &*self.binder.handle.entropy;
                 let results = result::results(&wanted, &picked, &node.name, &|| result::share_id(entropy));
-                Ok(Some(Found { results, extended }))
+                Ok(Some(NodeAllocation { results, extended }))
             }
-            Err(Refusal::TooFew) => Err(refuse("cannot allocate all claims")),
-            Err(Refusal::InvalidPools) => Err(refuse("invalid resource pools were encountered")),
-            Err(Refusal::TimedOut) => {
+            Err(AllocationError::TooFew) => Err(refuse("cannot allocate all claims")),
+            Err(AllocationError::InvalidPools) => Err(refuse("invalid resource pools were encountered")),
+            Err(AllocationError::TimedOut) => {
                 let why = format!("node {}: timed out trying to allocate devices", node.name);
                 Err(Rejection::error(NAME, why))
             }
-            Err(Refusal::Wrong(why)) => Err(Rejection::error(NAME, why)),
+            Err(AllocationError::Wrong(why)) => Err(Rejection::error(NAME, why)),
         }
     }
 
     /// False if another plugin rejected the pod before this one's PreFilter ran.
-    fn was_asked(unfit: &Unfit<'_>) -> bool {
+    fn was_asked(unfit: &UnschedulablePod<'_>) -> bool {
         let Some(rejection) = &unfit.diagnosis.pre_filter else { return true };
         let mut order = unfit.profile.at(Point::PreFilter).map(Plugin::name);
         let first = order.find(|name| [NAME, rejection.plugin].contains(name));
@@ -226,11 +226,11 @@ impl Plugin for DynamicResources {
         }
         let class = |name: &str| self.classes.store().get("", name);
         let sources = Sources { class: &class, expressions: &self.expressions };
-        let claimed = Claimed::new(pod, &self.binder, self.offered.now(), &sources)?;
+        let claimed = PodClaims::new(pod, &self.binder, self.offered.now(), &sources)?;
         if claimed.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        state.set(Asked(Arc::new(claimed)));
+        state.set(ClaimsState(Arc::new(claimed)));
         Ok(PreFilter::All)
     }
 
@@ -241,7 +241,7 @@ impl Plugin for DynamicResources {
         node: &NodeInfo,
         _cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(Asked(claimed)) = state.get::<Asked>() else { return Ok(()) };
+        let Some(ClaimsState(claimed)) = state.get::<ClaimsState>() else { return Ok(()) };
         if claimed.found(node.id).is_none()
             && let Some(found) = self.find(claimed, node)?
         {
@@ -254,19 +254,19 @@ impl Plugin for DynamicResources {
     }
 
     /// Deallocates an unused claim whose devices keep the pod from every node.
-    fn post_filter(&self, unfit: &Unfit<'_>) -> PostFilter {
+    fn post_filter(&self, unfit: &UnschedulablePod<'_>) -> PostFilter {
         let said = |message: &str| PostFilter { message: message.to_owned(), ..PostFilter::default() };
         if !DynamicResources::was_asked(unfit) {
             // This matches upstream, where the plugin fails to find its PreFilter state.
             return PostFilter { last: true, ..said("not found") };
         }
-        let Some(Asked(claimed)) = unfit.state.get::<Asked>() else {
+        let Some(ClaimsState(claimed)) = unfit.state.get::<ClaimsState>() else {
             return said("no new claims to deallocate");
         };
         let binder = self.binder.clone();
         if let Some(claim) = claimed.idle(unfit.pod) {
             let work = async move {
-                binder.let_go(&claim).await;
+                binder.deallocate(&claim).await;
                 true
             };
             return PostFilter {
@@ -295,12 +295,12 @@ impl Plugin for DynamicResources {
         _nodes: &[NodeId],
         _cluster: &mut Cluster,
     ) -> bool {
-        state.get::<Asked>().is_some_and(|Asked(claimed)| claimed.has_choice())
+        state.get::<ClaimsState>().is_some_and(|ClaimsState(claimed)| claimed.has_choice())
     }
 
     /// Nodes that can satisfy earlier alternatives score higher.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        state.get::<Asked>().map_or(0, |Asked(claimed)| claimed.worth(node.id))
+        state.get::<ClaimsState>().map_or(0, |ClaimsState(claimed)| claimed.preference_score(node.id))
     }
 
     fn normalization(&self) -> Normalization {
@@ -308,20 +308,20 @@ impl Plugin for DynamicResources {
     }
 
     fn reserve(&self, state: &mut CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let Some(Asked(claimed)) = state.get::<Asked>() else { return Ok(()) };
+        let Some(ClaimsState(claimed)) = state.get::<ClaimsState>() else { return Ok(()) };
         let taken = claimed.take(node.id).map_err(|why| Rejection::error(NAME, why))?;
         self.binder.hold(&taken);
-        state.set(Kept(Arc::new(taken)));
+        state.set(ReserveState(Arc::new(taken)));
         Ok(())
     }
 
     fn unreserve(&self, state: &mut CycleState, pod: &PodInfo, _node: &str) -> Option<Undo> {
-        let Kept(taken) = state.get::<Kept>()?;
+        let ReserveState(taken) = state.get::<ReserveState>()?;
         self.binder.release(taken, pod)
     }
 
     fn pre_bind(&self, state: &CycleState, pod: &Arc<PodInfo>, node: &str) -> Option<Step> {
-        let Kept(taken) = state.get::<Kept>()?.clone();
+        let ReserveState(taken) = state.get::<ReserveState>()?.clone();
         let (binder, pod, node) = (self.binder.clone(), pod.clone(), node.to_owned());
         Some(Box::pin(async move {
             binder.bind(&taken, &pod, &node).await.map_err(|error| Rejection::error(NAME, error))

@@ -9,41 +9,41 @@ use api::dynamic_resources::v1::{AllocationResult, ResourceClaim};
 use client::key_of;
 use kinds::pod::scheduling::selector_matches;
 
-use super::binding::{Binder, Taken};
+use super::binding::{Binder, ClaimReservation};
 use super::claims::is_reserved_for;
 use super::conditions::{self, Progress};
 use super::pools::Inventory;
-use super::request::{Sources, Wanted, has_choice, worth};
+use super::request::{ClaimToAllocate, Sources, has_choice, preference_score};
 use super::result::configured;
-use super::{allocation, extended, refuse};
+use super::{allocation, extended_resources, refuse};
 use crate::device_classes::DeviceClasses;
 use crate::framework::Rejection;
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
 
-pub(super) struct Claimed {
+pub(super) struct PodClaims {
     /// The claims that are already allocated.
-    had: Vec<Had>,
+    had: Vec<AllocatedClaim>,
     /// The claims that need an allocation.
-    pub wanted: Vec<Arc<Wanted>>,
+    pub wanted: Vec<Arc<ClaimToAllocate>>,
     /// The extended resources that the pod requests and a DeviceClass provides, if any.
-    extended: Option<Extended>,
+    extended: Option<ExtendedResources>,
     pub inventory: Arc<Inventory>,
     /// The allocations found on each node.
-    found: Mutex<BTreeMap<NodeId, Arc<Found>>>,
+    found: Mutex<BTreeMap<NodeId, Arc<NodeAllocation>>>,
     /// The indexes of the allocated claims that were unavailable on some node.
     in_the_way: Mutex<BTreeSet<usize>>,
     /// The time spent searching nodes for devices so far.
     searched: Mutex<Duration>,
 }
 
-struct Had {
+struct AllocatedClaim {
     claim: Arc<ResourceClaim>,
     /// Its devices could not be prepared, or not in time.
     broken: bool,
 }
 
-struct Extended {
+struct ExtendedResources {
     pod: PodInfo,
     spec: PodSpec,
     /// The claim that an earlier binding attempt created for these resources, which is now obsolete.
@@ -54,23 +54,23 @@ struct Extended {
 
 /// The device requests that replace a set of extended resources.
 pub(super) struct Variant {
-    pub wanted: Arc<Wanted>,
+    pub wanted: Arc<ClaimToAllocate>,
     mappings: Vec<Mapping>,
 }
 
-/// The allocations found on a node. Those for [`Claimed::wanted`] come first, in its order.
-pub(super) struct Found {
+/// The allocations found on a node. Those for [`PodClaims::wanted`] come first, in its order.
+pub(super) struct NodeAllocation {
     pub results: Vec<AllocationResult>,
     pub extended: Option<Arc<Variant>>,
 }
 
-impl Claimed {
+impl PodClaims {
     pub fn new(
         pod: &PodInfo,
         binder: &Binder,
         inventory: Arc<Inventory>,
         sources: &Sources<'_>,
-    ) -> Result<Claimed, Rejection> {
+    ) -> Result<PodClaims, Rejection> {
         let (mut had, mut wanted) = (Vec::new(), Vec::new());
         let now = binder.handle.clock.now();
         for claim in binder.claims.of_pod(pod).map_err(refuse)? {
@@ -81,37 +81,37 @@ impl Claimed {
                     Progress::Waiting => late(),
                     Progress::Failed(_) => true,
                 };
-                had.push(Had { claim, broken });
+                had.push(AllocatedClaim { claim, broken });
                 continue;
             }
             if binder.claims.is_being_allocated(&claim) {
                 let key = key_of(&*claim);
                 return Err(refuse(format!("resource claim {key} is in the process of being allocated")));
             }
-            wanted.push(Arc::new(Wanted::new(claim, sources).map_err(refuse)?));
+            wanted.push(Arc::new(ClaimToAllocate::new(claim, sources).map_err(refuse)?));
         }
         let classes = &binder.handle.device_classes;
         let mut resources = pod.template.requests.scalar.iter();
         let extended = resources.any(|(name, amount)| *amount != 0 && classes.of(name).is_some());
-        let extended = extended.then(|| Extended {
+        let extended = extended.then(|| ExtendedResources {
             pod: pod.clone(),
             spec: pod.template.spec(),
             old: binder.claims.extended(pod),
             variants: Mutex::default(),
         });
         let (found, in_the_way, searched) = Default::default();
-        Ok(Claimed { had, wanted, extended, inventory, found, in_the_way, searched })
+        Ok(PodClaims { had, wanted, extended, inventory, found, in_the_way, searched })
     }
 
     pub fn is_empty(&self) -> bool {
         self.had.is_empty() && self.wanted.is_empty() && self.extended.is_none()
     }
 
-    pub fn found(&self, node: NodeId) -> Option<Arc<Found>> {
+    pub fn found(&self, node: NodeId) -> Option<Arc<NodeAllocation>> {
         self.found.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    pub fn set_found(&self, node: NodeId, found: Found) {
+    pub fn set_found(&self, node: NodeId, found: NodeAllocation) {
         self.found.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Arc::new(found));
     }
 
@@ -131,7 +131,7 @@ impl Claimed {
         classes: &DeviceClasses,
         sources: &Sources<'_>,
     ) -> Result<Option<Arc<Variant>>, Rejection> {
-        let Some(Extended { pod, spec, old, variants }) = &self.extended else { return Ok(None) };
+        let Some(ExtendedResources { pod, spec, old, variants }) = &self.extended else { return Ok(None) };
         if old.is_some() {
             return Err(refuse("cannot schedule extended resource claim"));
         }
@@ -155,9 +155,9 @@ impl Claimed {
         if let Some(known) = variants.get(&names) {
             return Ok(Some(known.clone()));
         }
-        let (requests, mappings) = extended::requests(spec, &lacks);
-        let claim = Arc::new(extended::claim(pod, requests));
-        let wanted = Arc::new(Wanted::new(claim, sources).map_err(refuse)?);
+        let (requests, mappings) = extended_resources::requests(spec, &lacks);
+        let claim = Arc::new(extended_resources::claim(pod, requests));
+        let wanted = Arc::new(ClaimToAllocate::new(claim, sources).map_err(refuse)?);
         let variant = Arc::new(Variant { wanted, mappings });
         variants.insert(names, variant.clone());
         Ok(Some(variant))
@@ -165,7 +165,7 @@ impl Claimed {
 
     /// Whether some allocated devices are unavailable on the node.
     pub fn is_out_of_reach(&self, node: &NodeInfo) -> bool {
-        let far = |Had { claim, broken }: &Had| {
+        let far = |AllocatedClaim { claim, broken }: &AllocatedClaim| {
             let nodes = allocation(claim).and_then(|allocation| allocation.node_selector.as_ref());
             *broken || nodes.is_some_and(|nodes| !selector_matches(nodes, node.node.labels(), &node.name))
         };
@@ -197,10 +197,15 @@ impl Claimed {
     }
 
     /// The score of the alternatives that were allocated on a node.
-    pub fn worth(&self, node: NodeId) -> i64 {
+    pub fn preference_score(&self, node: NodeId) -> i64 {
         let Some(found) = self.found(node) else { return 0 };
-        let had = self.had.iter().filter_map(|had| Some(worth(&had.claim, allocation(&had.claim)?)));
-        let new = self.wanted.iter().zip(&found.results).map(|(wanted, found)| worth(&wanted.claim, found));
+        let had =
+            self.had.iter().filter_map(|had| Some(preference_score(&had.claim, allocation(&had.claim)?)));
+        let new = self
+            .wanted
+            .iter()
+            .zip(&found.results)
+            .map(|(wanted, found)| preference_score(&wanted.claim, found));
         had.chain(new).sum()
     }
 
@@ -208,8 +213,9 @@ impl Claimed {
     ///
     /// # Errors
     /// No allocation was found for that node.
-    pub fn take(&self, node: NodeId) -> Result<Vec<Taken>, String> {
-        let mut taken: Vec<Taken> = self.had.iter().map(|had| Taken::new(had.claim.clone(), None)).collect();
+    pub fn take(&self, node: NodeId) -> Result<Vec<ClaimReservation>, String> {
+        let mut taken: Vec<ClaimReservation> =
+            self.had.iter().map(|had| ClaimReservation::new(had.claim.clone(), None)).collect();
         let Some(found) = self.found(node) else {
             return match self.wanted.is_empty() {
                 true => Ok(taken),
@@ -218,12 +224,16 @@ impl Claimed {
         };
         let mut results = found.results.iter().cloned();
         let new = self.wanted.iter().zip(&mut results);
-        taken.extend(
-            new.map(|(wanted, found)| Taken::new(wanted.claim.clone(), Some(configured(wanted, found)))),
-        );
+        taken.extend(new.map(|(wanted, found)| {
+            ClaimReservation::new(wanted.claim.clone(), Some(configured(wanted, found)))
+        }));
         if let Some((variant, found)) = found.extended.as_ref().zip(results.next()) {
             let found = configured(&variant.wanted, found);
-            taken.push(Taken::extended(variant.wanted.claim.clone(), found, variant.mappings.clone()));
+            taken.push(ClaimReservation::extended(
+                variant.wanted.claim.clone(),
+                found,
+                variant.mappings.clone(),
+            ));
         }
         Ok(taken)
     }

@@ -103,10 +103,10 @@ pub(super) struct Inventory {
     /// Each pool as seen by the nodes that it has no devices for. `None` if it does not affect them.
     afar: Vec<OnceLock<Option<Arc<Pool>>>>,
     /// The cached pools of each node, valid until the node changes.
-    near: Mutex<Map<String, Near>>,
+    near: Mutex<Map<String, NodePools>>,
 }
 
-type Near = (Arc<Node>, Arc<Vec<Arc<Pool>>>);
+type NodePools = (Arc<Node>, Arc<Vec<Arc<Pool>>>);
 
 fn reaches(name: Option<&str>, all: Option<bool>, selector: Option<&NodeSelector>, node: &Node) -> bool {
     match name.filter(|name| !name.is_empty()) {

@@ -12,10 +12,10 @@ use super::capacity::{Amounts, amount};
 use super::selectors::{Expression, Expressions};
 
 /// The score of a request's first alternative. Each further one scores one less.
-const ALTERNATIVES: usize = 8;
+const MAX_ALTERNATIVES: usize = 8;
 
 /// A claim that is to be allocated.
-pub(super) struct Wanted {
+pub(super) struct ClaimToAllocate {
     pub claim: Arc<ResourceClaim>,
     pub requests: Vec<Alternatives>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Request {
     /// The request that it is an alternative of, or itself.
     pub parent: String,
     pub class: Arc<DeviceClass>,
-    pub selectors: Vec<Selecting>,
+    pub selectors: Vec<DeviceSelectorExpression>,
     pub tolerations: Option<Vec<DeviceToleration>>,
     pub capacity: Option<Amounts>,
     pub count: Count,
@@ -49,7 +49,7 @@ pub(super) enum Count {
 }
 
 /// A selector expression, and its location for error messages.
-pub(super) struct Selecting {
+pub(super) struct DeviceSelectorExpression {
     pub of_class: bool,
     pub index: usize,
     pub expression: Arc<Expression>,
@@ -116,9 +116,14 @@ impl Request {
                 let unknown = "CEL expression empty (unsupported selector type?)";
                 format!("{}, selector #{index}: {unknown}", whose())
             })?;
-            Ok(Selecting { of_class, index, expression: sources.expressions.get(&cel.expression) })
+            Ok(DeviceSelectorExpression {
+                of_class,
+                index,
+                expression: sources.expressions.get(&cel.expression),
+            })
         };
-        let selectors: Result<Vec<Selecting>, String> = of_class.chain(own).map(selecting).collect();
+        let selectors: Result<Vec<DeviceSelectorExpression>, String> =
+            of_class.chain(own).map(selecting).collect();
         let amounts = |capacity: &CapacityRequirements| {
             let requests = capacity.requests.iter().flatten();
             requests.map(|(name, text)| (name.clone(), amount(text))).collect()
@@ -141,7 +146,7 @@ impl Request {
     }
 
     /// Whether the device has an untolerated taint. Taints with unknown effects are ignored.
-    pub fn is_kept_out(&self, taints: Option<&Vec<DeviceTaint>>) -> bool {
+    pub fn has_untolerated_taint(&self, taints: Option<&Vec<DeviceTaint>>) -> bool {
         taints.into_iter().flatten().any(|taint| {
             let tolerated =
                 || self.tolerations.iter().flatten().any(|toleration| tolerates(toleration, taint));
@@ -156,10 +161,10 @@ impl Request {
     }
 }
 
-impl Wanted {
+impl ClaimToAllocate {
     /// # Errors
     /// When a class does not exist, or a request is of an unknown kind.
-    pub fn new(claim: Arc<ResourceClaim>, sources: &Sources<'_>) -> Result<Wanted, String> {
+    pub fn new(claim: Arc<ResourceClaim>, sources: &Sources<'_>) -> Result<ClaimToAllocate, String> {
         let mut requests = Vec::new();
         for request in claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten()) {
             let name = &request.name;
@@ -194,7 +199,7 @@ impl Wanted {
             }
             requests.push(Alternatives { all, listed });
         }
-        Ok(Wanted { requests, claim })
+        Ok(ClaimToAllocate { requests, claim })
     }
 
     pub fn constraints(&self) -> &[DeviceConstraint] {
@@ -204,7 +209,7 @@ impl Wanted {
 }
 
 /// Scores an allocation, preferring earlier alternatives (upstream's `computeScore`).
-pub(super) fn worth(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
+pub(super) fn preference_score(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
     let results = || allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
     let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
     let chosen = requests.filter(|request| request.exactly.is_none()).flat_map(|request| {
@@ -214,7 +219,7 @@ pub(super) fn worth(claim: &ResourceClaim, allocation: &AllocationResult) -> i64
             results().any(|result| result.request == name)
         })
     });
-    chosen.map(|(place, _)| i64::try_from(ALTERNATIVES.saturating_sub(place)).unwrap_or(0)).sum()
+    chosen.map(|(place, _)| i64::try_from(MAX_ALTERNATIVES.saturating_sub(place)).unwrap_or(0)).sum()
 }
 
 /// Whether different allocations of the claim can have different scores.

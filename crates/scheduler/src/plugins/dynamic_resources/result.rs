@@ -11,21 +11,21 @@ use api::dynamic_resources::v1::{
 use api::resource::Quantity as Text;
 use apimachinery::clock::Entropy;
 
-use super::allocator::Picked;
-use super::request::{Request, Wanted};
+use super::allocator::DeviceChoice;
+use super::request::{ClaimToAllocate, Request};
 
 /// The maximum number of configuration entries that the API accepts in an allocation.
-const MOST_CONFIG: usize = 64;
+const MAX_CONFIG_ENTRIES: usize = 64;
 
 /// The allocation of each claim, not yet [`configured`]. `share` generates share IDs.
 pub(super) fn results(
-    claims: &[Arc<Wanted>],
-    picked: &[Picked<'_>],
+    claims: &[Arc<ClaimToAllocate>],
+    picked: &[DeviceChoice<'_>],
     node: &str,
     share: &dyn Fn() -> String,
 ) -> Vec<AllocationResult> {
     let result = |index: usize| {
-        let picked: Vec<&Picked<'_>> = picked.iter().filter(|picked| picked.claim == index).collect();
+        let picked: Vec<&DeviceChoice<'_>> = picked.iter().filter(|picked| picked.claim == index).collect();
         AllocationResult {
             allocation_timestamp: None,
             devices: Some(DeviceAllocationResult {
@@ -39,7 +39,7 @@ pub(super) fn results(
 }
 
 /// Adds the configuration for the drivers. It may be large, so this is done only for the chosen node.
-pub(super) fn configured(wanted: &Wanted, mut allocation: AllocationResult) -> AllocationResult {
+pub(super) fn configured(wanted: &ClaimToAllocate, mut allocation: AllocationResult) -> AllocationResult {
     if let Some(devices) = &mut allocation.devices {
         let config = config(wanted, devices.results.as_deref().unwrap_or_default());
         devices.config = Some(config).filter(|config| !config.is_empty());
@@ -48,7 +48,7 @@ pub(super) fn configured(wanted: &Wanted, mut allocation: AllocationResult) -> A
 }
 
 fn device(
-    Picked { request, offer, share, .. }: &Picked<'_>,
+    DeviceChoice { request, offer, share, .. }: &DeviceChoice<'_>,
     new_share: &dyn Fn() -> String,
 ) -> DeviceRequestAllocationResult {
     let (spec, device) = (&offer.slice.spec, offer.device());
@@ -69,7 +69,10 @@ fn device(
 }
 
 /// The configuration of classes, once for each, then the claim's own.
-fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<DeviceAllocationConfiguration> {
+fn config(
+    wanted: &ClaimToAllocate,
+    results: &[DeviceRequestAllocationResult],
+) -> Vec<DeviceAllocationConfiguration> {
     let is_used = |request: &&Request| results.iter().any(|result| result.request == request.name);
     let used: Vec<&Request> =
         wanted.requests.iter().filter_map(|alternatives| alternatives.all.iter().find(is_used)).collect();
@@ -93,7 +96,7 @@ fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<Dev
     };
     // Like upstream, repeat an entry for each request that it applies to, but only if the result is within
     // the limit.
-    let repeats = all.len() + own().map(users).sum::<usize>() <= MOST_CONFIG;
+    let repeats = all.len() + own().map(users).sum::<usize>() <= MAX_CONFIG_ENTRIES;
     for config in own() {
         let times = if repeats { users(config) } else { users(config).min(1) };
         all.extend((0..times).map(|_| DeviceAllocationConfiguration {
@@ -106,7 +109,7 @@ fn config(wanted: &Wanted, results: &[DeviceRequestAllocationResult]) -> Vec<Dev
 }
 
 /// The nodes that can use all the devices. `None` means all nodes.
-fn nodes(picked: &[&Picked<'_>], node: &str) -> Option<NodeSelector> {
+fn nodes(picked: &[&DeviceChoice<'_>], node: &str) -> Option<NodeSelector> {
     let selector = |term: NodeSelectorTerm| NodeSelector { node_selector_terms: vec![term] };
     let mut all = NodeSelectorTerm::default();
     for picked in picked {

@@ -7,7 +7,7 @@ use kinds::device_selector::Selector;
 use super::pools::Offer;
 
 /// The number of cached expressions.
-const REMEMBERED: usize = 64;
+const CACHE_SIZE: usize = 64;
 
 /// A cache of recently used expressions.
 #[derive(Default)]
@@ -22,16 +22,16 @@ pub(super) struct Expression {
 }
 
 /// A compile or runtime error of an expression, with upstream's message prefix.
-pub(super) enum Fault {
+pub(super) enum SelectorError {
     Compile(String),
     Run(String),
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for SelectorError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Fault::Compile(why) => write!(f, "CEL compile error: {why}"),
-            Fault::Run(why) => write!(f, "CEL runtime error: {why}"),
+            SelectorError::Compile(why) => write!(f, "CEL compile error: {why}"),
+            SelectorError::Run(why) => write!(f, "CEL runtime error: {why}"),
         }
     }
 }
@@ -44,7 +44,7 @@ impl Expressions {
         }
         let expression = Expression { program: Selector::compile(source), answers: Mutex::default() };
         let expression = Arc::new(expression);
-        if known.len() == REMEMBERED {
+        if known.len() == CACHE_SIZE {
             known.remove(0);
         }
         known.push((source.into(), expression.clone()));
@@ -54,8 +54,8 @@ impl Expressions {
 
 impl Expression {
     /// Whether it selects a device of this inventory.
-    pub fn selects(&self, offer: &Offer, inventory: u64) -> Result<bool, Fault> {
-        let program = self.program.as_ref().map_err(|why| Fault::Compile(why.clone()))?;
+    pub fn selects(&self, offer: &Offer, inventory: u64) -> Result<bool, SelectorError> {
+        let program = self.program.as_ref().map_err(|why| SelectorError::Compile(why.clone()))?;
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         if answers.0 != inventory {
             *answers = (inventory, Vec::new());
@@ -67,7 +67,8 @@ impl Expression {
         if let Some(known) = known {
             return Ok(*known);
         }
-        let selected = program.matches(&offer.slice.spec.driver, offer.device()).map_err(Fault::Run)?;
+        let selected =
+            program.matches(&offer.slice.spec.driver, offer.device()).map_err(SelectorError::Run)?;
         Ok(*known.insert(selected))
     }
 }

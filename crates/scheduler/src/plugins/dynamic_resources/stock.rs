@@ -15,19 +15,19 @@ use crate::node::Node;
 use crate::resources::Resources;
 
 /// An inventory that is rebuilt when ResourceSlices change.
-pub(crate) struct Offered {
+pub(crate) struct InventoryCache {
     slices: Informer<ResourceSlice>,
     /// The number of slice changes so far.
     changes: Arc<AtomicU64>,
     inventory: Mutex<Arc<Inventory>>,
 }
 
-impl Offered {
-    pub(super) fn of(handle: &Handle) -> Arc<Offered> {
-        handle.offered.get_or_init(|| Arc::new(Offered::new(handle))).clone()
+impl InventoryCache {
+    pub(super) fn of(handle: &Handle) -> Arc<InventoryCache> {
+        handle.offered.get_or_init(|| Arc::new(InventoryCache::new(handle))).clone()
     }
 
-    fn new(handle: &Handle) -> Offered {
+    fn new(handle: &Handle) -> InventoryCache {
         let slices = handle.informers.get::<ResourceSlice>();
         // The first inventory is built on demand.
         let changes = Arc::new(AtomicU64::new(1));
@@ -35,7 +35,7 @@ impl Offered {
         slices.add_handler(move |_| {
             counter.fetch_add(1, Ordering::SeqCst);
         });
-        Offered { slices, changes, inventory: Mutex::default() }
+        InventoryCache { slices, changes, inventory: Mutex::default() }
     }
 
     pub(super) fn now(&self) -> Arc<Inventory> {
@@ -53,7 +53,7 @@ pub(crate) struct Stock {
     resources: Vec<Box<str>>,
     given: DeviceClasses,
     classes: Informer<DeviceClass>,
-    offered: Arc<Offered>,
+    offered: Arc<InventoryCache>,
     expressions: Expressions,
     claims: Arc<Claims>,
 }
@@ -69,7 +69,7 @@ impl Stock {
             resources,
             given: handle.device_classes.clone(),
             classes: handle.informers.get(),
-            offered: Offered::of(handle),
+            offered: InventoryCache::of(handle),
             expressions: Expressions::default(),
             claims: Claims::of(handle),
         })

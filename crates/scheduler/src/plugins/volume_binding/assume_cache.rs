@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::{Informer, Key, Kind, key_of};
 
-type Held<K> = Arc<Mutex<BTreeMap<Key, Arc<K>>>>;
+type AssumedObjects<K> = Arc<Mutex<BTreeMap<Key, Arc<K>>>>;
 
 /// An informer's objects, overlaid with the assumed ones.
-pub(super) struct Assumed<K> {
+pub(super) struct AssumeCache<K> {
     informer: Informer<K>,
-    held: Held<K>,
+    held: AssumedObjects<K>,
 }
 
-fn lock<K>(held: &Held<K>) -> MutexGuard<'_, BTreeMap<Key, Arc<K>>> {
+fn lock<K>(held: &AssumedObjects<K>) -> MutexGuard<'_, BTreeMap<Key, Arc<K>>> {
     held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -21,9 +21,9 @@ fn same_version<K: Kind>(one: &K, other: &K) -> bool {
     one.metadata().resource_version == other.metadata().resource_version
 }
 
-impl<K: Kind> Assumed<K> {
-    pub fn new(informer: Informer<K>) -> Assumed<K> {
-        let held = Held::default();
+impl<K: Kind> AssumeCache<K> {
+    pub fn new(informer: Informer<K>) -> AssumeCache<K> {
+        let held = AssumedObjects::default();
         let (store, also) = (informer.store().clone(), held.clone());
         informer.add_handler(move |event| {
             let key = key_of(&**event.object());
@@ -35,7 +35,7 @@ impl<K: Kind> Assumed<K> {
                 held.remove(&key);
             }
         });
-        Assumed { informer, held }
+        AssumeCache { informer, held }
     }
 
     pub fn informer(&self) -> &Informer<K> {

@@ -9,33 +9,33 @@ use client::{Client, Key, Kind, key_of};
 use kinds::volume_binding::{BIND_COMPLETED, SELECTED_NODE, annotation, bind_volume, reachable_from};
 use tokio::sync::watch;
 
-use super::assumed::Assumed;
-use super::wanted::Plan;
+use super::assume_cache::AssumeCache;
+use super::pod_claims::Plan;
 use crate::node::Node;
 
 pub(super) struct Binder {
     pub client: Client,
-    pub claims: Assumed<PersistentVolumeClaim>,
-    pub volumes: Assumed<PersistentVolume>,
-    pub awaited: Arc<Awaited>,
+    pub claims: AssumeCache<PersistentVolumeClaim>,
+    pub volumes: AssumeCache<PersistentVolume>,
+    pub awaited: Arc<Subscriptions>,
 }
 
 /// The claims and volumes that bindings are waiting for. Only claims have a namespace.
-pub(super) type Awaited = Mutex<BTreeMap<Key, watch::Sender<()>>>;
+pub(super) type Subscriptions = Mutex<BTreeMap<Key, watch::Sender<()>>>;
 
-/// A subscription to changes of one object. Its entry in [`Awaited`] is removed with the last subscriber,
+/// A subscription to changes of one object. Its entry in [`Subscriptions`] is removed with the last subscriber,
 /// even on cancellation.
-struct Waiting<'a> {
-    awaited: &'a Awaited,
+struct Subscription<'a> {
+    awaited: &'a Subscriptions,
     key: Key,
     /// `None` only while it is dropped.
     changes: Option<watch::Receiver<()>>,
 }
 
-impl<'a> Waiting<'a> {
-    fn new(awaited: &'a Awaited, key: Key) -> Self {
+impl<'a> Subscription<'a> {
+    fn new(awaited: &'a Subscriptions, key: Key) -> Self {
         let mut all = awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        Waiting { changes: Some(all.entry(key.clone()).or_default().subscribe()), awaited, key }
+        Subscription { changes: Some(all.entry(key.clone()).or_default().subscribe()), awaited, key }
     }
 
     /// Waits for a change since the subscription began or since the last call.
@@ -46,7 +46,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         self.changes = None;
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
@@ -57,7 +57,7 @@ impl Drop for Waiting<'_> {
 }
 
 /// The volumes and claims that are assumed for a pod on its node.
-pub(super) struct Held {
+pub(super) struct Reservation {
     node: Arc<Node>,
     /// The assumed volumes, each with the key of its claim.
     volumes: Vec<(Arc<PersistentVolume>, Key)>,
@@ -66,7 +66,7 @@ pub(super) struct Held {
 }
 
 /// The object that was written for a claim, with its version: the volume, by name, or the claim itself.
-enum Written {
+enum WrittenObject {
     Volume(String, u64),
     Claim(u64),
 }
@@ -75,7 +75,7 @@ fn version<K: Kind>(object: &K) -> u64 {
     object.metadata().resource_version.as_deref().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-pub(super) fn wake(awaited: &Awaited, key: &Key) {
+pub(super) fn wake(awaited: &Subscriptions, key: &Key) {
     if let Some(waiting) = awaited.lock().unwrap_or_else(PoisonError::into_inner).get(key) {
         waiting.send_replace(());
     }
@@ -84,10 +84,10 @@ pub(super) fn wake(awaited: &Awaited, key: &Key) {
 impl Binder {
     pub fn new(
         client: Client,
-        claims: Assumed<PersistentVolumeClaim>,
-        volumes: Assumed<PersistentVolume>,
+        claims: AssumeCache<PersistentVolumeClaim>,
+        volumes: AssumeCache<PersistentVolume>,
     ) -> Binder {
-        let awaited: Arc<Awaited> = Arc::default();
+        let awaited: Arc<Subscriptions> = Arc::default();
         let (of_claims, of_volumes) = (awaited.clone(), awaited.clone());
         claims.informer().add_handler(move |event| wake(&of_claims, &key_of(&**event.object())));
         volumes.informer().add_handler(move |event| {
@@ -105,8 +105,8 @@ impl Binder {
     ///
     /// # Errors
     /// One of them has changed.
-    pub fn hold(&self, plan: Plan, node: Arc<Node>) -> Result<Held, String> {
-        let mut held = Held { node, volumes: Vec::new(), claims: Vec::new() };
+    pub fn hold(&self, plan: Plan, node: Arc<Node>) -> Result<Reservation, String> {
+        let mut held = Reservation { node, volumes: Vec::new(), claims: Vec::new() };
         let all = || -> Result<(), String> {
             for (volume, claim) in plan.bindings {
                 let volume = bind_volume(&volume, &claim).map_or(volume, Arc::new);
@@ -132,22 +132,22 @@ impl Binder {
         }
     }
 
-    pub fn release(&self, held: &Held) {
+    pub fn release(&self, held: &Reservation) {
         held.volumes.iter().for_each(|(volume, _)| self.volumes.restore(volume));
         held.claims.iter().for_each(|claim| self.claims.restore(claim));
     }
 
     /// Writes the assumed objects, and waits until the claims are bound.
-    pub async fn bind(&self, held: &Held, longest: Duration) -> Result<(), String> {
+    pub async fn bind(&self, held: &Reservation, longest: Duration) -> Result<(), String> {
         let mut written = Vec::new();
         for (volume, claim) in &held.volumes {
             let volume = self.client.update(&**volume).await.map_err(|error| error.to_string())?;
             let name = volume.metadata.name.clone().unwrap_or_default();
-            written.push((claim.clone(), Written::Volume(name, version(&volume))));
+            written.push((claim.clone(), WrittenObject::Volume(name, version(&volume))));
         }
         for claim in &held.claims {
             let claim = self.client.update(&**claim).await.map_err(|error| error.to_string())?;
-            written.push((key_of(&claim), Written::Claim(version(&claim))));
+            written.push((key_of(&claim), WrittenObject::Claim(version(&claim))));
         }
         let bound = written.iter().map(|(claim, written)| self.until_bound(claim, written, &held.node));
         let bound = tokio::time::timeout(longest, futures::future::try_join_all(bound)).await;
@@ -155,11 +155,12 @@ impl Binder {
         bound.map(drop).map_err(|error| format!("binding volumes: {error}"))
     }
 
-    async fn until_bound(&self, claim: &Key, written: &Written, node: &Node) -> Result<(), String> {
-        let mut waits = vec![Waiting::new(&self.awaited, claim.clone())];
+    async fn until_bound(&self, claim: &Key, written: &WrittenObject, node: &Node) -> Result<(), String> {
+        let mut waits = vec![Subscription::new(&self.awaited, claim.clone())];
         // Watch the volume too, because one that has lost its `claimRef` no longer identifies the claim.
-        if let Written::Volume(name, _) = written {
-            waits.push(Waiting::new(&self.awaited, Key { namespace: String::new(), name: name.clone() }));
+        if let WrittenObject::Volume(name, _) = written {
+            waits
+                .push(Subscription::new(&self.awaited, Key { namespace: String::new(), name: name.clone() }));
         }
         while !self.is_bound(claim, written, node)? {
             futures::future::select_all(waits.iter_mut().map(|wait| Box::pin(wait.changed()))).await;
@@ -171,7 +172,7 @@ impl Binder {
     ///
     /// # Errors
     /// The binding was undone, and the pod must be rescheduled.
-    fn is_bound(&self, key: &Key, written: &Written, node: &Node) -> Result<bool, String> {
+    fn is_bound(&self, key: &Key, written: &WrittenObject, node: &Node) -> Result<bool, String> {
         let volumes = self.volumes.informer().store();
         let claim = self.claims.informer().store().get_key(key);
         let claim = claim
@@ -188,7 +189,7 @@ impl Binder {
         };
         let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
         match written {
-            Written::Volume(name, written) => {
+            WrittenObject::Volume(name, written) => {
                 let volume = volumes.get("", name);
                 let volume = volume.ok_or_else(|| {
                     format!("failed to check binding: persistentvolumes {name:?} not found")
@@ -202,7 +203,7 @@ impl Binder {
                     return Err(format!("ClaimRef got reset for pv {name:?}"));
                 }
             }
-            Written::Claim(written) => {
+            WrittenObject::Claim(written) => {
                 if version(&*claim) < *written {
                     return Ok(false);
                 }

@@ -1,11 +1,11 @@
 //! VolumeBinding: places a pod where its volumes are reachable, and binds the claims that waited for their
 //! first consumer.
 
-mod assumed;
+mod assume_cache;
 mod binder;
+mod pod_claims;
 #[cfg(test)]
 mod tests;
-mod wanted;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use kinds::volume_binding::{
 use serde::Deserialize;
 use tree::Value;
 
-use self::assumed::Assumed;
-use self::binder::{Binder, Held};
-use self::wanted::{Candidates, Delayed, Provision, Wanted};
+use self::assume_cache::AssumeCache;
+use self::binder::{Binder, Reservation};
+use self::pod_claims::{Candidates, DelayedClaim, PodVolumeClaims, Provision};
 use super::{claims, few_enough};
 use crate::cluster::Cluster;
 use crate::framework::{
@@ -61,11 +61,11 @@ pub struct VolumeBinding {
 
 /// The cycle state with the pod's claims, from PreFilter.
 #[derive(Clone)]
-struct Asked(Arc<Wanted>);
+struct ClaimsState(Arc<PodVolumeClaims>);
 
 /// The cycle state with the bindings that Reserve has assumed.
 #[derive(Clone)]
-struct Kept(Arc<Held>);
+struct ReserveState(Arc<Reservation>);
 
 /// The claim's class, if its binding mode is WaitForFirstConsumer.
 fn delaying(
@@ -98,7 +98,7 @@ impl VolumeBinding {
         volumes.store().add_index(CLASS, |volume| vec![volume_class(volume).to_owned()]);
         let capacities = handle.informers.get::<CSIStorageCapacity>();
         capacities.store().add_index(CLASS, |capacity| vec![capacity.storage_class_name.clone()]);
-        let binder = Binder::new(handle.client.clone(), Assumed::new(claims), Assumed::new(volumes));
+        let binder = Binder::new(handle.client.clone(), AssumeCache::new(claims), AssumeCache::new(volumes));
         Ok(VolumeBinding {
             longest: Duration::from_secs(args.bind_timeout_seconds),
             binder: Arc::new(binder),
@@ -112,7 +112,7 @@ impl VolumeBinding {
     fn claim(
         &self,
         pod: &PodInfo,
-        named: &claims::Named<'_>,
+        named: &claims::PodClaim<'_>,
     ) -> Result<Arc<PersistentVolumeClaim>, Rejection> {
         let name = &*named.name;
         let refuse = |reason: String| Err(Rejection::unresolvable(NAME, reason));
@@ -142,8 +142,8 @@ impl VolumeBinding {
         Ok(claim)
     }
 
-    fn wanted(&self, pod: &PodInfo) -> Result<Wanted, Rejection> {
-        let mut wanted = Wanted::default();
+    fn wanted(&self, pod: &PodInfo) -> Result<PodVolumeClaims, Rejection> {
+        let mut wanted = PodVolumeClaims::default();
         let found: Result<Vec<_>, _> = claims::of_pod(pod).map(|named| self.claim(pod, &named)).collect();
         for claim in found? {
             let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
@@ -170,7 +170,7 @@ impl VolumeBinding {
         Ok(wanted)
     }
 
-    fn delayed(&self, claim: Arc<PersistentVolumeClaim>, class: &StorageClass) -> Delayed {
+    fn delayed(&self, claim: Arc<PersistentVolumeClaim>, class: &StorageClass) -> DelayedClaim {
         let size = requested(&claim);
         let name = class.metadata.name.as_deref().unwrap_or_default();
         let volumes = self.binder.volumes.informer().store().by_index(CLASS, name).into_iter();
@@ -185,7 +185,7 @@ impl VolumeBinding {
             topologies: class.allowed_topologies.clone().unwrap_or_default(),
             room: self.room(&class.provisioner, name, &size),
         });
-        Delayed { claim, candidates, provision }
+        DelayedClaim { claim, candidates, provision }
     }
 
     /// The nodes where a driver has capacity for a volume. `None` if the driver does not report capacity.
@@ -256,7 +256,7 @@ impl Plugin for VolumeBinding {
         if claims::of_pod(pod).next().is_none() {
             return Ok(PreFilter::Skip);
         }
-        state.set(Asked(Arc::new(self.wanted(pod)?)));
+        state.set(ClaimsState(Arc::new(self.wanted(pod)?)));
         Ok(PreFilter::All)
     }
 
@@ -267,7 +267,7 @@ impl Plugin for VolumeBinding {
         node: &NodeInfo,
         _cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        let Some(Asked(wanted)) = state.get::<Asked>() else { return Ok(()) };
+        let Some(ClaimsState(wanted)) = state.get::<ClaimsState>() else { return Ok(()) };
         wanted.on(&node.node, NAME).map(drop)
     }
 
@@ -286,25 +286,26 @@ impl Plugin for VolumeBinding {
     }
 
     fn reserve(&self, state: &mut CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let Some(Asked(wanted)) = state.get::<Asked>().filter(|Asked(wanted)| !wanted.delayed.is_empty())
+        let Some(ClaimsState(wanted)) =
+            state.get::<ClaimsState>().filter(|ClaimsState(wanted)| !wanted.delayed.is_empty())
         else {
             return Ok(());
         };
         let plan = wanted.on(&node.node, NAME)?;
         let held =
             self.binder.hold(plan, node.node.clone()).map_err(|error| Rejection::error(NAME, error))?;
-        state.set(Kept(Arc::new(held)));
+        state.set(ReserveState(Arc::new(held)));
         Ok(())
     }
 
     fn unreserve(&self, state: &mut CycleState, _pod: &PodInfo, _node: &str) -> Option<Undo> {
-        let Kept(held) = state.get::<Kept>()?;
+        let ReserveState(held) = state.get::<ReserveState>()?;
         self.binder.release(held);
         None
     }
 
     fn pre_bind(&self, state: &CycleState, _pod: &Arc<PodInfo>, _node: &str) -> Option<Step> {
-        let Kept(held) = state.get::<Kept>()?.clone();
+        let ReserveState(held) = state.get::<ReserveState>()?.clone();
         let (binder, longest) = (self.binder.clone(), self.longest);
         Some(Box::pin(async move {
             binder.bind(&held, longest).await.map_err(|error| Rejection::error(NAME, error))

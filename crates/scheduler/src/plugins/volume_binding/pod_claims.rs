@@ -14,15 +14,15 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// All claims of a pod.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct PodVolumeClaims {
     /// The volumes of those that are bound; `None` for one that does not exist.
     pub bound: Vec<Option<Arc<PersistentVolume>>>,
     /// The claims that wait for their first consumer, smallest first.
-    pub delayed: Vec<Delayed>,
+    pub delayed: Vec<DelayedClaim>,
 }
 
 /// A claim that is bound once its pod has a node.
-pub(super) struct Delayed {
+pub(super) struct DelayedClaim {
     pub claim: Arc<PersistentVolumeClaim>,
     pub candidates: Candidates,
     /// `None` if its class has no provisioner.
@@ -104,7 +104,7 @@ fn allows(topologies: &[TopologySelectorTerm], node: &Node) -> bool {
         })
 }
 
-impl Wanted {
+impl PodVolumeClaims {
     /// How the claims are served on a node.
     ///
     /// # Errors
@@ -136,13 +136,13 @@ impl Wanted {
 
     fn plan(&self, node: &Node) -> Result<Plan, &'static str> {
         const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
-        const NO_ROOM: &str = "node(s) did not have enough free storage";
+        const NO_CAPACITY: &str = "node(s) did not have enough free storage";
         let mut plan = Plan::default();
         if self.delayed.is_empty() {
             return Ok(plan);
         }
         let selected =
-            |it: &Delayed| annotation(&it.claim.metadata, SELECTED_NODE).map(|name| name == node.name());
+            |it: &DelayedClaim| annotation(&it.claim.metadata, SELECTED_NODE).map(|name| name == node.name());
         if self.delayed.iter().any(|it| selected(it) == Some(false)) {
             return Err(NO_VOLUME);
         }
@@ -164,7 +164,7 @@ impl Wanted {
             }
             let is_full = |room: &Vec<Selector>| !room.iter().any(|nodes| nodes.matches_map(node.labels()));
             if provision.room.as_ref().is_some_and(is_full) {
-                return Err(NO_ROOM);
+                return Err(NO_CAPACITY);
             }
             plan.provisions.push(it.claim.clone());
         }

@@ -7,7 +7,7 @@ use kinds::volume_binding::SELECTED_NODE;
 use tree::json;
 
 use super::*;
-use crate::framework::Enabled;
+use crate::framework::EnabledPlugin;
 use crate::plugins::test::check_hint;
 use crate::trial::{self, Trial};
 
@@ -110,7 +110,7 @@ fn pod(name: &str, claims: &str) -> Value {
 
 /// The trial has nodes `a`, `b` and `c`, each in the zone of its name.
 fn trial(plugin: VolumeBinding) -> Trial {
-    let mut trial = Trial::new(vec![Enabled { plugin: Arc::new(plugin), weight: 0 }]);
+    let mut trial = Trial::new(vec![EnabledPlugin { plugin: Arc::new(plugin), weight: 0 }]);
     for name in ["a", "b", "c"] {
         let labels = json!({"zone": name, "kubernetes.io/hostname": name});
         trial.set_node(&json!({"metadata": {"name": name, "labels": labels}}));
@@ -221,7 +221,7 @@ fn too_many_claims_that_wait() {
 }
 
 /// A pod that is reserved on node `a`.
-struct Reserved {
+struct ReservedPod {
     handle: Handle,
     trial: Trial,
     pod: Arc<PodInfo>,
@@ -230,8 +230,8 @@ struct Reserved {
     binder: Arc<Binder>,
 }
 
-impl Reserved {
-    fn new(claims: &[Value], volumes: &[Value], wanted: &str) -> Reserved {
+impl ReservedPod {
+    fn new(claims: &[Value], volumes: &[Value], wanted: &str) -> ReservedPod {
         let server = Arc::new(Server::default());
         let client = Client::new(server.clone(), "test");
         let handle = Handle { client, ..cluster(claims, volumes) };
@@ -243,7 +243,7 @@ impl Reserved {
         let plugin = trial.profile.plugins().next().unwrap();
         assert_eq!(plugin.pre_filter(&mut state, &pod, &mut trial.cluster), Ok(PreFilter::All));
         assert_eq!(plugin.reserve(&mut state, &pod, trial.cluster.find("a").unwrap()), Ok(()));
-        Reserved { handle, trial, pod, state, server, binder }
+        ReservedPod { handle, trial, pod, state, server, binder }
     }
 
     fn plugin(&self) -> &dyn Plugin {
@@ -263,7 +263,7 @@ impl Reserved {
 #[test]
 fn promises() {
     let claims = [claim("c", &json!({})), claim("d", &json!({}))];
-    let mut first = Reserved::new(&claims, &[volume("v", "5Gi", &on("a"))], "c");
+    let mut first = ReservedPod::new(&claims, &[volume("v", "5Gi", &on("a"))], "c");
     let second = first.trial.pod(pod("q", "d"));
     assert!(first.trial.schedule(&second, 0).is_err());
     let plugin = first.trial.profile.plugins().next().unwrap();
@@ -275,7 +275,7 @@ fn promises() {
 async fn binding() {
     let claims = [claim("c", &json!({})), claim("d", &json!({"spec": {"storageClassName": "made"}}))];
     let begin = || {
-        let reserved = Reserved::new(&claims, &[volume("v", "5Gi", &on("a"))], "c d");
+        let reserved = ReservedPod::new(&claims, &[volume("v", "5Gi", &on("a"))], "c d");
         let step = reserved.plugin().pre_bind(&reserved.state, &reserved.pod, "a").unwrap();
         (reserved, step)
     };

@@ -11,7 +11,7 @@ use client::Kind;
 use tree::{Value, json};
 
 use super::*;
-use crate::framework::Enabled;
+use crate::framework::EnabledPlugin;
 use crate::trial::{self, Trial};
 
 const DRIVER: &str = "gpu.example.com";
@@ -201,7 +201,7 @@ fn cluster(handle: &Handle, slices: &[Value], claims: &[Value]) -> Trial {
     slices.iter().for_each(|slice| put::<ResourceSlice>(handle, slice));
     claims.iter().for_each(|claim| put::<ResourceClaim>(handle, claim));
     let plugin = Arc::new(DynamicResources::new(handle, &Value::Null).unwrap());
-    let mut trial = Trial::new(vec![Enabled { plugin, weight: 2 }]);
+    let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 2 }]);
     for name in ["a", "b"] {
         trial.set_node(&json!({"metadata": {"name": name, "labels": {"zone": name}}}));
     }
@@ -214,7 +214,7 @@ fn find(trial: &mut Trial, pod: &PodInfo, node: &str) -> Result<Vec<AllocationRe
     let (mut state, id) = (CycleState::default(), trial.cluster.find(node).unwrap().id);
     plugin.pre_filter(&mut state, pod, &mut trial.cluster)?;
     plugin.filter(&state, pod, trial.cluster.node(id), &trial.cluster)?;
-    let Some(Asked(claimed)) = state.get::<Asked>() else { return Ok(Vec::new()) };
+    let Some(ClaimsState(claimed)) = state.get::<ClaimsState>() else { return Ok(Vec::new()) };
     let Some(found) = claimed.found(id) else { return Ok(Vec::new()) };
     let mut kept = found.results.iter().flat_map(|result| &result.devices);
     assert!(kept.all(|devices| devices.config.is_none()), "configuration is not kept for each node");

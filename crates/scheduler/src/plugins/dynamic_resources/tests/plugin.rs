@@ -13,7 +13,7 @@ fn refused(slices: &[Value], claims: &[Value], pod: Value) -> (String, String) {
     let Err(Failure::Unfit(diagnosis, state)) = decider.schedule(&pod, cluster, profile, 0) else {
         return Default::default();
     };
-    let unfit = Unfit { state: &state, pod: &pod, cluster, diagnosis: &diagnosis, profile };
+    let unfit = UnschedulablePod { state: &state, pod: &pod, cluster, diagnosis: &diagnosis, profile };
     let done = profile.plugins().next().unwrap().post_filter(&unfit);
     let said = diagnosis.to_string();
     (said.strip_prefix("0/2 nodes are available: ").unwrap_or(&said).to_owned(), done.message)
@@ -139,7 +139,7 @@ fn long_searches() {
     let plugin = trial.profile.plugins().next().unwrap();
     let mut state = CycleState::default();
     plugin.pre_filter(&mut state, &pod, &mut trial.cluster).unwrap();
-    state.get::<Asked>().unwrap().0.has_searched(Args::default().filter_timeout);
+    state.get::<ClaimsState>().unwrap().0.has_searched(Args::default().filter_timeout);
     let refused = plugin.filter(&state, &pod, trial.cluster.find("b").unwrap(), &trial.cluster).unwrap_err();
     assert_eq!(
         (refused.code, &*refused.message()),
@@ -157,7 +157,7 @@ fn no_selector_is_asked_when_the_time_is_over() {
     let plugin = trial.profile.plugins().next().unwrap();
     let mut state = CycleState::default();
     plugin.pre_filter(&mut state, &pod, &mut trial.cluster).unwrap();
-    state.get::<Asked>().unwrap().0.has_searched(Args::default().filter_timeout);
+    state.get::<ClaimsState>().unwrap().0.has_searched(Args::default().filter_timeout);
     let refused = plugin.filter(&state, &pod, trial.cluster.find("b").unwrap(), &trial.cluster).unwrap_err();
     assert_eq!(&*refused.message(), "node b: timed out trying to allocate devices");
 }
@@ -289,8 +289,8 @@ fn devices_count_where_nodes_are_ranked_by_an_extended_resource() {
     let balanced =
         NodeResourcesBalancedAllocation::new(&handle, &json!({"resources": [{"name": "cpu"}, gpu]})).unwrap();
     let mut trial = Trial::new(vec![
-        Enabled { plugin: Arc::new(fit), weight: 1 },
-        Enabled { plugin: Arc::new(balanced), weight: 1 },
+        EnabledPlugin { plugin: Arc::new(fit), weight: 1 },
+        EnabledPlugin { plugin: Arc::new(balanced), weight: 1 },
     ]);
     for name in ["a", "b"] {
         trial.set_node(
