@@ -1,4 +1,4 @@
-//! Compiles the interface file without protoc.
+//! Compiles the `.proto` files without protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");

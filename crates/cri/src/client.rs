@@ -1,4 +1,4 @@
-//! Thin typed calls with a deadline each.
+//! The CRI client: thin, typed gRPC calls, each with a timeout.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,30 +18,31 @@ use crate::v1::runtime_service_client::RuntimeServiceClient;
 
 /// The default of upstream's `--runtime-request-timeout`.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Upstream's limit for one message.
+/// Upstream's size limit for one gRPC message.
 const MAX_MESSAGE: usize = 16 << 20;
 /// The namespace in which containerd keeps the CRI's images and containers.
 pub(crate) const CONTAINERD_NAMESPACE: &str = "k8s.io";
 
-/// Why a call did not succeed.
+/// An error of a CRI call.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The endpoint is not one that can be spoken to.
+    /// The endpoint is not a valid Unix socket address.
     #[error(
-        "container runtime endpoint {endpoint:?}: {reason}; it has the form unix:///run/containerd/containerd.sock"
+        "invalid container runtime endpoint {endpoint:?}: {reason}; use the form \
+         unix:///run/containerd/containerd.sock"
     )]
     Endpoint { endpoint: String, reason: &'static str },
-    /// Nothing is at the endpoint.
+    /// No runtime is reachable at the endpoint.
     #[error("no container runtime at {}: {reason}", path.display())]
     Missing { path: PathBuf, reason: &'static str },
-    /// The runtime answered with an error. `message` is the runtime's own text.
+    /// The runtime returned an error. `message` is the runtime's own text.
     #[error("{call}: {message}")]
     Call { call: &'static str, code: Code, message: String },
-    /// The runtime gave no answer in time.
-    #[error("{call}: no answer from the container runtime within {seconds} s")]
+    /// The call timed out.
+    #[error("{call}: no response from the container runtime within {seconds} s")]
     Timeout { call: &'static str, seconds: u64 },
-    /// The answer lacked a part that the interface demands.
-    #[error("{call}: the answer lacks {what}")]
+    /// The response lacks a field that the CRI requires.
+    #[error("{call}: the response lacks {what}")]
     Incomplete { call: &'static str, what: &'static str },
 }
 
@@ -62,19 +63,19 @@ impl Error {
         self.code() == Code::NotFound
     }
 
-    /// Whether the runtime does not offer this call.
+    /// Whether the runtime does not implement this call.
     pub fn is_unimplemented(&self) -> bool {
         self.code() == Code::Unimplemented
     }
 
-    /// Whether the runtime was not there at all.
+    /// Whether the runtime was unreachable.
     pub fn is_unavailable(&self) -> bool {
         self.code() == Code::Unavailable
     }
 }
 
-/// A cheap handle on one runtime: runtime and image service over one connection, which is made at the first
-/// call and again after it broke.
+/// A client for the runtime service and the image service of one runtime. It is cheap to clone. Both services
+/// share one connection, which is opened at the first call and reopened after a failure.
 #[derive(Debug, Clone)]
 pub struct Client {
     path: PathBuf,
@@ -85,14 +86,14 @@ pub struct Client {
     content: ContentClient<Channel>,
 }
 
-/// A layer or manifest that containerd is downloading, in bytes.
+/// The progress of a layer or manifest that containerd is downloading, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Download {
     pub done: u64,
     pub total: u64,
 }
 
-/// A stream of container events, as `GetContainerEvents` gives it.
+/// The stream of container events from `GetContainerEvents`.
 pub struct Events(tonic::Streaming<v1::ContainerEventResponse>);
 
 impl Events {
@@ -106,12 +107,12 @@ impl Events {
     }
 }
 
-/// Ends of containers, as containerd tells them by itself.
+/// A stream of container exits from containerd's own event service.
 pub struct Exits(tonic::Streaming<events_v1::Envelope>);
 
 impl Exits {
-    /// Waits until a container has ended; false when containerd closed the stream. Ends of commands that were
-    /// executed in a container do not count.
+    /// Waits until a container exits. Returns false when containerd closed the stream. Exits of exec
+    /// processes are ignored.
     pub async fn next(&mut self) -> Result<bool, Error> {
         let fail = |s: tonic::Status| Error::Call {
             call: "Subscribe",
@@ -130,8 +131,8 @@ impl Exits {
 }
 
 impl Client {
-    /// A handle on the runtime at `endpoint` (`unix:///path` or a bare absolute path), without speaking to it.
-    /// Must be called within a tokio runtime.
+    /// Creates a client for `endpoint` (`unix:///path` or a bare absolute path) without connecting. Must be
+    /// called within a tokio runtime.
     pub fn lazy(endpoint: &str) -> Result<Client, Error> {
         let bad = |reason| Error::Endpoint { endpoint: endpoint.to_owned(), reason };
         let path = match endpoint.split_once("://") {
@@ -140,7 +141,7 @@ impl Client {
             None => endpoint,
         };
         if path.is_empty() {
-            return Err(bad("it names no socket"));
+            return Err(bad("the socket path is empty"));
         }
         if !path.starts_with('/') {
             return Err(bad("the path of the socket is not absolute"));
@@ -168,14 +169,15 @@ impl Client {
         })
     }
 
-    /// A handle on the runtime at `endpoint`, after it has answered a version request.
+    /// Creates a client for `endpoint`, and checks the connection with a version request.
     pub async fn connect(endpoint: &str) -> Result<Client, Error> {
         let client = Client::lazy(endpoint)?;
         client.version().await?;
         Ok(client)
     }
 
-    /// The same, with so much time for a usual call. A sandbox, which includes the network plugins, gets twice that, as upstream.
+    /// Sets the timeout of ordinary calls. Creating a sandbox, which includes the CNI plugins, gets twice as
+    /// long, as upstream.
     pub fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
     }
@@ -198,7 +200,8 @@ impl Client {
         }
     }
 
-    /// A transport error says little; looking at the socket says what is wrong.
+    /// Converts a gRPC status to an error. Transport errors are vague, so this inspects the socket to find
+    /// the cause.
     async fn explain(&self, call: &'static str, status: tonic::Status) -> Error {
         if matches!(status.code(), Code::Unavailable | Code::Unknown) {
             let missing = |reason| Error::Missing { path: self.path.clone(), reason };
@@ -208,7 +211,7 @@ impl Client {
             if let Err(error) = UnixStream::connect(&self.path).await {
                 match error.kind() {
                     std::io::ErrorKind::ConnectionRefused => {
-                        return missing("the socket exists, but no process answers on it");
+                        return missing("the socket exists, but no process is listening on it");
                     }
                     std::io::ErrorKind::PermissionDenied => {
                         return missing("no permission to use the socket");
@@ -240,13 +243,14 @@ impl Client {
         self.call("Status", self.timeout, self.runtime().status(request)).await
     }
 
-    /// What else the runtime tells of itself; containerd has its configuration as JSON under `config`.
+    /// The verbose info of the runtime's status. containerd returns its configuration as JSON under `config`.
     pub async fn info(&self) -> Result<BTreeMap<String, String>, Error> {
         let request = v1::StatusRequest { verbose: true };
         Ok(self.call("Status", self.timeout, self.runtime().status(request)).await?.info)
     }
 
-    /// Whether one condition of the runtime's status holds, with its message when it does not.
+    /// Checks one condition of the runtime's status. The inner error is the condition's message if it is
+    /// false.
     pub async fn condition(&self, name: &str) -> Result<Result<(), String>, Error> {
         let status = self.status().await?.status.unwrap_or_default();
         Ok(match status.conditions.iter().find(|c| c.r#type == name) {
@@ -256,13 +260,13 @@ impl Client {
         })
     }
 
-    /// The cgroup driver that the runtime wants; older runtimes do not offer the call.
+    /// The runtime's cgroup driver. Older runtimes do not implement the call.
     pub async fn runtime_config(&self) -> Result<v1::RuntimeConfigResponse, Error> {
         self.call("RuntimeConfig", self.timeout, self.runtime().runtime_config(v1::RuntimeConfigRequest {}))
             .await
     }
 
-    /// Tells the runtime the node's pod address range.
+    /// Sends the node's pod CIDR to the runtime.
     pub async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Error> {
         let network_config = Some(v1::NetworkConfig { pod_cidr: pod_cidr.to_owned() });
         let request =
@@ -271,7 +275,7 @@ impl Client {
         Ok(())
     }
 
-    /// Creates and starts a sandbox; the answer is its id.
+    /// Creates and starts a sandbox, and returns its ID.
     pub async fn run_pod_sandbox(
         &self,
         config: v1::PodSandboxConfig,
@@ -285,21 +289,21 @@ impl Client {
         Ok(answer.pod_sandbox_id)
     }
 
-    /// Stops a sandbox with everything in it; a second call is harmless.
+    /// Stops a sandbox and its containers. Idempotent.
     pub async fn stop_pod_sandbox(&self, id: &str) -> Result<(), Error> {
         let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         self.call("StopPodSandbox", self.timeout, self.runtime().stop_pod_sandbox(request)).await?;
         Ok(())
     }
 
-    /// Removes a sandbox and its containers; a second call is harmless.
+    /// Removes a sandbox and its containers. Idempotent.
     pub async fn remove_pod_sandbox(&self, id: &str) -> Result<(), Error> {
         let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         self.call("RemovePodSandbox", self.timeout, self.runtime().remove_pod_sandbox(request)).await?;
         Ok(())
     }
 
-    /// One sandbox with its addresses.
+    /// The status of a sandbox, including its IPs.
     pub async fn pod_sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus, Error> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
         let call = "PodSandboxStatus";
@@ -318,7 +322,7 @@ impl Client {
         Ok(answer.items)
     }
 
-    /// Creates a container in a sandbox; the answer is its id.
+    /// Creates a container in a sandbox, and returns its ID.
     pub async fn create_container(
         &self,
         pod_sandbox_id: &str,
@@ -351,7 +355,7 @@ impl Client {
         Ok(())
     }
 
-    /// Removes a container, by force if it runs; a second call is harmless.
+    /// Removes a container, by force if it is running. Idempotent.
     pub async fn remove_container(&self, id: &str) -> Result<(), Error> {
         let request = v1::RemoveContainerRequest { container_id: id.to_owned() };
         self.call("RemoveContainer", self.timeout, self.runtime().remove_container(request)).await?;
@@ -369,7 +373,7 @@ impl Client {
         Ok(answer.containers)
     }
 
-    /// One container with times, exit code and mounts.
+    /// The status of a container, including timestamps, exit code and mounts.
     pub async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus, Error> {
         let request = v1::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let call = "ContainerStatus";
@@ -397,14 +401,14 @@ impl Client {
         Ok(())
     }
 
-    /// Makes the runtime open a container's log file anew, after it was renamed.
+    /// Makes the runtime reopen a container's log file after a rotation.
     pub async fn reopen_container_log(&self, id: &str) -> Result<(), Error> {
         let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
         self.call("ReopenContainerLog", self.timeout, self.runtime().reopen_container_log(request)).await?;
         Ok(())
     }
 
-    /// Runs a command to its end. The runtime kills it after `timeout` (zero: never) and then answers with
+    /// Runs a command to completion. After `timeout` (zero means none) the runtime kills it and returns
     /// [`Code::DeadlineExceeded`].
     pub async fn exec_sync(
         &self,
@@ -423,22 +427,22 @@ impl Client {
         self.call("ExecSync", deadline, self.runtime().exec_sync(request)).await
     }
 
-    /// Prepares an exec session; the answer is the address to stream to.
+    /// Prepares an exec session, and returns its streaming URL.
     pub async fn exec(&self, request: v1::ExecRequest) -> Result<String, Error> {
         Ok(self.call("Exec", self.timeout, self.runtime().exec(request)).await?.url)
     }
 
-    /// Prepares an attach session; the answer is the address to stream to.
+    /// Prepares an attach session, and returns its streaming URL.
     pub async fn attach(&self, request: v1::AttachRequest) -> Result<String, Error> {
         Ok(self.call("Attach", self.timeout, self.runtime().attach(request)).await?.url)
     }
 
-    /// Prepares a port forwarding session; the answer is the address to stream to.
+    /// Prepares a port-forward session, and returns its streaming URL.
     pub async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String, Error> {
         Ok(self.call("PortForward", self.timeout, self.runtime().port_forward(request)).await?.url)
     }
 
-    /// Usage of all containers.
+    /// Resource usage of all containers.
     pub async fn list_container_stats(&self) -> Result<Vec<v1::ContainerStats>, Error> {
         let request = v1::ListContainerStatsRequest { filter: None };
         Ok(self
@@ -447,7 +451,7 @@ impl Client {
             .stats)
     }
 
-    /// Usage of the containers that bear these labels.
+    /// Resource usage of the containers that have these labels.
     pub async fn container_stats_by_labels(
         &self,
         label_selector: std::collections::BTreeMap<String, String>,
@@ -469,8 +473,8 @@ impl Client {
         Ok(Events(stream))
     }
 
-    /// The ends of containers; an error with runtimes other than containerd. That one answers only with the first end, so
-    /// there is no deadline.
+    /// Subscribes to container exits. Fails with runtimes other than containerd. The call has no timeout,
+    /// because containerd responds only at the first exit.
     pub async fn exits(&self) -> Result<Exits, Error> {
         let filters = vec!["topic==\"/tasks/exit\",namespace==\"k8s.io\"".to_owned()];
         let mut events = self.events.clone();
@@ -480,19 +484,19 @@ impl Client {
         }
     }
 
-    /// The images that the runtime holds.
+    /// Lists the runtime's images.
     pub async fn list_images(&self) -> Result<Vec<v1::Image>, Error> {
         let request = v1::ListImagesRequest { filter: None };
         Ok(self.call("ListImages", self.timeout, self.image().list_images(request)).await?.images)
     }
 
-    /// One image, by name or id; `None` when the runtime does not hold it.
+    /// Looks up an image by name or ID. Returns `None` if the runtime does not have it.
     pub async fn image_status(&self, image: &str) -> Result<Option<v1::Image>, Error> {
         let request = v1::ImageStatusRequest { image: Some(spec(image)), verbose: false };
         Ok(self.call("ImageStatus", self.timeout, self.image().image_status(request)).await?.image)
     }
 
-    /// Pulls an image and answers with its reference. There is no deadline: drop the future to give up.
+    /// Pulls an image and returns its reference. There is no timeout: drop the future to cancel.
     pub async fn pull_image(
         &self,
         image: &str,
@@ -519,7 +523,7 @@ impl Client {
         Ok(response.statuses.into_iter().map(download).collect())
     }
 
-    /// Removes an image; a second call is harmless.
+    /// Removes an image. Idempotent.
     pub async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let request = v1::RemoveImageRequest { image: Some(spec(image)) };
         self.call("RemoveImage", self.timeout, self.image().remove_image(request)).await?;
@@ -531,13 +535,14 @@ impl Client {
         self.call("ImageFsInfo", self.timeout, self.image().image_fs_info(v1::ImageFsInfoRequest {})).await
     }
 
-    /// Begins to write new images to the disk. containerd's books say at once that a layer is unpacked, and the kernel keeps its
-    /// files for half a minute: after a power cut they would be empty for good.
+    /// Starts flushing new images to disk. containerd records a layer as unpacked at once, while the kernel
+    /// keeps its files in the page cache for half a minute. After a power loss they would stay empty
+    /// permanently.
     pub async fn sync_images(&self) {
         let info = self
             .image_fs_info()
             .await
-            .inspect_err(|error| tracing::warn!("writing images to the disk: {error}"));
+            .inspect_err(|error| tracing::warn!("flushing images to disk: {error}"));
         for place in info.into_iter().flat_map(|info| info.image_filesystems).filter_map(|usage| usage.fs_id)
         {
             linux::disk::begin_sync(place.mountpoint.into()).await;
@@ -561,7 +566,7 @@ mod tests {
     async fn endpoints_are_checked() {
         for (endpoint, expect) in [
             ("tcp://127.0.0.1:1", "only unix sockets are supported"),
-            ("unix://", "it names no socket"),
+            ("unix://", "the socket path is empty"),
             ("unix://run/c.sock", "the path of the socket is not absolute"),
         ] {
             let error = Client::lazy(endpoint).expect_err(endpoint).to_string();
@@ -577,7 +582,7 @@ mod tests {
         let _silent = tokio::net::UnixListener::bind(&path).expect("bind");
         let client =
             Client::lazy(&path.to_string_lossy()).expect("a path").with_timeout(Duration::from_millis(10));
-        let error = client.runtime_config().await.expect_err("no answer");
+        let error = client.runtime_config().await.expect_err("no response");
         assert!(matches!(error, Error::Timeout { seconds: 0, .. }), "{error:?}");
     }
 
@@ -591,6 +596,6 @@ mod tests {
         assert_eq!(error.to_string(), text);
         drop(tokio::net::UnixListener::bind(&path).expect("bind"));
         let error = Client::connect(&format!("unix://{}", path.display())).await.expect_err("no process");
-        assert!(error.to_string().ends_with("no process answers on it"), "{error}");
+        assert!(error.to_string().ends_with("no process is listening on it"), "{error}");
     }
 }

@@ -1,10 +1,10 @@
-//! The container runtime: a client for the container runtime interface (CRI) v1, and a containerd of our own.
+//! A client for the Container Runtime Interface (CRI) v1, and a supervisor for a managed containerd.
 //!
-//! Start reading at [`Client`], the typed calls. [`containerd`] generates the configuration of a containerd and
+//! Start reading at [`Client`], the typed calls. [`containerd`] generates containerd's configuration and
 //! supervises its process.
 //!
-//! It knows no Kubernetes object: pods, probes and volumes are the kubelet's. It makes no images (crate `oci`
-//! does) and does not run containers by itself.
+//! This crate knows no Kubernetes objects: pods, probes and volumes belong to the kubelet. It does not build
+//! images (the `oci` crate does), and does not run containers itself.
 
 pub mod containerd;
 
@@ -13,7 +13,7 @@ mod client;
 pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits};
 pub use tonic::Code;
 
-/// The messages of the interface, generated from `proto/api.proto`.
+/// The CRI messages, generated from `proto/api.proto`.
 #[allow(missing_docs, clippy::all, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("runtime.v1");

@@ -1,4 +1,5 @@
-//! The client and the supervisor against a real containerd, with everything in a temporary directory.
+//! Tests of the client and the supervisor against a real containerd, with everything in a temporary
+//! directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use cri::containerd::{Config, Containerd, Images};
 use cri::v1;
 use tokio_util::sync::CancellationToken;
 
-/// Whether the real thing can run here. Under `CI` it must.
+/// Whether a real containerd can run here. Under `CI` it is required.
 fn possible() -> bool {
     let missing = if !nix::unistd::geteuid().is_root() {
         "not root"
@@ -69,7 +70,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let pid_file = dir.path().join("containerd.pid");
     let pid = || std::fs::read_to_string(&pid_file).expect("pid file").parse::<i32>().expect("pid");
 
-    // The first life: images, a sandbox, a container.
+    // The first run: images, a sandbox, a container.
     nix::sys::stat::umask(nix::sys::stat::Mode::S_IRWXO);
     let (containerd, shutdown) = started(&config).await;
     let handle = containerd.handle();
@@ -110,7 +111,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let out = client.exec_sync(&id, &echo, Duration::from_secs(5)).await.expect("exec");
     assert_eq!((out.stdout.as_slice(), out.exit_code), (b"hello\n".as_slice(), 0));
 
-    // containerd dies: it is started again, and the container has not noticed.
+    // containerd is killed. It is restarted, and the container keeps running.
     let before = pid();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(before), nix::sys::signal::Signal::SIGKILL)
         .expect("kill");
@@ -120,7 +121,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     handle.ready().await.expect("ready again");
     assert_eq!(client.container_status(&id).await.expect("status").started_at, begun);
 
-    // Its supervisor vanishes without a word: the next one takes the process over.
+    // The supervisor is aborted. The next one adopts the process.
     let before = pid();
     running.abort();
     let _ = running.await;
@@ -129,7 +130,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let running = tokio::spawn(containerd.run(shutdown.clone()));
     handle.ready().await.expect("taken over");
     assert_eq!(pid(), before);
-    // Also if its number was never written down.
+    // Adoption also works without a PID file.
     running.abort();
     let _ = running.await;
     std::fs::remove_file(&pid_file).expect("remove");
@@ -138,7 +139,7 @@ async fn containers_outlive_containerd_and_its_supervisor() {
     let running = tokio::spawn(containerd.run(shutdown.clone()));
     handle.ready().await.expect("found");
     assert_eq!(pid(), before);
-    // … and sees it end.
+    // The supervisor notices when the adopted process exits.
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(before), nix::sys::signal::Signal::SIGKILL)
         .expect("kill");
     while pid() == before || handle.client().version().await.is_err() {

@@ -1,7 +1,9 @@
-//! What the pods of this node have been granted together, and who waits for more.
+//! Tracks the resources allocated to the node's pods, and the pods that wait for a resize. Upstream's
+//! counterpart is the allocation manager.
 //!
-//! A pod has a seat from when the kubelet hears of it until the scheduler may take it for gone, and no longer: else the
-//! next one would be rejected. Only [`Allocations::arrive`] makes seats, so a worker that is behind brings none back.
+//! A pod has an entry from when the kubelet first sees it until the scheduler may consider it gone, and no
+//! longer. Otherwise the next pod would be rejected. Only [`Allocations::arrive`] creates entries, so a
+//! worker that lags cannot bring one back.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,17 +16,17 @@ use crate::eviction::Pressure;
 use crate::pod::admission::{self, Decision, Holding, Node, Standing};
 use crate::pod::spec;
 
-/// Thousandths of processors and bytes of memory that a pod requests.
+/// A pod's requests: CPU in millicores, and memory in bytes.
 pub type Requests = [i64; 2];
 
 const NAMES: [&str; 2] = ["cpu", "memory"];
 
-/// When a pod was made, and which arrival it was.
+/// A pod's place in the admission order: its creation time, then its arrival number.
 type Turn = (Option<Timestamp>, u64);
 
 struct Seat {
     holds: Holding,
-    /// `None` once the pod is taken.
+    /// `None` once the pod is admitted.
     turn: Option<Turn>,
 }
 
@@ -36,13 +38,14 @@ struct Table {
 }
 
 impl Table {
-    /// What the pods beside `uid` hold, of those whose turn is as `wanted`.
+    /// The allocations of the pods other than `uid` whose place in the admission order matches `wanted`.
     fn others(&self, uid: &str, wanted: impl Fn(Option<Turn>) -> bool) -> Vec<&Holding> {
         let others = self.seats.iter().filter(|(u, seat)| u.as_str() != uid && wanted(seat.turn));
         others.map(|(_, seat)| &seat.holds).collect()
     }
 
-    /// Gives a pod what it wants if it is taken. One that is rejected still has its seat.
+    /// Decides on a pod's admission, and allocates its requests if it is admitted. A rejected pod keeps its
+    /// entry.
     fn judge(&mut self, pod: &Arc<Pod>, wants: Holding, node: &Node, pressure: Pressure) -> Decision {
         let uid = spec::uid(pod);
         let own = self.seats.get(uid).and_then(|seat| seat.turn);
@@ -79,7 +82,8 @@ impl Allocations {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a pod before its worker runs, so that the order in which workers do decides nothing.
+    /// Registers a pod before its worker runs, so that admission does not depend on the order in which
+    /// workers run.
     pub fn arrive(&self, pod: &Arc<Pod>) {
         let standing = admission::standing(pod, false);
         if standing == Standing::Apart {
@@ -92,7 +96,7 @@ impl Allocations {
         table.seats.entry(spec::uid(pod).to_owned()).or_insert(Seat { holds, turn });
     }
 
-    /// Judges a new pod, and gives it what it wants if it is taken.
+    /// Decides on a new pod's admission, and allocates its requests if it is admitted.
     pub fn admit(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Decision {
         let wants = Holding::of(pod);
         let mut table = self.table();
@@ -103,8 +107,8 @@ impl Allocations {
         decision
     }
 
-    /// The same by a Node that may be behind, and so rejects nobody. `None`: the pod keeps its turn until the Node has been
-    /// read anew.
+    /// Like [`Allocations::admit`], but with a cached Node that may be stale, so it never rejects. On `None`
+    /// the pod keeps its place until the Node has been read again.
     pub fn admit_by_cached(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Option<Decision> {
         let wants = Holding::of(pod);
         match self.table().judge(pod, wants, node, pressure) {
@@ -113,14 +117,14 @@ impl Allocations {
         }
     }
 
-    /// A pod that an earlier kubelet has taken has what it wants, whether there is room or not.
+    /// Allocates the requests of a pod that an earlier kubelet admitted, whether they fit or not.
     pub fn keep(&self, pod: &Arc<Pod>) {
         let holds = Holding::of(pod);
         self.table().take(spec::uid(pod), holds);
     }
 
-    /// Grants a pod `requests` instead of what it has. When others have too much of the node's `capacity`, nothing
-    /// changes, upstream's text says what is short, and `wake` is told once there is more.
+    /// Changes a pod's allocation to `requests`. If that does not fit into `capacity` beside the other pods,
+    /// nothing changes, the error is upstream's message, and `wake` is notified when resources are freed.
     pub fn change(
         &self,
         uid: &str,
@@ -129,7 +133,7 @@ impl Allocations {
         wake: &Arc<Notify>,
     ) -> Result<(), String> {
         let mut table = self.table();
-        // Also pods that are yet to be judged: a resize can wait, and a pod that is rejected is lost.
+        // Pods that await admission count too: a resize can wait, but a rejection is final.
         let others = table.others(uid, |_| true);
         let fits = (0..NAMES.len())
             .try_for_each(|at| admission::room(NAMES[at], requests[at], capacity[at], &others));
@@ -150,7 +154,7 @@ impl Allocations {
         Ok(())
     }
 
-    /// A pod is over, and what it had is free.
+    /// Frees the allocation of a pod that has terminated or is gone.
     pub fn release(&self, uid: &str) {
         self.table().free(uid);
     }
@@ -164,7 +168,7 @@ mod tests {
 
     const CALM: Pressure = Pressure { memory: false, disk: false, pids: false };
 
-    /// Made in the year `made`; with a phase it has been taken before.
+    /// A pod created in the year `made`. With a phase, it counts as already admitted.
     fn pod(uid: &str, made: i32, milli_cpu: i64, phase: Option<&str>) -> Arc<Pod> {
         let requests = json!({"cpu": format!("{milli_cpu}m"), "memory": "10"});
         let made = format!("{made}-01-01T00:00:00Z");

@@ -1,5 +1,5 @@
-//! What a kubelet is told. Names and defaults are upstream's (`KubeletConfiguration` and flags); parsing has no
-//! effects.
+//! The kubelet's configuration. Names and defaults follow upstream's `KubeletConfiguration` and flags.
+//! Parsing has no side effects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,74 +17,74 @@ pub use crate::images::gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 pub use crate::shutdown::settings::{GracefulShutdown, PriorityGroup};
 
-/// Everything about one kubelet.
+/// The configuration of one kubelet.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The name of its Node object (`--hostname-override`, else the host's name in lower case).
+    /// The name of the Node object (`--hostname-override`, or else the hostname in lower case).
     pub node_name: String,
-    /// The address of type Hostname.
+    /// The node address of type `Hostname`.
     pub hostname: String,
-    /// Pods' directories (`--root-dir`).
+    /// The parent of the pod directories (`--root-dir`).
     pub root_dir: PathBuf,
-    /// Pods' logs (`podLogsDir`).
+    /// The directory of pod logs (`podLogsDir`).
     pub pod_logs_dir: PathBuf,
-    /// Links to containers' logs under their legacy names; `None` for none.
+    /// The directory of the legacy symlinks to container logs; `None` disables them.
     pub container_logs_dir: Option<PathBuf>,
     pub log_rotation: LogRotation,
-    /// What `/logs/` serves; `None` for nothing (`enableSystemLogHandler`).
+    /// The directory that `/logs/` serves; `None` disables the endpoint (`enableSystemLogHandler`).
     pub system_log_dir: Option<PathBuf>,
     /// `unix:///…` (`containerRuntimeEndpoint`).
     pub container_runtime_endpoint: String,
-    /// How long a call to the runtime may take, but for pulls and streams.
+    /// The timeout of runtime calls, except for pulls and streams.
     pub runtime_request_timeout: Duration,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
     /// The resolv.conf that pods inherit from; empty for none.
     pub resolver_config: String,
-    /// Where the HTTPS server listens; port 0 picks one.
+    /// The address of the HTTPS server. With port 0 the kernel picks a port.
     pub address: IpAddr,
     pub port: u16,
-    /// Plain and without authentication; 0 for none, which is the only value served.
+    /// The port for plain HTTP without authentication. Only 0, which disables it, is supported.
     pub read_only_port: u16,
-    /// `None` for no health endpoint.
+    /// The address of the `/healthz` endpoint; `None` disables it.
     pub healthz: Option<std::net::SocketAddr>,
-    /// The server's certificate and key; both are read again when they change.
+    /// The serving certificate and key. Both are reloaded when they change.
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
     /// `tlsMinVersion` and `tlsCipherSuites`.
     pub tls_agreement: Agreement,
-    /// Who signs clients' certificates; `None` accepts none.
+    /// The CA for client certificates. With `None`, no client certificate is accepted.
     pub client_ca_file: Option<PathBuf>,
-    /// Whether requests without credentials are asked about as `system:anonymous`.
+    /// Whether requests without credentials are authenticated as `system:anonymous`.
     pub anonymous_auth: bool,
-    /// `Webhook` asks the API server, `AlwaysAllow` nobody.
+    /// `Webhook` sends a SubjectAccessReview to the API server; `AlwaysAllow` skips authorization.
     pub authorization: Authorization,
     pub max_pods: u32,
-    /// The group below which all of this kubelet's pods live (`cgroupRoot`).
+    /// The parent cgroup of all of this kubelet's pods (`cgroupRoot`).
     pub cgroup_root: String,
-    /// Counts only if the container runtime does not name its own (`cgroupDriver`).
+    /// Used only if the container runtime does not report its own driver (`cgroupDriver`).
     pub cgroup_driver: CgroupDriver,
     pub swap_behavior: SwapBehavior,
     pub shutdown: GracefulShutdown,
-    /// Whether pods get groups of their own (`cgroupsPerQOS`).
+    /// Whether the kubelet creates QoS and pod cgroups (`cgroupsPerQOS`).
     pub cgroups_per_qos: bool,
     pub cpu_cfs_quota: bool,
-    /// Whether a container's other processes live on when the kernel kills one for want of memory. With cgroup v1 they do anyway.
+    /// Whether a container's other processes survive when one is OOM-killed. With cgroup v1 they always do.
     pub single_process_oom_kill: bool,
-    /// Manifests of static pods; `None` for none.
+    /// The file or directory of static pod manifests; `None` disables static pods.
     pub static_pod_path: Option<PathBuf>,
-    /// The node's addresses, the primary one first; empty to find one.
+    /// The node IPs, the primary one first. If empty, one is detected.
     pub node_ips: Vec<IpAddr>,
-    /// Whether to make the Node object.
+    /// Whether the kubelet creates its Node object.
     pub register_node: bool,
     pub node_labels: BTreeMap<String, String>,
     pub register_with_taints: Vec<Taint>,
     pub provider_id: String,
     pub eviction: Eviction,
-    /// Held back from Allocatable, by resource: quantities as text.
+    /// The quantities subtracted from Allocatable, by resource name.
     pub reserved: BTreeMap<String, String>,
     pub seccomp_default: bool,
-    /// What pods may set beside the safe sysctls: names, or their beginnings with a `*`.
+    /// The sysctls that pods may set in addition to the safe ones: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub serialize_image_pulls: bool,
     pub image_gc: ImageGc,
@@ -95,9 +95,9 @@ pub struct Config {
     pub sync_frequency: Duration,
     pub file_check_frequency: Duration,
     pub node_status_max_images: usize,
-    /// How long a deleted container's newest dead predecessors are kept for `logs --previous`: how many.
+    /// How many dead instances of each container are kept, for `kubectl logs --previous`.
     pub max_dead_containers_per_container: usize,
-    /// Whether this kubelet speaks of itself under this version.
+    /// The version that the kubelet reports in the node status.
     pub version: String,
 }
 
@@ -108,7 +108,7 @@ pub enum Authorization {
 }
 
 impl Config {
-    /// Upstream's defaults for a node of this name, with everything below `root_dir` where upstream has it.
+    /// Upstream's defaults, including its directory layout, for a node with this name.
     pub fn new(node_name: &str) -> Config {
         Config {
             node_name: node_name.to_owned(),

@@ -1,4 +1,4 @@
-//! What all parts of one kubelet share.
+//! The state that all parts of one kubelet share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,18 +23,18 @@ use crate::runtime::Runtime;
 use crate::terminations::Terminations;
 use crate::volumes::tokens::Tokens;
 
-/// Sizes of this machine.
+/// The capacity of this machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// Thousandths of processors.
+    /// CPU in millicores.
     pub milli_cpu: i64,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: i64,
-    /// Bytes of the file system that holds the root directory.
+    /// The size in bytes of the file system that holds the root directory.
     pub disk: i64,
 }
 
-/// Whether the runtime can run pods; errors are texts for the node's Ready condition.
+/// Whether the runtime can run pods. The errors are messages for the node's Ready condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Readiness {
     pub runtime: Result<(), String>,
@@ -42,7 +42,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Nothing can be run, for this reason.
+    /// The readiness of a runtime that is down for the given reason.
     pub fn down(why: &str) -> Readiness {
         let why = Err(format!("container runtime is down: {why}"));
         Readiness { runtime: why.clone(), network: why }
@@ -65,11 +65,11 @@ pub struct Context {
     pub services: Informer<Service>,
     pub node: crate::node::Own,
     pub machine: Machine,
-    /// Directories of this machine that containers are not shown.
+    /// The thermal throttle directories in sysfs, which are masked in containers.
     pub throttle_counters: Vec<String>,
-    /// Allocatable, as the downward API tells it.
+    /// Node allocatable: CPU in millicores, then memory and ephemeral storage in bytes.
     pub allocatable: [i64; 3],
-    /// What the node's pods have of it.
+    /// The resources allocated to the node's pods.
     pub allocations: Allocations,
     pub host_ips: Vec<String>,
     pub readiness: watch::Receiver<Readiness>,
@@ -89,7 +89,7 @@ impl Context {
         crate::volumes::pod_dir(&self.config.root_dir, uid)
     }
 
-    /// Fits a container's limits to this node's cgroup controllers, and restricts its swap.
+    /// Adapts a container's limits to this node's cgroup controllers, and limits its swap.
     pub fn fit_resources(&self, pod: &Pod, container: &Container, limits: &mut LinuxContainerResources) {
         self.cgroups.drop_unsupported(limits);
         if let Some(version) = self.cgroups.swap_accounting() {
@@ -100,12 +100,12 @@ impl Context {
         }
     }
 
-    /// Where a pod's logs go.
+    /// A pod's log directory.
     pub fn log_dir(&self, pod: &Pod) -> PathBuf {
         self.config.pod_logs_dir.join(crate::pod::sandbox::log_directory(pod))
     }
 
-    /// What marks sandboxes as this kubelet's.
+    /// The annotation value that marks a sandbox as this kubelet's.
     pub fn owner(&self) -> String {
         self.config.root_dir.to_string_lossy().into_owned()
     }
@@ -117,7 +117,7 @@ impl Context {
             "" => None,
             path => match std::fs::read_to_string(path) {
                 Ok(text) => Some(dns::parse(&text)),
-                // A machine without a resolver: pods have the cluster's.
+                // The node has no resolv.conf, so pods get only the cluster DNS.
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => Some(Default::default()),
                 Err(e) => return Err(format!("reading {path}: {e}")),
             },
@@ -129,7 +129,7 @@ impl Context {
         Ok(dns::pod_dns(pod, host.as_ref(), &cluster))
     }
 
-    /// The variables that tell a pod about services.
+    /// The Service environment variables of a pod.
     pub fn service_variables(&self, pod: &Pod) -> Result<BTreeMap<String, String>, String> {
         if !spec::is_static(pod) && !self.services.has_synced() {
             return Err("services have not yet been read at least once, cannot construct envvars".into());

@@ -1,11 +1,11 @@
-//! Events about pods, their containers and the node, under upstream's reasons.
+//! Records Events about pods, containers and the node, with upstream's reasons.
 
 use api::core::v1::{ObjectReference, Pod};
 use client::{EventType, Recorder};
 
 use crate::pod::spec;
 
-/// Writes events. Cheap to clone.
+/// The kubelet's event recorder. Cheap to clone.
 #[derive(Clone)]
 pub struct Events {
     recorder: Recorder,
@@ -29,19 +29,19 @@ impl Events {
         self.recorder.record(about, kind, reason, message);
     }
 
-    /// About a pod.
+    /// Records an event about a pod.
     pub fn pod(&self, pod: &Pod, warning: bool, reason: &str, message: &str) {
         self.record(client::reference(pod), warning, reason, message);
     }
 
-    /// About a container of a pod.
+    /// Records an event about a container of a pod.
     pub fn container(&self, pod: &Pod, container: &str, warning: bool, reason: &str, message: &str) {
         let mut about = client::reference(pod);
         about.field_path = Some(spec::field_path(pod, container));
         self.record(about, warning, reason, message);
     }
 
-    /// About the node.
+    /// Records an event about the node.
     pub fn node(&self, warning: bool, reason: &str, message: &str) {
         self.record(self.node.clone(), warning, reason, message);
     }

@@ -1,7 +1,8 @@
-//! What nobody claims any more: pods that went while no kubelet ran, with their directories and control groups.
+//! Cleans up orphaned pods, which were deleted while no kubelet ran, with their directories and cgroups.
+//! Upstream's counterpart is `HandlePodCleanups`.
 //!
-//! **Invariant.** Only what this kubelet made is touched: sandboxes that name it as their owner, directories below
-//! its root, groups below its own.
+//! **Invariant.** Only what this kubelet created is touched: sandboxes that name it as their owner,
+//! directories below its root directory, and cgroups below its cgroup root.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,10 +17,10 @@ use crate::log_rotation::files;
 use crate::pods::Pods;
 
 const PERIOD: Duration = Duration::from_secs(60);
-/// For containers whose pod is not known any more, as upstream.
+/// The grace period for the containers of an orphaned pod, as upstream.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Runs from `manifests_listed` until `shutdown`. It must not be started before the API's pods are known.
+/// Runs from `manifests_listed` until `shutdown`. It must not be started before the pod informer has synced.
 pub async fn run(
     context: Arc<Context>,
     pods: Pods,
@@ -43,12 +44,13 @@ async fn once(context: &Context, pods: &Pods) {
     let overview = match context.runtime.overview().await {
         Ok(overview) => overview,
         Err(error) => {
-            tracing::debug!("looking for orphans: {error}");
+            tracing::debug!("listing pods for orphan cleanup: {error}");
             return;
         }
     };
     let known: BTreeSet<String> = pods.uids().into_iter().collect();
-    // Removing takes time, and pods come meanwhile. Each has its worker before it has anything else.
+    // Removal takes time, and new pods can arrive meanwhile. A pod gets its worker before anything is created
+    // for it.
     let claimed = |uid: &str| known.contains(uid) || pods.get(uid).is_some();
     let owner = context.owner();
     let client = &context.runtime.client;
@@ -61,13 +63,8 @@ async fn once(context: &Context, pods: &Pods) {
             alive.insert(uid);
             continue;
         }
-        tracing::info!(
-            pod = pod.name,
-            namespace = pod.namespace,
-            uid,
-            "removing a pod that is no longer wanted"
-        );
-        // What fails here is killed with its sandbox.
+        tracing::info!(pod = pod.name, namespace = pod.namespace, uid, "removing an orphaned pod");
+        // A container that fails to stop here is killed with its sandbox.
         join_all(pod.containers.keys().map(|id| client.stop_container(id, GRACE))).await;
         for id in pod.sandboxes.keys() {
             // Removing a sandbox removes its containers.
@@ -107,21 +104,21 @@ async fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
     }
 }
 
-/// Removes the links for log collectors whose logs, below `logs`, are gone.
+/// Removes the legacy log symlinks whose targets below `logs` are gone.
 fn dangling(links: &Path, logs: &Path) {
     let Ok(entries) = std::fs::read_dir(links) else { return };
     for entry in entries.flatten() {
         let link = entry.path();
         let Ok(target) = std::fs::read_link(&link) else { continue };
         let ours = target.starts_with(logs) && link.extension().is_some_and(|end| end == "log");
-        // For a moment of its rotation a log has only older files.
+        // During a rotation, a log briefly has only rotated files.
         if ours && !target.exists() && files::older(&target).is_empty() {
             let _ = std::fs::remove_file(&link);
         }
     }
 }
 
-/// `alive`: pods without a worker that still have sandboxes.
+/// Removes orphaned pod cgroups. `alive` lists the pods without a worker that still have sandboxes.
 async fn groups(context: &Context, pods: &Pods, alive: &BTreeSet<&String>) {
     let manager = &context.cgroups;
     let Some(files) = manager.files() else { return };

@@ -1,5 +1,5 @@
-//! One HTTP GET to a container, for probes and hooks: HTTP/1.1, any certificate accepted, a new connection each
-//! time.
+//! The HTTP GET client for probes and lifecycle hooks. It uses HTTP/1.1, accepts any certificate, and opens a
+//! new connection for each request.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -16,22 +16,22 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
-/// More of an answer is not read.
+/// The maximum number of response body bytes that are read.
 const MAX_BODY: usize = 10 << 10;
 const MAX_REDIRECTS: usize = 10;
 
-/// Where to go.
+/// The URL and headers of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub https: bool,
     pub host: String,
     pub port: u16,
-    /// With the query.
+    /// The path, including the query.
     pub path: String,
     pub headers: Vec<(String, String)>,
 }
 
-/// What came back.
+/// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
@@ -39,7 +39,7 @@ pub struct Answer {
     pub body: String,
 }
 
-/// A port by number, or by its name in the container.
+/// Resolves a port number, or the name of a container port.
 pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
@@ -63,7 +63,7 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     }
 }
 
-/// The request that an action describes. `agent` is `probe` or `lifecycle`.
+/// Builds the request for an `httpGet` action. `agent` is `probe` or `lifecycle`.
 pub fn target(
     action: &HTTPGetAction,
     container: &Container,
@@ -117,7 +117,7 @@ impl Target {
     }
 }
 
-/// With what may not stand in a request's line in percent-encoding.
+/// Percent-encodes the characters that are not allowed in a request line.
 fn escaped(path: &str) -> String {
     apimachinery::percent::encode(
         path.as_bytes(),
@@ -125,7 +125,7 @@ fn escaped(path: &str) -> String {
     )
 }
 
-/// Why there is no answer. Its text is what a probe's event shows.
+/// A failed request. Its text appears in the probe's event.
 #[derive(Debug, thiserror::Error)]
 #[error("Get {url:?}: {cause}")]
 pub struct Error {
@@ -143,8 +143,8 @@ enum Cause {
     Other(String),
 }
 
-/// As [`get`], and once more without TLS and credentials if the server speaks none; `fell_back` is told if that has helped. Kubelets
-/// before 1.26 called every hook so.
+/// Like [`get`], but retries over plain HTTP without credentials if the server does not speak TLS.
+/// `fell_back` is called if the retry succeeds. Kubelets before 1.26 called every hook over plain HTTP.
 pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Result<Answer, Error> {
     match get(target.clone()).await {
         Err(error) if error.cause == Cause::NoTls => {
@@ -155,7 +155,7 @@ pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Resul
     }
 }
 
-/// Sends the request, and follows redirects within the host. It has no deadline.
+/// Sends the request, and follows redirects within the host. There is no timeout.
 pub async fn get(mut target: Target) -> Result<Answer, Error> {
     for _ in 0..=MAX_REDIRECTS {
         let answer = exchange(&target).await.map_err(|cause| Error { url: target.url(), cause })?;
@@ -190,7 +190,7 @@ fn tls_error(error: std::io::Error) -> Cause {
     }
 }
 
-/// The error as Go words it.
+/// Formats the error as Go does.
 pub fn go_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
@@ -200,7 +200,8 @@ pub fn go_error(error: &std::io::Error) -> String {
     }
 }
 
-/// Has nothing at its first reading, so that hyper writes first. It refuses an answer that was there before, as that of `nc -l` is.
+/// A reader that is pending at its first poll, so that hyper writes the request first. hyper rejects a
+/// response that arrives before the request, as that of `nc -l` does.
 struct Late<R> {
     reader: R,
     was_asked: bool,
@@ -228,7 +229,7 @@ async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<Answer
         .handshake(TokioIo::new(tokio::io::join(Late { reader, was_asked: false }, writer)))
         .await
         .map_err(|e| e.to_string())?;
-    // The connection is driven here and ends with the answer.
+    // The connection is driven here, and closed with the response.
     let request = async {
         let mut builder = http::Request::get(&target.path);
         let own_host = target.headers.iter().find(|(n, _)| n.eq_ignore_ascii_case("host"));
@@ -258,7 +259,7 @@ async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<Answer
     }
 }
 
-/// Probes ask whether a server answers, not who it is: upstream does not verify either.
+/// Probes check that a server responds, not its identity. Upstream does not verify certificates either.
 fn any_certificate() -> Arc<rustls::ClientConfig> {
     static CONFIG: OnceLock<Arc<rustls::ClientConfig>> = OnceLock::new();
     CONFIG
@@ -289,7 +290,7 @@ mod tests {
         theirs.shutdown().await.expect("shutdown");
         let target =
             Target { https: false, host: "h".into(), port: 1, path: "/".into(), headers: Vec::new() };
-        assert_eq!(send(&target, ours).await.expect("an answer").body, "ok");
+        assert_eq!(send(&target, ours).await.expect("a response").body, "ok");
     }
 
     #[tokio::test]

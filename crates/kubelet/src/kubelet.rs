@@ -1,4 +1,4 @@
-//! The kubelet, put together.
+//! Builds and runs the kubelet: wires its parts together and starts their tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,10 +28,10 @@ use crate::server::{self, Server};
 use crate::volumes::tokens::Tokens;
 use crate::{housekeeping, pleg, runtime_health, static_pods};
 
-/// Why a kubelet cannot be built.
+/// An error in building a kubelet.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the kubelet needs root: it makes mounts and control groups")]
+    #[error("the kubelet needs root: it creates mounts and cgroups")]
     NotRoot,
     #[error(transparent)]
     Cri(#[from] cri::Error),
@@ -39,31 +39,32 @@ pub enum Error {
     Machine(String),
     #[error("listening on {address}")]
     Listen { address: SocketAddr, source: std::io::Error },
-    #[error("making {path}")]
+    #[error("creating {path}")]
     Directory { path: String, source: std::io::Error },
     #[error(transparent)]
     Tls(#[from] server::TlsError),
 }
 
-/// A kubelet about to be run.
+/// A kubelet that is ready to run.
 pub struct Kubelet {
     context: Arc<Context>,
     pods: Pods,
     readiness: watch::Sender<Readiness>,
     server: Server,
     healthz: Option<TcpListener>,
-    /// Ends everything that was started while building.
+    /// Stops all tasks, including those started by `build`.
     stop: CancellationToken,
 }
 
-/// For whoever keeps the pods' network, to say what the runtime cannot know.
+/// Lets the pod network report broken sandboxes, which the runtime cannot detect. The kubelet does not check
+/// pod IPs itself: the `network` crate maintains the bridge and reports them.
 pub struct Sandboxes {
     context: Arc<Context>,
     pods: Pods,
 }
 
 impl Sandboxes {
-    /// Names all sandboxes whose addresses lead nowhere. Their pods go on as after the loss of a sandbox.
+    /// Sets the sandboxes whose IPs are unreachable. Their pods are handled as if the sandbox had died.
     pub fn cut_off(&self, ids: BTreeSet<String>) {
         if self.context.cut_off.send_replace(ids.clone()) != ids {
             self.pods.list().iter().for_each(|pod| pod.wake.notify_one());
@@ -72,7 +73,7 @@ impl Sandboxes {
 }
 
 impl Kubelet {
-    /// Checks what is needed and opens the ports. Must be called within a tokio runtime.
+    /// Checks the prerequisites and binds the ports. Must be called within a tokio runtime.
     pub async fn build(
         config: Config,
         client: Client,
@@ -87,7 +88,8 @@ impl Kubelet {
             std::fs::create_dir_all(path)
                 .map_err(|source| Error::Directory { path: path.display().to_string(), source })?;
         }
-        // Within it tokens and secrets are for anybody to read, since a container may run as anybody.
+        // Tokens and secrets below this directory are world-readable, because a container may run as any
+        // user.
         let private = config.root_dir.join("pods");
         std::fs::create_dir_all(&private)
             .and_then(|()| std::fs::set_permissions(&private, std::fs::Permissions::from_mode(0o750)))
@@ -160,7 +162,7 @@ impl Kubelet {
         self.server.address()
     }
 
-    /// Runs until `shutdown`. Pods go on without it.
+    /// Runs until `shutdown`. Pods keep running afterwards.
     pub async fn run(self, shutdown: CancellationToken) {
         let Kubelet { context, pods, readiness, server, healthz, stop } = self;
         let port = server.address().port();
@@ -194,7 +196,7 @@ impl Kubelet {
     }
 }
 
-/// Takes pods from the API and from files, and cleans up once both are known.
+/// Receives pods from the API server and from manifests, and starts cleanup once both sources have synced.
 async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
     let (sender, mut events) = mpsc::unbounded_channel();
     let mine = ListParams::fields(format!("spec.nodeName={}", context.config.node_name));
@@ -206,9 +208,9 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
     let (running, until) = (informer.clone(), stop.clone());
     let _informer = tokio::spawn(async move { running.run(until).await });
 
-    // Static pods run without the API.
+    // Static pods run without the API server.
     let manifests_listed = static_pods::begin(&context, &pods, &stop);
-    // Pods wait for the runtime; cleaning up waits for the pods.
+    // Pods wait for the runtime, and cleanup waits for the pods.
     let mut ready = context.readiness.clone();
     if ready.wait_for(|r| r.runtime.is_ok()).await.is_err() {
         return;
@@ -219,7 +221,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            // No pod is judged before all are counted that are here already.
+            // Count all existing pods before any pod is admitted.
             _ = informer.wait_for_sync(&stop), if !listed => {
                 informer.store().list().iter().for_each(|pod| context.allocations.arrive(pod));
                 listed = true;

@@ -1,13 +1,13 @@
-//! The kubelet: it runs the pods that are bound to its node, and says how they and the node are.
+//! The kubelet: runs the pods that are bound to its node, and reports their status and the node's.
 //!
-//! Start reading at [`Kubelet`], which wires the parts, and then at [`pod::plan`] and [`pod::status`], the pure
-//! heart: what to do with a pod, and what to say about it. Everything that the kubelet must remember of a
-//! container lies in the runtime's labels and annotations under upstream's names ([`pod::labels`]), so that a
-//! restart, of either kind of kubelet, restarts no container.
+//! Start reading at [`Kubelet`], which wires the parts, and then at the pure core: [`pod::plan`] computes the
+//! actions for a pod, and [`pod::status`] its status. All container state is stored in the runtime's labels
+//! and annotations under upstream's names ([`pod::labels`]). So restarting the kubelet, or switching between
+//! this one and upstream's, restarts no container.
 //!
-//! Beside it, [`local_path`] makes persistent volumes of this node's directories.
+//! [`local_path`] provisions PersistentVolumes from directories of the node.
 //!
-//! What it does not do yet: CSI, preemption for critical pods, device plugins, and user namespaces.
+//! Not supported yet: CSI, preemption for critical pods, device plugins, and user namespaces.
 
 mod allocations;
 mod cm;

@@ -1,4 +1,4 @@
-//! The hooks of a container: after it was started, before it is stopped.
+//! Runs container lifecycle hooks: `postStart` and `preStop`.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::http_get;
 use crate::images::describe;
 use crate::pod::spec;
 
-/// Runs a hook to its end. The error is for the container's status, never for events: it may hold secrets.
+/// Runs a hook to completion. The error may hold secrets, so it goes into the container's status, never into
+/// events.
 pub async fn run(
     context: &Context,
     id: &str,
@@ -19,13 +20,13 @@ pub async fn run(
     handler: &LifecycleHandler,
 ) -> Result<(), String> {
     let fell_back = || {
-        let message = "the hook asks for HTTPS, but the server speaks only HTTP; it was called by that";
+        let message = "the hook specifies HTTPS, but the server speaks only HTTP; fell back to HTTP";
         context.events.container(pod, &container.name, true, "LifecycleHTTPFallback", message);
     };
     run_handler(&context.runtime.client, fell_back, id, ip, pod, container, handler).await
 }
 
-/// As [`run`], without a kubelet. `fell_back` is called if an HTTPS hook had to use plain HTTP.
+/// Like [`run`], without a kubelet. `fell_back` is called if an HTTPS hook had to use plain HTTP.
 pub async fn run_handler(
     runtime: &cri::Client,
     fell_back: impl FnOnce(),
@@ -55,7 +56,7 @@ pub async fn run_handler(
         let path = action.path.as_deref().unwrap_or_default();
         let failed = |e: String| format!("HTTP lifecycle hook ({path}) {whose}{e}");
         let target = http_get::target(action, container, ip, "lifecycle").map_err(failed)?;
-        // Any answer will do, however late: a proxy gives it when it has drained.
+        // Any response counts as success, however late: a proxy responds once it has drained.
         http_get::get_or_plain(target, fell_back).await.map(drop).map_err(|e| failed(e.to_string()))
     } else if let Some(sleep) = &handler.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or_default())).await;

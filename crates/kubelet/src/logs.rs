@@ -1,4 +1,4 @@
-//! Container logs as the runtime writes them (`TIME STREAM TAG TEXT`): reading, selecting, following.
+//! Reads, filters and formats container logs in the CRI format (`TIME STREAM TAG TEXT`).
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
-/// Which part of a log is wanted: the options of `PodLogOptions`.
+/// The options of `PodLogOptions`, which select part of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
     pub follow: bool,
@@ -27,7 +27,7 @@ pub struct Line<'a> {
     pub partial: bool,
 }
 
-/// Parses a line without its newline; `None` for what is no log line.
+/// Parses a line without its newline. Returns `None` if it is not a valid log line.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
@@ -37,12 +37,12 @@ pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     Some(Line { time, stream, text: parts.next().unwrap_or_default(), partial })
 }
 
-/// Turns file content into what a client gets, piece by piece.
+/// Incrementally converts log file content to the output for a client.
 #[derive(Debug)]
 pub struct Formatter {
     options: Options,
     left: Option<usize>,
-    /// A line of which only the beginning is written so far.
+    /// An incomplete last line.
     rest: Vec<u8>,
     /// Whether the next text begins a line.
     begin: bool,
@@ -53,7 +53,7 @@ impl Formatter {
         Formatter { left: options.limit_bytes, options, rest: Vec::new(), begin: true }
     }
 
-    /// Whether the limit of bytes is reached.
+    /// Whether the byte limit has been reached.
     pub fn is_full(&self) -> bool {
         self.left == Some(0)
     }
@@ -100,22 +100,22 @@ impl Formatter {
     }
 }
 
-/// A time of RFC 3339 with all nine digits, as upstream shows it: runtimes leave zeros at the end out, and people cut and
-/// sort these lines by columns.
+/// Writes an RFC 3339 timestamp with all nine fractional digits, as upstream. Runtimes omit trailing zeros,
+/// and users cut and sort these lines by column.
 fn write_time(time: &str, out: &mut Vec<u8>) {
     let (seconds, rest) = time.split_at_checked("2006-01-02T15:04:05".len()).unwrap_or((time, ""));
     let rest = rest.strip_prefix('.').unwrap_or(rest);
     let (fraction, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
     let zone = if zone == "+00:00" { "Z" } else { zone };
-    // A vector takes everything.
+    // Writing to a `Vec` cannot fail.
     let _ = write!(out, "{seconds}.{fraction:0<9.9}{zone}");
 }
 
-/// A log from its last `tail` lines on, or all of it. Unless it is followed, it ends where the file ends now: a container
-/// that goes on writing adds nothing to what was asked for.
+/// Selects the last `tail` lines of a log, or all of it. Without `follow`, the reader stops at the file's
+/// current end, even if the container keeps writing.
 ///
 /// # Errors
-/// The file does not read.
+/// If the file cannot be read.
 pub fn part(mut file: fs::File, options: &Options) -> io::Result<io::Take<fs::File>> {
     let length = file.metadata()?.len();
     let from = options.tail.map_or(Ok(0), |lines| tail_offset(&mut file, length, lines))?;
@@ -123,16 +123,18 @@ pub fn part(mut file: fs::File, options: &Options) -> io::Result<io::Take<fs::Fi
     Ok(file.take(if options.follow { u64::MAX } else { length - from }))
 }
 
-/// Where the last `lines` whole lines of a file's first `length` bytes begin. A line in several parts counts once.
+/// The offset of the last `lines` complete lines within the file's first `length` bytes. A line that is split
+/// into partial records counts once.
 fn tail_offset(file: &mut (impl Read + Seek), length: u64, mut lines: usize) -> io::Result<u64> {
     const BLOCK: u64 = 64 << 10;
-    /// Enough of a record for its tags.
+    /// Enough bytes of a record to include its tags.
     const HEAD: u64 = 128;
     if lines == 0 {
         return Ok(length);
     }
     let (mut position, mut block) = (length, Vec::new());
-    // Where the record behind the one at hand begins, and how many have been: the very last is empty, or half written.
+    // The offset of the record after the current one, and the number of records seen. The very last record is
+    // empty or incomplete.
     let (mut behind, mut records) = (length, 0_u64);
     while position > 0 {
         let step = position.min(BLOCK);
@@ -155,14 +157,15 @@ fn tail_offset(file: &mut (impl Read + Seek), length: u64, mut lines: usize) -> 
     Ok(0)
 }
 
-/// The last bytes of a file whose size is a container's to choose.
+/// Reads the last bytes of a file whose size a container controls.
 ///
 /// # Errors
-/// The file does not read, or is no plain one.
+/// If the file cannot be read, or is not a regular file.
 pub fn end_of(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
-    // By a subPath a pod can put a pipe or a device here: opening one may never end, or read the node's disk.
+    // With a subPath a pod can put a pipe or a device here. Opening it could block forever, or read the
+    // node's disk.
     if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a plain file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     let (mut file, mut end) = (fs::File::open(path)?, Vec::new());
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes as u64)))?;
@@ -170,14 +173,14 @@ pub fn end_of(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
     Ok(end)
 }
 
-/// The text of a log's last lines, of at most so many bytes.
+/// The text of a log's last `lines` lines, limited to `bytes` bytes.
 pub fn tail_text(path: &Path, lines: usize, bytes: usize) -> String {
-    /// Of a log: room for some of the longest records that runtimes write.
+    /// How much of the log is read: enough for several of the longest records that runtimes write.
     const LOOKED_AT: usize = 256 << 10;
     let end = end_of(path, LOOKED_AT).unwrap_or_default();
     let from = tail_offset(&mut io::Cursor::new(&end), end.len() as u64, lines).unwrap_or_default();
     let text = Formatter::new(Options::default()).push(&end[from as usize..]);
-    // All of it is the end of one record.
+    // The whole buffer is the tail of one record.
     let text = if text.is_empty() && end.len() == LOOKED_AT { end } else { text };
     String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
 }

@@ -1,5 +1,6 @@
-//! The config maps and secrets that this node's pods refer to, each watched by itself: a node may read only
-//! what its pods need, and a change reaches them without asking.
+//! A cache of the ConfigMaps and Secrets that this node's pods refer to, like upstream's watch-based
+//! managers. Each object has its own watch, because a node may read only what its pods need, and so changes
+//! arrive without polling.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,10 +16,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::pod::env::{self, Found};
 use crate::pod::spec;
 
-/// How long a new reference may take to be read for the first time. After that no look at a pod waits for it.
+/// The timeout for the first read of a newly referenced object. After it, pod syncs no longer wait for the
+/// object.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// All of them.
+/// The cache of all referenced ConfigMaps and Secrets.
 pub struct Objects {
     config_maps: Watched<ConfigMap>,
     secrets: Watched<Secret>,
@@ -48,7 +50,7 @@ impl<K: Kind> Watched<K> {
         Watched { client, entropy, entries: Mutex::default() }
     }
 
-    /// Sets which names a pod uses. `wake` is told of changes.
+    /// Sets the names that a pod uses. `wake` is notified when one of these objects changes.
     fn set(
         &self,
         uid: &str,
@@ -117,7 +119,7 @@ impl Objects {
         }
     }
 
-    /// Watches what a pod refers to; its worker is woken when something changes.
+    /// Watches the objects that a pod refers to, and wakes its worker when one changes.
     pub fn register(&self, pod: &Pod, wake: &Arc<Notify>) {
         let references = env::references(pod);
         let (uid, namespace) = (spec::uid(pod), spec::namespace(pod));
@@ -125,14 +127,14 @@ impl Objects {
         self.secrets.set(uid, namespace, &references.secrets, Some(wake));
     }
 
-    /// Stops watching for a pod.
+    /// Releases a pod's watches.
     pub fn unregister(&self, pod: &Pod) {
         let none = Default::default();
         self.config_maps.set(spec::uid(pod), spec::namespace(pod), &none, None);
         self.secrets.set(spec::uid(pod), spec::namespace(pod), &none, None);
     }
 
-    /// Everything that a registered pod refers to.
+    /// Returns all objects that a registered pod refers to.
     pub async fn resolve(&self, pod: &Pod) -> env::Sources {
         let references = env::references(pod);
         let namespace = spec::namespace(pod);

@@ -1,5 +1,5 @@
-//! The pod lifecycle event generator: notices what happens in the runtime by itself, and wakes the workers
-//! concerned. Workers look after their own deeds themselves.
+//! The pod lifecycle event generator (PLEG). It detects changes in the runtime, such as container exits, and
+//! wakes the affected pod workers. Workers observe the results of their own actions themselves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,14 +13,15 @@ use crate::pod::observed::{self, State};
 use crate::pods::Pods;
 use crate::runtime::Overview;
 
-/// How often everything is listed when the runtime tells nothing by itself, and when it does.
+/// The relist interval without runtime events. The next constant is the interval with them.
 const POLL: Duration = Duration::from_secs(1);
 const POLL_WITH_EVENTS: Duration = Duration::from_secs(10);
-/// When to look after an event: the runtime's own books follow a moment later, and now and then much later.
+/// The relist delays after an event, last entry first. The runtime's own state follows an event shortly, and
+/// sometimes much later.
 const LOOKS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(150), Duration::from_millis(15)];
 
-/// Pods whose sandboxes or containers differ between two overviews. A container that is only made does not count: its
-/// worker, whose start of it has failed, would try again at once.
+/// The pods whose sandboxes or containers differ between two relists. A container that is only created is
+/// ignored: its worker, which failed to start it, would retry at once.
 pub fn changed(old: &BTreeMap<String, Overview>, new: &BTreeMap<String, Overview>) -> Vec<String> {
     let is_begun = |(_, state): &(&String, &i32)| observed::state(**state) != State::Created;
     let same = |(a, b): (&Overview, &Overview)| {
@@ -37,7 +38,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
     let (sender, mut exits) = mpsc::channel(16);
     let mut last = BTreeMap::new();
     let listening = tokio::spawn(listen(context.clone(), sender, shutdown.clone()));
-    // Whether exits are told by the runtime, and how many looks are due after the last one.
+    // Whether the runtime reports exits, and how many relists are due after the last exit.
     let (mut told, mut looks) = (false, 0usize);
     loop {
         match context.runtime.overview().await {
@@ -58,7 +59,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
                 Some(Told::Listening(listening)) => told = listening,
                 Some(Told::Exit) => {
                     looks = LOOKS.len();
-                    // Many at once are looked at once.
+                    // One relist covers a burst of exits.
                     tokio::time::sleep(LOOKS[looks - 1]).await;
                     told = drain(&mut exits).unwrap_or(told);
                     looks -= 1;
@@ -76,7 +77,7 @@ enum Told {
     Exit,
 }
 
-/// Takes all that waits, and answers with the last word on whether the runtime is listened to.
+/// Drains the channel, and returns the latest subscription state in it, if any.
 fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
     let mut last = None;
     while let Ok(event) = exits.try_recv() {
@@ -87,13 +88,13 @@ fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
     last
 }
 
-/// Follows containerd's own events, as long as it is one.
+/// Subscribes to exit events, if the runtime is containerd.
 async fn listen(context: Arc<Context>, sender: mpsc::Sender<Told>, shutdown: CancellationToken) {
     while !shutdown.is_cancelled() {
         let mut subscribing = std::pin::pin!(context.runtime.client.exits());
         let subscribed = match tokio::time::timeout(POLL, &mut subscribing).await {
             Ok(answer) => answer,
-            // A refusal would have come at once.
+            // A rejection would have arrived at once, so the subscription is active.
             Err(_) => {
                 let _ = sender.send(Told::Listening(true)).await;
                 subscribing.await

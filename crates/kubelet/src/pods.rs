@@ -1,4 +1,4 @@
-//! All pods of the node with their workers, whatever source they come from.
+//! The pod manager: all pods of the node, from any source, with their workers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,16 +13,16 @@ use crate::worker::{self, Desired, Handle};
 #[derive(Default)]
 struct Table {
     workers: BTreeMap<String, Handle>,
-    /// The API's images of static pods, by namespace and name.
+    /// Mirror pods, by namespace and name.
     mirrors: BTreeMap<(String, String), Arc<Pod>>,
 }
 
-/// Cheap to clone.
+/// The node's pods and their workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Pods {
     context: Arc<Context>,
     table: Arc<Mutex<Table>>,
-    /// Told whenever a pod comes or goes.
+    /// Notified whenever a pod is added or removed.
     pub changed: Arc<Notify>,
 }
 
@@ -35,7 +35,7 @@ impl Pods {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new or changed pod.
+    /// Adds or updates a pod.
     pub fn put(&self, pod: Arc<Pod>) {
         if spec::is_mirror(&pod) {
             self.table().mirrors.insert(full_name(&pod), pod);
@@ -43,13 +43,14 @@ impl Pods {
         }
         let uid = spec::uid(&pod).to_owned();
         if spec::is_terminal(spec::status(&pod).phase.as_deref()) {
-            // Whoever has said so, the scheduler gives its room to others.
+            // The scheduler reuses the resources of a terminal pod, regardless of which component set the
+            // phase.
             self.context.allocations.release(&uid);
         }
         let mut table = self.table();
         if let Some(handle) = table.workers.get(&uid) {
             let said = handle.status();
-            // The newest pod is kept in any case: statuses are written against it.
+            // Always store the newest pod, because status patches are computed against it.
             handle.desired.send_if_modified(|d| {
                 let wakes = d.removed || news::is_news(&d.pod, &pod, &said);
                 d.pod = pod;
@@ -69,14 +70,14 @@ impl Pods {
         self.changed.notify_one();
     }
 
-    /// A pod that its source does not have any more.
+    /// Handles a pod that was removed from its source.
     pub fn remove(&self, pod: &Pod) {
         if spec::is_mirror(pod) {
             self.table().mirrors.remove(&full_name(pod));
             self.changed.notify_one();
             return;
         }
-        // Deleted by force, it does not stand in the way of the next one.
+        // A force-deleted pod must not block the admission of the next one.
         self.context.allocations.release(spec::uid(pod));
         if let Some(handle) = self.table().workers.get(spec::uid(pod)) {
             handle.desired.send_modify(|d| d.removed = true);
@@ -87,7 +88,7 @@ impl Pods {
         self.table().workers.get(uid).cloned()
     }
 
-    /// By namespace and name; a running one before one that is ending.
+    /// Finds a pod by namespace and name. A running pod is preferred over a terminating one.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Handle> {
         let table = self.table();
         let named = |h: &&Handle| {
@@ -101,7 +102,7 @@ impl Pods {
         self.table().workers.keys().cloned().collect()
     }
 
-    /// Everything, by uid.
+    /// All workers, ordered by pod UID.
     pub fn list(&self) -> Vec<Handle> {
         self.table().workers.values().cloned().collect()
     }
@@ -114,7 +115,7 @@ impl Pods {
         self.table().mirrors.values().cloned().collect()
     }
 
-    /// Makes the worker of a pod look again.
+    /// Triggers a sync of a pod's worker.
     pub fn wake(&self, uid: &str) {
         if let Some(handle) = self.table().workers.get(uid) {
             handle.wake.notify_one();
@@ -122,7 +123,8 @@ impl Pods {
     }
 }
 
-/// Orders namesakes. One whose deletion only a new list has shown has no time of deletion.
+/// The sort key for pods with the same name. A pod whose deletion was noticed only by a relist has no
+/// deletion timestamp.
 fn how_far_gone(desired: &Desired) -> (bool, bool) {
     (desired.removed, desired.pod.metadata.deletion_timestamp.is_some())
 }

@@ -1,4 +1,4 @@
-//! The runtime as pods are seen in it.
+//! Reads the state of pods from the container runtime.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ const MAX_MESSAGE: usize = 4096;
 const MAX_MESSAGE_FROM_LOG: usize = 2048;
 const MAX_LINES_FROM_LOG: usize = 80;
 
-/// Observes pods. What cannot change any more is asked for only once.
+/// Reads pod state from the runtime, and caches statuses that cannot change any more.
 pub struct Runtime {
     pub client: cri::Client,
     root_dir: PathBuf,
     pod_logs_dir: PathBuf,
     known: Mutex<BTreeMap<String, Known>>,
-    /// When the first overview was asked for that has not come.
+    /// The start of the first relist since the last successful one.
     unlisted: Mutex<Option<Instant>>,
 }
 
@@ -35,12 +35,12 @@ struct Known {
     containers: BTreeMap<String, Container>,
 }
 
-/// One line of the overview: what exists of a pod, by id and state.
+/// One pod in a relist: the IDs and states of its sandboxes and containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Overview {
     pub name: String,
     pub namespace: String,
-    /// Whose sandbox it is, see [`labels::OWNER`]; empty when it does not say.
+    /// The kubelet that owns the sandbox (see [`labels::OWNER`]); empty if the annotation is missing.
     pub owner: String,
     pub sandboxes: BTreeMap<String, bool>,
     pub containers: BTreeMap<String, i32>,
@@ -56,7 +56,7 @@ impl Runtime {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Everything of one pod.
+    /// Reads all sandboxes and containers of one pod.
     pub async fn observe(&self, uid: &str) -> Result<Observed, cri::Error> {
         let selector = BTreeMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let sandboxes = v1::PodSandboxFilter { label_selector: selector.clone(), ..Default::default() };
@@ -102,7 +102,7 @@ impl Runtime {
         Ok(out)
     }
 
-    /// Forgets a pod.
+    /// Drops a pod from the cache.
     pub fn forget(&self, uid: &str) {
         self.known().remove(uid);
     }
@@ -116,14 +116,14 @@ impl Runtime {
             interrupted::correct_exit(&crate::volumes::pod_dir(&self.root_dir, uid), &mut out);
             let message = termination_message(status, status.exit_code, &self.pod_logs_dir);
             if !message.is_empty() {
-                // What the container says comes before what the runtime says.
+                // The container's own termination message takes precedence over the runtime's.
                 out.message = message;
             }
         }
         out
     }
 
-    /// For how long [`Runtime::overview`] has failed or hung.
+    /// How long [`Runtime::overview`] has been failing or hanging.
     pub fn unlisted(&self) -> Duration {
         self.unlisted_since().map(|since| since.elapsed()).unwrap_or_default()
     }
@@ -132,7 +132,7 @@ impl Runtime {
         self.unlisted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All pods that a kubelet has made, by uid.
+    /// Lists all pods that any kubelet created in the runtime, by UID.
     pub async fn overview(&self) -> Result<BTreeMap<String, Overview>, cri::Error> {
         self.unlisted_since().get_or_insert_with(Instant::now);
         let (sandboxes, containers) =
@@ -156,7 +156,8 @@ impl Runtime {
         Ok(out)
     }
 
-    /// Whether submounts can be made read-only by the handler of a sandbox. The default one has no name.
+    /// Whether a sandbox's runtime handler supports recursive read-only mounts. The default handler has an
+    /// empty name.
     pub async fn has_recursive_read_only(&self, sandbox_id: &str) -> Result<bool, cri::Error> {
         let name = self.client.pod_sandbox_status(sandbox_id).await?.runtime_handler;
         let handlers = self.client.status().await?.runtime_handlers;
@@ -164,19 +165,20 @@ impl Runtime {
         Ok(features.is_some_and(|f| f.recursive_read_only_mounts))
     }
 
-    /// Whether the groups that an image names can be left out. An older runtime adds them whatever it is told.
+    /// Whether the runtime supports `supplementalGroupsPolicy: Strict`. An older runtime always adds the
+    /// image's groups.
     pub async fn has_strict_groups(&self) -> Result<bool, cri::Error> {
         Ok(self.client.status().await?.features.is_some_and(|f| f.supplemental_groups_policy))
     }
 
-    /// Where the file system of images is mounted.
+    /// The mount point of the image file system.
     pub async fn image_fs(&self) -> Result<PathBuf, String> {
         let info = self.client.image_fs_info().await.map_err(|e| e.to_string())?;
         let first = info.image_filesystems.into_iter().find_map(|usage| usage.fs_id);
-        Ok(PathBuf::from(first.ok_or("the runtime names no file system for images")?.mountpoint))
+        Ok(PathBuf::from(first.ok_or("the container runtime reports no image file system")?.mountpoint))
     }
 
-    /// The user that an image asks for.
+    /// The user that an image specifies.
     pub async fn image_user(&self, image: &str) -> Result<crate::pod::security::ImageUser, cri::Error> {
         let image = self.client.image_status(image).await?.unwrap_or_default();
         Ok(match image.uid {
@@ -189,7 +191,7 @@ impl Runtime {
     }
 }
 
-/// What a container wrote to its termination message file, or the end of its log where it asks for that.
+/// The content of a container's termination message file, or the end of its log with `FallbackToLogsOnError`.
 fn termination_message(status: &v1::ContainerStatus, exit_code: i32, pod_logs_dir: &Path) -> String {
     let annotation = |key: &str| status.annotations.get(key).map(String::as_str).unwrap_or_default();
     let path = annotation(labels::MESSAGE_PATH);

@@ -1,4 +1,4 @@
-//! Whether the runtime can run pods, for the node's Ready condition. The times are upstream's.
+//! Monitors the container runtime's health for the node's Ready condition. The timeouts are upstream's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::{Context, Readiness};
 
-/// A runtime that gives no answer for this long counts as down. A node that is not ready takes all its pods out of their
-/// Services, which a restart of the runtime must not.
+/// A runtime that does not respond for this long counts as down. A NotReady node has all its pods removed
+/// from their Services, which a restart of the runtime must not cause.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// The same for one that answers, but does not list its containers.
+/// The same limit for a runtime that responds, but fails to list its containers.
 const LIST_WITHIN: Duration = Duration::from_secs(180);
 
-/// Asks every five seconds; more often until all is ready.
+/// Checks the runtime every five seconds, and more often while it is not ready.
 pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, stop: CancellationToken) {
     let mut unanswered = None;
     loop {
@@ -27,7 +27,7 @@ pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, sto
                 Ok(own_word(&answer.status.unwrap_or_default().conditions))
             }
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no answer within {} s", ANSWER_WITHIN.as_secs())),
+            Err(_) => Err(format!("no response within {} s", ANSWER_WITHIN.as_secs())),
         };
         let is_well = answer.as_ref().is_ok_and(|said| said.runtime.is_ok() && said.network.is_ok());
         let now = judge(&readiness.borrow(), answer, since.elapsed(), context.runtime.unlisted());
@@ -51,7 +51,8 @@ fn own_word(conditions: &[v1::RuntimeCondition]) -> Readiness {
     Readiness { runtime: of("RuntimeReady"), network: of("NetworkReady") }
 }
 
-/// `unanswered` and `unlisted` are for how long those have been tried in vain.
+/// Computes the readiness. `unanswered` and `unlisted` say how long status calls and relists have been
+/// failing.
 fn judge(
     old: &Readiness,
     answer: Result<Readiness, String>,

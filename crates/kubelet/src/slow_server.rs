@@ -1,4 +1,4 @@
-//! For tests: an API server that takes its time.
+//! A slow fake API server for tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use http::{Request, Response};
 use tree::Value;
 
-/// What every answer takes.
+/// The delay of every response.
 pub(crate) const TIME: Duration = Duration::from_secs(50);
 
 struct Slow<F>(F);

@@ -1,4 +1,4 @@
-//! Counts the ends of containers, for `kubelet_terminated_containers_total`.
+//! Counts container terminations for `kubelet_terminated_containers_total`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
 use exposition::Samples;
 
-/// By the labels of their series.
+/// Counters by the labels of their series.
 #[derive(Default)]
 pub struct Terminations(Mutex<BTreeMap<String, u64>>);
 
@@ -40,8 +40,11 @@ impl Terminations {
     }
 
     pub fn write(&self, page: &mut String) {
-        let mut family =
-            Samples::counter(page, "kubelet_terminated_containers_total", "Containers that have ended.");
+        let mut family = Samples::counter(
+            page,
+            "kubelet_terminated_containers_total",
+            "Cumulative number of container terminations.",
+        );
         for (of, count) in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             family.series(of, count);
         }

@@ -1,13 +1,12 @@
-//! Control groups through the file system (the "cgroupfs driver"), versions 1 and 2.
+//! Manages cgroups v1 and v2 through the file system (the "cgroupfs driver").
 //!
-//! A group is named by a path below the hierarchy's root, such as `kubepods/burstable/pod1234`; in version 1
-//! that is one directory per controller, in version 2 a single one. [`Cgroups::plan`] says which directories
-//! and files a group with its limits takes, without touching any; [`Cgroups::create`] carries it out.
+//! A cgroup is named by a path below the hierarchy's root, such as `kubepods/burstable/pod1234`. In v1 that
+//! is one directory per controller, and in v2 a single directory. [`Cgroups::plan`] computes the directories
+//! and file writes for a cgroup and its limits without touching any, and [`Cgroups::create`] executes them.
 //!
-//! The version is that of the file system at `/sys/fs/cgroup`, as for runc.
-//! Version 1 next to a version 2 hierarchy without controllers ("hybrid", usually at
-//! `/sys/fs/cgroup/unified`) is treated as version 1; the extra hierarchy gets the directories too, because
-//! container runtimes use it for bookkeeping.
+//! The version is that of the file system at `/sys/fs/cgroup`, as for runc. v1 next to a v2 hierarchy without
+//! controllers ("hybrid", usually at `/sys/fs/cgroup/unified`) is treated as v1. The extra hierarchy gets the
+//! directories too, because container runtimes use it for bookkeeping.
 
 mod host;
 
@@ -26,13 +25,13 @@ pub enum Version {
     V2,
 }
 
-/// Limits of a group. `None` leaves the kernel's value alone; `-1` (or `Some(-1)`) means unlimited where the
-/// type allows it.
+/// The limits of a cgroup. `None` leaves the kernel's value unchanged. `-1` (or `Some(-1)`) means unlimited
+/// where the type allows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Relative weight in version 1's unit: 1024 for one core; 2 to 262144.
+    /// Relative CPU weight in cgroup v1 shares: 1024 for one core; 2 to 262144.
     pub cpu_shares: Option<u64>,
-    /// Microseconds of processor time per period, `-1` for no limit.
+    /// Microseconds of CPU time per period, `-1` for no limit.
     pub cpu_quota_us: Option<i64>,
     /// Microseconds, 1,000 to 1,000,000; 100,000 when a quota is given without it.
     pub cpu_period_us: Option<u64>,
@@ -40,7 +39,7 @@ pub struct Resources {
     pub memory_limit: Option<i64>,
     /// Number of tasks, `-1` for no limit.
     pub pids_limit: Option<i64>,
-    /// Per page size as the kernel spells it (`2MB`): bytes.
+    /// The limit in bytes for each huge page size, which is named as in the kernel (`2MB`).
     pub hugepages: [Option<(HugePage, u64)>; 2],
 }
 
@@ -59,19 +58,20 @@ impl HugePage {
     }
 }
 
-/// What a group takes, in the order of doing.
+/// The directories to create and the files to write for a cgroup, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub directories: Vec<PathBuf>,
     pub writes: Vec<(PathBuf, String)>,
 }
 
-/// What a group used.
+/// The resource usage of a cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Processor time since the group was made, nanoseconds.
+    /// CPU time since the cgroup was created, in nanoseconds.
     pub cpu_ns: u64,
-    /// Periods of its quota in which it wanted to run, those in which it used the quota up, and nanoseconds that it waited then.
+    /// CFS periods in which the cgroup was runnable. The next fields count the throttled periods, and the
+    /// throttled time in nanoseconds.
     pub cpu_periods: u64,
     pub cpu_throttled_periods: u64,
     pub cpu_throttled_ns: u64,
@@ -87,16 +87,16 @@ pub struct Stats {
     pub page_faults: u64,
     pub major_page_faults: u64,
     pub pids: u64,
-    /// Processes that the kernel killed here for want of memory.
+    /// The number of OOM kills in the cgroup.
     pub oom_kills: u64,
 }
 
-/// The hierarchies of this machine.
+/// The cgroup hierarchies of this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroups {
     version: Version,
-    /// Version 1: controller (or `name=systemd`, or `unified`) to mount; a hierarchy with two controllers
-    /// occurs twice. Version 2: the one entry `unified`.
+    /// In v1, the mount point of each controller (or `name=systemd`, or `unified`). A hierarchy with two
+    /// controllers occurs twice. In v2, the single entry `unified`.
     roots: BTreeMap<String, PathBuf>,
 }
 
@@ -105,19 +105,19 @@ const UNIFIED: &str = "unified";
 const DEFAULT_PERIOD_US: u64 = 100_000;
 
 impl Cgroups {
-    /// Finds the hierarchies that the container runtime uses. An error when none is mounted.
+    /// Finds the hierarchies that the container runtime uses. Fails if none is mounted.
     pub fn discover() -> Result<Self> {
-        // Version 1 mounts elsewhere, such as the `net_cls` of some VPN clients, do not count then.
+        // In that case, v1 mounts elsewhere, such as the `net_cls` of some VPN clients, are ignored.
         if statfs(MOUNT_POINT).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC) {
             let roots = BTreeMap::from([(UNIFIED.to_owned(), PathBuf::from(MOUNT_POINT))]);
             return Ok(Cgroups { version: Version::V2, roots });
         }
         let mut mounts = mount::list_mounts()?;
-        // The table also has what a later mount covers.
+        // The mount table also lists mounts that a later mount hides.
         mounts.retain(|m| m.fs_type.starts_with("cgroup") && m.target.join("cgroup.procs").exists());
         Self::from_mounts(&mounts).filter(|found| found.version == Version::V1).ok_or_else(|| {
             Error::new(
-                "looking for control groups",
+                "looking for cgroup hierarchies",
                 io::Error::new(io::ErrorKind::NotFound, "no cgroup file system is mounted at /sys/fs/cgroup"),
             )
         })
@@ -157,7 +157,7 @@ impl Cgroups {
         }
     }
 
-    /// The directory of `group` for a controller: version 2 has one for all.
+    /// The directory of `group` for a controller. In v2, all controllers share one directory.
     pub fn directory(&self, controller: &str, group: &str) -> Result<PathBuf> {
         Ok(below(self.root(controller)?, group))
     }
@@ -172,13 +172,13 @@ impl Cgroups {
         })
     }
 
-    /// Every directory of `group`, without repetition.
+    /// All distinct directories of `group`.
     fn directories(&self, group: &str) -> BTreeSet<PathBuf> {
         self.roots.values().map(|root| below(root, group)).collect()
     }
 
-    /// What it takes to make `group` and to give it `resources`. Pure. A limit whose hierarchy is not
-    /// mounted is left out.
+    /// Computes the steps that create `group` with `resources`. Pure. A limit whose hierarchy is not mounted
+    /// is omitted.
     pub fn plan(&self, group: &str, resources: &Resources) -> Plan {
         self.plan_for(group, resources, |_| true)
     }
@@ -198,7 +198,7 @@ impl Cgroups {
         }
     }
 
-    /// Makes `group` with its parents where missing, and sets its limits. Doing it again changes nothing.
+    /// Creates `group` and its missing parents, and sets its limits. Idempotent.
     pub fn create(&self, group: &str, resources: &Resources) -> Result<()> {
         for root in self.roots.values() {
             let mut dir = root.clone();
@@ -211,14 +211,14 @@ impl Cgroups {
                 match fs::create_dir(&dir) {
                     Ok(()) => inherit_cpuset(&parent, &dir)?,
                     Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-                    Err(e) => return Err(Error::new(format!("making the cgroup {}", dir.display()), e)),
+                    Err(e) => return Err(Error::new(format!("creating the cgroup {}", dir.display()), e)),
                 }
             }
         }
         self.set(group, resources)
     }
 
-    /// Sets limits of an existing group, except those of [`Cgroups::missing_controllers`].
+    /// Sets the limits of an existing cgroup, except for those of [`Cgroups::missing_controllers`].
     pub fn set(&self, group: &str, resources: &Resources) -> Result<()> {
         let controllers = self.controllers()?;
         let has_controller = |name: &str| controllers.iter().any(|found| found == name);
@@ -240,7 +240,7 @@ impl Cgroups {
         roots.peek().is_some() && roots.all(|(_, root)| below(root, group).is_dir())
     }
 
-    /// The names of the groups directly below `group`, sorted; of any hierarchy.
+    /// The sorted names of the direct children of `group`, in any hierarchy.
     pub fn children(&self, group: &str) -> Result<Vec<String>> {
         let mut names = BTreeSet::new();
         for dir in self.directories(group) {
@@ -253,13 +253,13 @@ impl Cgroups {
         Ok(names.into_iter().collect())
     }
 
-    /// Removes `group` and all groups below it. A group that is not there is success; one that has processes
-    /// is an error (`EBUSY`): [`Cgroups::kill`] first.
+    /// Removes `group` and all cgroups below it. Succeeds if it does not exist. Fails with `EBUSY` if it has
+    /// processes: call [`Cgroups::kill`] first.
     pub fn remove(&self, group: &str) -> Result<()> {
         self.directories(group).iter().try_for_each(|dir| remove_tree(dir))
     }
 
-    /// The processes in `group` and below, in any hierarchy. A group that is not there has none.
+    /// The processes in `group` and below, in any hierarchy. Empty if the cgroup does not exist.
     pub fn pids(&self, group: &str) -> Result<BTreeSet<i32>> {
         let mut pids = BTreeSet::new();
         for dir in self.directories(group) {
@@ -268,7 +268,7 @@ impl Cgroups {
         Ok(pids)
     }
 
-    /// Puts a process into `group`.
+    /// Moves a process into `group`.
     pub fn add(&self, group: &str, pid: i32) -> Result<()> {
         for dir in self.directories(group) {
             write(&dir.join("cgroup.procs"), &pid.to_string())?;
@@ -276,8 +276,8 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Sends SIGKILL to every process in `group` and below, and returns how many there were. They may take a
-    /// moment to go: call again until it says 0.
+    /// Sends SIGKILL to every process in `group` and below, and returns their number. They may take a moment
+    /// to exit: call again until it returns 0.
     pub fn kill(&self, group: &str) -> Result<usize> {
         let pids = self.pids(group)?;
         for &pid in &pids {
@@ -289,7 +289,7 @@ impl Cgroups {
         Ok(pids.len())
     }
 
-    /// Stops all processes of `group` where they are. Returns at once; freezing ends shortly after.
+    /// Freezes all processes of `group`. Returns at once, and the freeze completes shortly after.
     pub fn freeze(&self, group: &str) -> Result<()> {
         self.set_frozen(group, true)
     }
@@ -306,13 +306,14 @@ impl Cgroups {
         }
     }
 
-    /// What `group` and the groups below it use. Controllers that are missing leave zeros.
+    /// The usage of `group`, including its descendants. Values of missing controllers are zero.
     pub fn stats(&self, group: &str) -> Result<Stats> {
         let file = |controller: &str, name: &str| -> Result<Option<String>> {
             let Ok(dir) = self.directory(controller, group) else { return Ok(None) };
             match fs::read_to_string(dir.join(name)) {
                 Ok(text) => Ok(Some(text)),
-                // A controller may be off, and version 2's root has no limits; but the group must be there.
+                // A controller may be disabled, and the v2 root has no limit files. But the cgroup itself
+                // must exist.
                 Err(e) if e.kind() == io::ErrorKind::NotFound && dir.is_dir() => Ok(None),
                 Err(e) => Err(Error::new(format!("reading {}", dir.join(name).display()), e)),
             }
@@ -359,14 +360,14 @@ impl Cgroups {
         stats.memory_rss = keyed(&memory, rss);
         stats.page_faults = keyed(&memory, faults);
         stats.major_page_faults = keyed(&memory, major);
-        // Version 1 writes "unlimited" as the largest page-aligned number, version 2 as "max".
+        // v1 writes "unlimited" as the largest page-aligned number, and v2 as "max".
         stats.memory_limit =
             limit.and_then(|t| t.trim().parse().ok()).filter(|&bytes: &u64| bytes < i64::MAX as u64 / 2);
         Ok(stats)
     }
 }
 
-/// One file of a group. `controller` picks the hierarchy in version 1.
+/// A write to one file of a cgroup. `controller` selects the hierarchy in v1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Write {
     controller: &'static str,
@@ -428,8 +429,8 @@ fn limit_or_max(limit: i64) -> String {
     if limit < 0 { "max".to_owned() } else { limit.to_string() }
 }
 
-/// Version 2's weight (1 to 10,000) for version 1's shares (2 to 262,144), on a straight line between the
-/// ends as the KEP for cgroup v2 (sig-node 2254) lays it down.
+/// Converts v1 shares (2 to 262,144) to a v2 weight (1 to 10,000), with the linear mapping of the cgroup v2
+/// KEP (sig-node 2254).
 pub fn weight_of_shares(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142
 }
@@ -455,18 +456,18 @@ fn is_controller(option: &str) -> bool {
         )
 }
 
-/// `root` and `group`'s parts; `..` and the like cannot lead out of the root.
+/// Joins `root` and the components of `group`. Components such as `..` cannot escape the root.
 fn below(root: &Path, group: &str) -> PathBuf {
     let mut dir = root.to_owned();
     dir.extend(group.split('/').filter(|p| !matches!(*p, "" | "." | "..")));
     dir
 }
 
-/// A new version 1 cpuset has no processors and refuses every process until it gets some.
+/// A new v1 cpuset has no CPUs, and rejects every process until it gets some.
 fn inherit_cpuset(parent: &Path, dir: &Path) -> Result<()> {
     for name in ["cpuset.cpus", "cpuset.mems"] {
         let file = dir.join(name);
-        // Version 2 has the files too, but there an empty one means the parent's.
+        // v2 has these files too, but there an empty one inherits from the parent.
         if !dir.join("cpuset.cpu_exclusive").exists() {
             return Ok(());
         }
@@ -477,14 +478,15 @@ fn inherit_cpuset(parent: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lets the children of a version 2 group have every controller that the group itself has.
+/// Enables all controllers of a v2 cgroup for its children.
 fn enable_controllers(dir: &Path) -> Result<()> {
     let have = read(&dir.join("cgroup.controllers"))?;
     let on = read(&dir.join("cgroup.subtree_control"))?;
     let on: Vec<&str> = on.split_whitespace().collect();
     for controller in have.split_whitespace().filter(|c| !on.contains(c)) {
         if let Err(error) = write(&dir.join("cgroup.subtree_control"), &format!("+{controller}")) {
-            // One controller may be refused (cpu while real-time tasks run) without harm to the others.
+            // The kernel may reject one controller (`cpu` while real-time tasks run) without affecting the
+            // others.
             tracing::debug!(%error, controller, "a cgroup controller could not be enabled");
         }
     }
@@ -539,7 +541,7 @@ fn remove_tree(dir: &Path) -> Result<()> {
 fn collect_pids(dir: &Path, pids: &mut BTreeSet<i32>) -> Result<()> {
     match fs::read_to_string(dir.join("cgroup.procs")) {
         Ok(text) => pids.extend(text.lines().filter_map(|l| l.trim().parse::<i32>().ok()).filter(|p| *p > 0)),
-        // Gone meanwhile, or (ENODEV) being removed.
+        // The cgroup is already gone, or is being removed (ENODEV).
         Err(e) if e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(nix::libc::ENODEV) => {
             return Ok(());
         }

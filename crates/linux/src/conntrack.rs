@@ -1,7 +1,7 @@
-//! The kernel's table of connections: its settings, and forgetting flows whose translation is out of date.
+//! The kernel's connection tracking table: its settings, and deleting flows whose NAT is stale.
 //!
-//! A UDP "connection" has no end, so a client that keeps sending holds on to an old translation for ever;
-//! when the target is gone, its entries must be deleted.
+//! A UDP flow is never closed, so a client that keeps sending keeps its old translation forever. When the
+//! target is gone, its entries must be deleted.
 
 mod flows;
 
@@ -12,15 +12,15 @@ use std::{fs, io};
 
 const BUCKETS: &str = "/sys/module/nf_conntrack/parameters/hashsize";
 
-/// The kernel loads the module for a rule that needs it, even for one that is gone with its own transaction. Unlike
-/// `modprobe` that works from a container, too.
+/// A script that loads the conntrack module. The kernel loads it for a rule that needs it, even if the same
+/// transaction deletes the rule. Unlike `modprobe`, this also works in a container.
 const LOAD: &str = "add table ip corten-conntrack
 add chain ip corten-conntrack load
 add rule ip corten-conntrack load ct state new
 delete table ip corten-conntrack
 ";
 
-/// Sets the kernel's `nf_conntrack_NAME`. The settings come with the module, which nobody may have needed yet.
+/// Sets the sysctl `nf_conntrack_NAME`. It exists only with the module, which may not be loaded yet.
 pub async fn set(name: &str, value: u64) -> Result<()> {
     let name = format!("net/netfilter/nf_conntrack_{name}");
     if !sysctl::exists(&name) {
@@ -29,7 +29,7 @@ pub async fn set(name: &str, value: u64) -> Result<()> {
     sysctl::ensure(&name, &value.to_string()).map(|_| ())
 }
 
-/// Gives the table so many buckets, unless it has more.
+/// Raises the number of hash buckets to `buckets`, unless the table has more.
 pub fn grow_table(buckets: u64) -> Result<()> {
     let grow = || -> io::Result<()> {
         let has: u64 = fs::read_to_string(BUCKETS)?.trim().parse().map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! Setting room aside in files, and writing file systems out.
+//! Preallocates files, and flushes file systems to disk.
 
 use std::fs::File;
 use std::io;
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-/// Makes `file` `size` bytes long (never shorter) and sets its room on the disk aside, so that writing within
-/// it cannot run out of space on file systems that write in place. A file system that cannot do that only
-/// gets the length.
+/// Extends `file` to `size` bytes (it never shrinks) and preallocates the space, so that writes within it
+/// cannot run out of space on file systems that write in place. Without `fallocate` support, only the length
+/// is set.
 pub fn allocate(file: &File, size: u64) -> io::Result<()> {
     let length = i64::try_from(size).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     match fallocate(file, FallocateFlags::empty(), 0, length) {
@@ -19,20 +19,21 @@ pub fn allocate(file: &File, size: u64) -> io::Result<()> {
     }
 }
 
-/// Begins to write out all of the file system that has `path`. That is others' data too, so only the end of the tokio runtime waits for it.
+/// Starts `syncfs` on the file system of `path`. That also flushes other programs' data, so the caller does
+/// not wait for it. Only the shutdown of the tokio runtime does.
 pub async fn begin_sync(path: PathBuf) {
     let (begun, seen) = tokio::sync::oneshot::channel();
     tokio::task::spawn_blocking(move || {
         let _ = begun.send(());
         if let Err(error) = File::open(&path).and_then(|dir| Ok(nix::unistd::syncfs(dir)?)) {
-            tracing::warn!("writing {} to its disk: {error}", path.display());
+            tracing::warn!("flushing {} to disk: {error}", path.display());
         }
     });
-    // A runtime that ends drops what has not begun.
+    // A runtime that shuts down drops blocking tasks that have not started.
     let _ = seen.await;
 }
 
-/// Whether a file could not be opened because this process, or the machine, has too many open.
+/// Whether the error means that this process, or the machine, is out of file descriptors.
 pub fn no_descriptor(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(nix::libc::EMFILE | nix::libc::ENFILE))
 }

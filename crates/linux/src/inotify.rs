@@ -1,4 +1,5 @@
-//! Word of files that have changed. It is a hint: network file systems and the targets of links change in silence.
+//! Watches files with inotify. Events are only hints: changes on network file systems and to symlink targets
+//! cause none.
 
 use std::ffi::OsString;
 use std::io;
@@ -11,14 +12,14 @@ use tokio::io::unix::AsyncFd;
 
 use crate::{Error, Result};
 
-/// Tells of files that are moved, deleted, or closed after writing: not of those that are half written.
+/// Reports files that are moved, deleted, or closed after writing. Partly written files are not reported.
 pub struct FileWatch {
     inotify: Inotify,
     events: AsyncFd<OwnedFd>,
 }
 
 impl FileWatch {
-    /// Within a tokio runtime. Fails when `fs.inotify.max_user_instances` are in use.
+    /// Must be called within a tokio runtime. Fails if `fs.inotify.max_user_instances` is exhausted.
     pub fn open() -> Result<Self> {
         let open = || -> io::Result<Self> {
             let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
@@ -27,18 +28,18 @@ impl FileWatch {
             let events = unsafe { AsyncFd::register(twin) }?;
             Ok(FileWatch { inotify, events })
         };
-        open().map_err(|e| Error::new("listening for changes of files", e))
+        open().map_err(|e| Error::new("creating an inotify instance", e))
     }
 
-    /// The file that has this path now, or the directory with its files. Adding it again changes nothing.
+    /// Watches the file that is now at this path, or a directory with its files. Idempotent.
     pub fn add(&self, path: &Path) -> Result<()> {
         let within = Flags::IN_CLOSE_WRITE | Flags::IN_MOVE | Flags::IN_DELETE;
         let added = self.inotify.add_watch(path, within | Flags::IN_MOVE_SELF | Flags::IN_DELETE_SELF);
-        added.map(drop).map_err(|e| Error::new(format!("listening for changes of {}", path.display()), e))
+        added.map(drop).map_err(|e| Error::new(format!("watching {} for changes", path.display()), e))
     }
 
-    /// Waits for changes that were not told yet: each is a name in a directory, or `None` if anything may have changed. Safe to
-    /// cancel.
+    /// Waits for new changes. Each is a file name in a directory, or `None` if anything may have changed.
+    /// Cancel-safe.
     pub async fn changed(&self) -> Vec<Option<OsString>> {
         match self.events.async_io(Interest::READABLE, |_| Ok(self.inotify.read_events()?)).await {
             Ok(events) => events.into_iter().map(|event| event.name).collect(),

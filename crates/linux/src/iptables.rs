@@ -1,4 +1,5 @@
-//! The table `filter` of IPv4, by the machine's own `iptables`: that knows whether it is kept in nftables or the old way.
+//! Reads and changes the IPv4 `filter` table with the machine's own `iptables`, which knows whether it uses
+//! the nftables or the legacy backend.
 
 use crate::{Result, program};
 
@@ -7,7 +8,7 @@ pub async fn list() -> Result<String> {
     program::output(("iptables", "iptables"), &["-w", "5", "-S"], "", "listing the rules of iptables").await
 }
 
-/// Carries out lines such as `-I INPUT 1 -j ACCEPT`, all or none.
+/// Applies lines such as `-I INPUT 1 -j ACCEPT` atomically.
 pub async fn apply(lines: &str) -> Result<()> {
     let (script, doing) = (format!("*filter\n{lines}COMMIT\n"), "changing the rules of iptables");
     program::output(("iptables-restore", "iptables"), &["-w", "5", "--noflush"], &script, doing)

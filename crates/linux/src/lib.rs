@@ -1,11 +1,13 @@
-//! The kernel's interfaces, one module each, and the real clock and entropy. The only crate with `unsafe`.
+//! Linux kernel interfaces, one module each, and the real clock and entropy source. This is the only crate
+//! with `unsafe`.
 //!
-//! Start with the module whose name says what you want: [`cgroup`], [`conntrack`], [`inotify`], [`iptables`], [`mount`], [`netlink`], [`netns`],
-//! [`nftables`], [`process`], [`program`], [`resolver`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is thin: it turns one intention into
-//! kernel calls and says in its error what it was doing. What can be decided without the kernel (which files
-//! a limit touches, what a mount table says) is a pure function beside it.
+//! Start with the module that is named for what you need: [`cgroup`], [`conntrack`], [`inotify`],
+//! [`iptables`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`process`], [`program`], [`resolver`],
+//! [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
+//! into system calls, and names the operation in its error. Logic that needs no kernel, such as parsing a
+//! mount table or choosing the files for a limit, is in pure functions.
 //!
-//! It knows no Kubernetes: no pods, no Services, no quality-of-service classes.
+//! This crate knows nothing of Kubernetes: no pods, Services or QoS classes.
 
 mod aside;
 pub mod cgroup;
@@ -30,9 +32,9 @@ pub use aside::aside;
 
 use std::io;
 
-/// A kernel call or a kernel file that did not do what was asked.
+/// A failed system call or access to a kernel file.
 ///
-/// `Display` says what was being done; the system's reason is the `source()`.
+/// `Display` names the operation, and `source()` is the system's error.
 #[derive(Debug, thiserror::Error)]
 #[error("{doing}")]
 pub struct Error {
@@ -42,17 +44,17 @@ pub struct Error {
 }
 
 impl Error {
-    /// `doing` is lower case and reads as "doing this: reason".
+    /// `doing` names the operation in lower case, so that the message reads "doing this: reason".
     pub fn new(doing: impl Into<String>, source: impl Into<io::Error>) -> Self {
         Error { doing: doing.into(), source: source.into() }
     }
 
-    /// What was being done and why it failed, in one line, for places that do not follow `source()`.
+    /// The operation and its cause in one line, for callers that do not follow `source()`.
     pub fn chain(&self) -> String {
         format!("{}: {}", self.doing, self.source)
     }
 
-    /// The system's kind of failure, such as `NotFound`.
+    /// The kind of the I/O error, such as `NotFound`.
     pub fn kind(&self) -> io::ErrorKind {
         self.source.kind()
     }
@@ -72,7 +74,8 @@ pub fn is_root() -> bool {
 
 #[cfg(test)]
 mod testing {
-    /// Whether a test that needs root may go on. Without root it is skipped with a word, but fails under `CI`.
+    /// Whether a test that needs root can run. Without root it is skipped with a message, but fails under
+    /// `CI`.
     pub(crate) fn root_or_skip(what: &str) -> bool {
         if crate::is_root() {
             return true;

@@ -1,4 +1,4 @@
-//! Mounts: what is mounted where, and mounting, binding, remounting, unmounting.
+//! Reads the mount table, and mounts, bind-mounts, remounts and unmounts file systems.
 
 use crate::{Error, Result};
 use nix::mount::{MntFlags, MsFlags};
@@ -38,12 +38,12 @@ impl Mount {
     }
 }
 
-/// How mounts made later on one side of a bind appear on the other (mount_namespaces(7)).
+/// How later mounts propagate between a bind mount and its source (mount_namespaces(7)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
-    /// Not at all.
+    /// No propagation.
     Private,
-    /// From the source to the bind only.
+    /// From the source to the bind mount only.
     Slave,
     /// Both ways.
     Shared,
@@ -59,16 +59,16 @@ impl Propagation {
     }
 }
 
-/// How to bind; the default is one writable mount without what is mounted below, propagation unchanged.
+/// Options of a bind mount. The default is writable, not recursive, and with unchanged propagation.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bind {
     pub read_only: bool,
-    /// Take along what is mounted below the source.
+    /// Include the mounts below the source.
     pub recursive: bool,
     pub propagation: Option<Propagation>,
 }
 
-/// Parses mountinfo text, passing over lines that are no mount lines.
+/// Parses mountinfo text, and skips malformed lines.
 pub fn parse(mountinfo: &str) -> Vec<Mount> {
     mountinfo.lines().filter_map(parse_line).collect()
 }
@@ -100,7 +100,7 @@ fn list(text: &str) -> Vec<String> {
     text.split(',').filter(|s| !s.is_empty()).map(str::to_owned).collect()
 }
 
-/// The kernel writes blank, tab, newline and backslash as three octal digits.
+/// The kernel escapes space, tab, newline and backslash as three octal digits.
 fn unescape(text: &str) -> PathBuf {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -135,7 +135,7 @@ pub fn list_mounts() -> Result<Vec<Mount>> {
     Ok(parse(&escape_invalid(&text)))
 }
 
-/// Paths are bytes. Those that are not UTF-8 are written as the kernel writes a blank.
+/// Escapes bytes that are not valid UTF-8 in octal, as the kernel escapes a space.
 fn escape_invalid(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -145,7 +145,7 @@ fn escape_invalid(bytes: &[u8]) -> String {
     text
 }
 
-/// Before Linux 5.8 (commit 9f6c61f96f2d) a reader misses a mount when an earlier one goes meanwhile.
+/// Before Linux 5.8, a reader of mountinfo can miss a mount if an earlier one is unmounted meanwhile.
 fn skips_mounts(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse::<u32>().ok());
     numbers.next().zip(numbers.next()).is_none_or(|version| version < (5, 8))
@@ -195,9 +195,10 @@ pub fn tmpfs(target: &Path, size: Option<u64>, mode: u32) -> Result<()> {
     tmpfs_with(target, size, mode, "")
 }
 
-/// As [`tmpfs`], and never swapped out where the kernel can promise that: from Linux 6.4, outside user namespaces.
+/// Like [`tmpfs`], but never swapped out if the kernel supports that: from Linux 6.4, outside user
+/// namespaces.
 pub fn tmpfs_noswap(target: &Path, size: Option<u64>, mode: u32) -> Result<()> {
-    // Each refusal is a line in the kernel's log.
+    // Try only until the first failure, because each one is logged by the kernel.
     static REFUSED: AtomicBool = AtomicBool::new(false);
     if !REFUSED.load(Ordering::Relaxed) {
         match tmpfs_with(target, size, mode, ",noswap") {
@@ -220,7 +221,8 @@ fn tmpfs_with(target: &Path, size: Option<u64>, mode: u32, more_options: &str) -
     mount("tmpfs", target, "tmpfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, &data)
 }
 
-/// Shows `source` at `target`, which must exist and be of the same sort (both files or both directories).
+/// Bind-mounts `source` at `target`, which must exist and be of the same type (both files or both
+/// directories).
 pub fn bind(source: &Path, target: &Path, how: Bind) -> Result<()> {
     let mut flags = MsFlags::MS_BIND;
     if how.recursive {
@@ -239,7 +241,7 @@ pub fn bind(source: &Path, target: &Path, how: Bind) -> Result<()> {
         }
     })();
     if rest.is_err() {
-        // Half a bind would be a writable one: take it back.
+        // Undo the bind mount, which would otherwise stay writable.
         unmount(target)?;
     }
     rest
@@ -250,7 +252,7 @@ pub fn remount_read_only(target: &Path) -> Result<()> {
     let doing = || format!("remounting {} read-only", target.display());
     let kept = nix::sys::statvfs::statvfs(target).map_err(|e| Error::new(doing(), e))?.flags();
     let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-    // In a user namespace flags that came with the source are locked, and leaving them out is EPERM.
+    // In a user namespace, flags inherited from the source are locked, and omitting them fails with EPERM.
     for (has, flag) in [
         (nix::sys::statvfs::FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
         (nix::sys::statvfs::FsFlags::ST_NODEV, MsFlags::MS_NODEV),
@@ -283,19 +285,20 @@ pub fn unmount(target: &Path) -> Result<()> {
         .map_err(|e| Error::new(format!("unmounting {}", target.display()), e))
 }
 
-/// Takes the mount at `target` out of sight at once; the kernel drops it when its last user is gone.
+/// Detaches the mount at `target` at once. The kernel releases it when its last user is gone.
 pub fn unmount_lazily(target: &Path) -> Result<()> {
     nix::mount::umount2(target, MntFlags::UMOUNT_NOFOLLOW | MntFlags::MNT_DETACH)
         .map_err(|e| Error::new(format!("detaching {}", target.display()), e))
 }
 
-/// Unmounts everything at and below `path`, deepest first, also stacked mounts. Nothing there is success.
+/// Unmounts everything at and below `path`, deepest first, including stacked mounts. Succeeds if nothing is
+/// mounted.
 pub fn unmount_below(path: &Path) -> Result<()> {
     unmount_all(&mounts_below(path)?)
 }
 
-/// Unmounts these, in this order. One that is gone already is success. What only shows through a bind among them stays
-/// mounted at its source.
+/// Unmounts `targets` in order, and skips those that are already gone. A mount that is only visible through
+/// one of these bind mounts stays mounted at its source.
 pub fn unmount_all(targets: &[PathBuf]) -> Result<()> {
     let unless_gone = |done: Result<()>| match done {
         // Propagation may have removed it together with its peer.
@@ -309,7 +312,7 @@ pub fn unmount_all(targets: &[PathBuf]) -> Result<()> {
     targets.iter().try_for_each(|target| unless_gone(unmount(target)))
 }
 
-/// Size and use of the file system at `path`.
+/// The size and usage of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes.

@@ -1,7 +1,7 @@
-//! Interfaces, addresses, routes and neighbours, through rtnetlink.
+//! Manages interfaces, addresses, routes and neighbours through rtnetlink.
 //!
-//! [`Netlink::connect`] works in the network namespace of the calling thread and stays in it. The "ensure"
-//! functions say in their result whether they changed anything; what is already so is not touched.
+//! [`Netlink::connect`] binds to the network namespace of the calling thread. The `ensure_*` functions leave
+//! correct state untouched, and their results say whether they changed anything.
 
 mod cidr;
 mod watch;
@@ -32,7 +32,7 @@ pub struct Link {
     pub name: String,
     /// `bridge`, `veth`, …; `None` for physical ones.
     pub kind: Option<String>,
-    /// Switched on by the administrator (it may still lack a carrier).
+    /// Whether the link is administratively up. It may still lack a carrier.
     pub up: bool,
     pub loopback: bool,
     pub mtu: u32,
@@ -116,20 +116,20 @@ impl Netlink {
         })
     }
 
-    /// Makes the bridge `name` if there is none and switches it on. An interface of another kind with that
-    /// name is an error.
+    /// Creates the bridge `name` if it is missing, and brings it up. Fails if an interface of another kind
+    /// has that name.
     pub async fn ensure_bridge(&self, name: &str) -> Result<Link> {
         if self.link(name).await?.is_none() {
             match self.handle.link().add(LinkBridge::new(name).build()).execute().await {
                 Ok(()) => {}
                 Err(e) if errno(&e) == Some(nix::libc::EEXIST) => {}
-                Err(e) => return Err(explain(format!("making the bridge {name}"), e)),
+                Err(e) => return Err(explain(format!("creating the bridge {name}"), e)),
             }
         }
         let link = self.expect_link(name).await?;
         if link.kind.as_deref() != Some("bridge") {
             return Err(Error::new(
-                format!("making the bridge {name}"),
+                format!("creating the bridge {name}"),
                 io::Error::new(io::ErrorKind::AlreadyExists, "an interface of another kind has this name"),
             ));
         }
@@ -139,19 +139,19 @@ impl Netlink {
         Ok(Link { up: true, ..link })
     }
 
-    /// Makes a pair of connected interfaces.
+    /// Creates a veth pair.
     pub async fn add_veth(&self, name: &str, peer: &str) -> Result<()> {
         self.handle
             .link()
             .add(LinkVeth::new(name, peer).build())
             .execute()
             .await
-            .map_err(|e| explain(format!("making the veth pair {name}, {peer}"), e))
+            .map_err(|e| explain(format!("creating the veth pair {name}, {peer}"), e))
     }
 
     pub async fn set_up(&self, index: u32) -> Result<()> {
         let message = LinkUnspec::new_with_index(index).up().build();
-        self.change_link(message, || format!("switching on interface {index}")).await
+        self.change_link(message, || format!("bringing up interface {index}")).await
     }
 
     /// Makes the interface a port of the bridge with index `master`.
@@ -165,7 +165,7 @@ impl Netlink {
         self.change_link(message, || format!("moving interface {index} to another network namespace")).await
     }
 
-    /// Sets the hardware address for good: a bridge with one of its own no longer takes a port's.
+    /// Sets a fixed MAC address. A bridge with its own address no longer adopts that of a port.
     pub async fn ensure_mac(&self, index: u32, mac: [u8; 6]) -> Result<()> {
         if self.links().await?.iter().any(|l| l.index == index && l.mac == mac) {
             return Ok(());
@@ -182,7 +182,7 @@ impl Netlink {
         self.handle.link().set(message).execute().await.map_err(|e| explain(doing(), e))
     }
 
-    /// Removes an interface (a veth with its peer); one that is not there is success.
+    /// Removes an interface (a veth with its peer). Succeeds if it does not exist.
     pub async fn delete_link(&self, name: &str) -> Result<()> {
         let Some(link) = self.link(name).await? else { return Ok(()) };
         match self.handle.link().del(link.index).execute().await {
@@ -225,19 +225,19 @@ impl Netlink {
         Ok(found)
     }
 
-    /// Gives the interface an address if it lacks it; `true` when it did.
+    /// Adds an address to the interface if it is missing, and returns whether it was added.
     pub async fn ensure_address(&self, index: u32, prefix: IpNet) -> Result<bool> {
         match self.handle.address().add(index, prefix.addr(), prefix.prefix_len()).execute().await {
             Ok(()) => Ok(true),
             Err(e) if errno(&e) == Some(nix::libc::EEXIST) => Ok(false),
-            Err(e) => Err(explain(format!("giving {prefix} to interface {index}"), e)),
+            Err(e) => Err(explain(format!("adding {prefix} to interface {index}"), e)),
         }
     }
 
-    /// Takes an address away; one that is not there is success.
+    /// Removes an address. Succeeds if it does not exist.
     pub async fn delete_address(&self, index: u32, prefix: IpNet) -> Result<()> {
         let mut all = self.handle.address().get().set_link_index_filter(index).execute();
-        let doing = || format!("taking {prefix} from interface {index}");
+        let doing = || format!("removing {prefix} from interface {index}");
         while let Some(m) = all.try_next().await.map_err(|e| explain(doing(), e))? {
             let matches = m.header.prefix_len == prefix.prefix_len()
                 && m.attributes
@@ -300,7 +300,7 @@ impl Netlink {
         self.handle.route().add(builder.build()).replace().execute().await.map_err(|e| explain(doing(), e))
     }
 
-    /// Removes the routes to exactly `destination` through interface `index`; none is success.
+    /// Removes the routes to exactly `destination` through interface `index`. Succeeds if there are none.
     pub async fn delete_route(&self, destination: IpNet, index: u32) -> Result<()> {
         let doing = || format!("removing the route to {destination}");
         let query = if destination.is_ipv4() {
@@ -364,8 +364,8 @@ impl Netlink {
         Ok(self.links().await?.into_iter().find(|link| Some(link.index) == index))
     }
 
-    /// The address that packets without a bound source leave with: that of the interface of the default route
-    /// with the lowest metric. `None` without a default route of that family.
+    /// The default source address: that of the interface of the default route with the lowest metric. `None`
+    /// without a default route of that family.
     pub async fn primary_address(&self, ipv4: bool) -> Result<Option<IpAddr>> {
         let Some(route) = self.default_route(ipv4).await? else { return Ok(None) };
         if route.source.is_some() {

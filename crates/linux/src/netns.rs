@@ -1,5 +1,5 @@
-//! Network namespaces. A thread that entered one never comes back: work in a namespace runs in a thread of its
-//! own, which ends with the work.
+//! Network namespaces. A thread that enters one never leaves it, so work in a namespace runs on a dedicated
+//! thread that exits afterwards.
 
 use crate::{Error, Result};
 use nix::sched::CloneFlags;
@@ -8,28 +8,28 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
 
-/// A network namespace, held open. It lives until nobody holds it and no process is in it.
+/// An open network namespace. The namespace exists until it has no open handles and no processes.
 #[derive(Debug)]
 pub struct Namespace(File);
 
 const THREAD_NS: &str = "/proc/thread-self/ns/net";
 
 impl Namespace {
-    /// Makes an empty one with its loopback interface switched off.
+    /// Creates an empty namespace, whose loopback interface is down.
     pub fn new() -> Result<Self> {
-        on_thread("making a network namespace", || {
+        on_thread("creating a network namespace", || {
             nix::sched::unshare(CloneFlags::CLONE_NEWNET)
-                .map_err(|e| Error::new("making a network namespace", e))?;
+                .map_err(|e| Error::new("creating a network namespace", e))?;
             Self::current()
         })?
     }
 
-    /// The calling thread's.
+    /// The calling thread's namespace.
     pub fn current() -> Result<Self> {
         Self::open(Path::new(THREAD_NS))
     }
 
-    /// One that has a name in the file system: `/run/netns/NAME`, `/proc/PID/ns/net`.
+    /// Opens a namespace by path: `/run/netns/NAME` or `/proc/PID/ns/net`.
     pub fn open(path: &Path) -> Result<Self> {
         File::open(path)
             .map(Namespace)
@@ -40,19 +40,19 @@ impl Namespace {
         self.0.try_clone().map(Namespace).map_err(|e| Error::new("duplicating a network namespace handle", e))
     }
 
-    /// Moves the calling thread into the namespace, for good.
+    /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> Result<()> {
         nix::sched::setns(&self.0, CloneFlags::CLONE_NEWNET)
             .map_err(|e| Error::new("entering a network namespace", e))
     }
 
-    /// Runs `work` in the namespace, in a thread of its own, and waits for it. Sockets that it makes stay in
-    /// the namespace and can be handed out; child processes that it starts begin there.
+    /// Runs `work` in the namespace on a dedicated thread, and waits for it. Sockets that it creates stay in
+    /// the namespace and can be returned. Child processes that it starts run in the namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         on_thread("working in a network namespace", || self.enter().map(|()| work()))?
     }
 
-    /// [`Namespace::run`] with a tokio runtime of one thread around `work`.
+    /// Like [`Namespace::run`], with a single-threaded tokio runtime for `work`.
     pub fn run_async<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> Result<T> {
         self.run(|| {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -70,7 +70,7 @@ impl AsRawFd for Namespace {
     }
 }
 
-/// A panic of `work` goes on in the caller.
+/// A panic in `work` is propagated to the caller.
 fn on_thread<T: Send>(doing: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
@@ -100,7 +100,7 @@ mod tests {
         assert_ne!(inside, outside);
         assert_eq!(namespace.try_clone().unwrap().run(read).unwrap(), inside);
         assert_eq!(read(), outside);
-        // Its loopback is off, so nothing can be reached.
+        // Its loopback interface is down, so nothing is reachable.
         let connect = || std::net::TcpStream::connect("127.0.0.1:1").unwrap_err().raw_os_error();
         assert_eq!(namespace.run(connect).unwrap(), Some(nix::libc::ENETUNREACH));
         assert!(Namespace::open(Path::new("/nonexistent")).unwrap_err().to_string().contains("/nonexistent"));

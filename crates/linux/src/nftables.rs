@@ -1,11 +1,11 @@
-//! nftables: one text, one transaction.
+//! Applies and lists nftables rulesets. Each script is one transaction.
 //!
-//! [`apply`] hands a text in nft(8) syntax to the `nft` program, which compiles it to a single netlink batch:
-//! the kernel takes all of it or nothing. Starting the program costs 6 ms of processor time with a small table
-//! and 45 ms with 5,000 chains (it reads the set declarations first); `docs/decisions` says why that was
-//! chosen over netlink messages of our own.
+//! [`apply`] passes a script in nft(8) syntax to the `nft` program, which compiles it to a single netlink
+//! batch that the kernel applies atomically. Starting the program costs 6 ms of CPU time with a small table,
+//! and 45 ms with 5,000 chains, because it reads the set declarations first. `docs/decisions` explains why
+//! this was chosen over writing netlink messages directly.
 //!
-//! [`generation`] tells, for the price of one small message, whether anybody changed any table since.
+//! [`generation`] detects with one small message whether any table has changed.
 
 use crate::{Error, Result};
 use nix::sys::socket::{
@@ -34,22 +34,23 @@ impl Family {
     }
 }
 
-/// What a table consists of, as far as it can be compared: rules are counted, not read, because the kernel
-/// gives them back in another wording than they had.
+/// The comparable content of a table. Rules are only counted, because the kernel returns them in a different
+/// form than they were written in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// Chain to number of rules.
+    /// The number of rules, by chain.
     pub chains: BTreeMap<String, usize>,
-    /// Set or map to the keys of its elements; concatenations joined by ` . `.
+    /// The element keys, by set or map. Concatenations are joined by ` . `.
     pub sets: BTreeMap<String, BTreeSet<String>>,
-    /// Such as `dormant`, which switches it off.
+    /// Whether the table has flags, such as `dormant`, which disables it.
     pub has_flags: bool,
 }
 
-/// Applies `script` in the calling thread's network namespace, all or nothing.
+/// Applies `script` atomically in the calling thread's network namespace.
 ///
 /// # Errors
-/// nft's own words, which quote the offending line, when it refuses; `NotFound` when the program is missing.
+/// nft's own message, which quotes the offending line, if it rejects the script. `NotFound` if the program is
+/// missing.
 pub async fn apply(script: &str) -> Result<()> {
     nft(&["-f", "-"], script, "applying an nftables transaction").await.map(|_| ())
 }
@@ -80,7 +81,7 @@ pub async fn list_table(family: Family, table: &str) -> Result<Option<Listing>> 
 pub struct ChainListing {
     /// `accept` or `drop`; empty for a chain without a hook.
     pub policy: String,
-    /// The kernel's number of each rule, by which it can be deleted, and the rule's comment.
+    /// Each rule's handle, by which it can be deleted, and its comment.
     pub rules: Vec<(u64, String)>,
 }
 
@@ -105,7 +106,7 @@ pub async fn list_chain(family: Family, table: &str, chain: &str) -> Result<Opti
     Ok(Some(listing))
 }
 
-/// Removes a table; one that is not there is success.
+/// Removes a table. Succeeds if it does not exist.
 pub async fn delete_table(family: Family, table: &str) -> Result<()> {
     let name = format!("{} {table}", family.name());
     // Adding first makes the deletion succeed either way, in one transaction.
@@ -190,9 +191,9 @@ const NFT_MSG_GETGEN: u16 = 16;
 const NFTA_GEN_ID: u16 = 1;
 const NLM_F_REQUEST: u16 = 1;
 
-/// A number that the kernel raises with every transaction of anybody in this network namespace.
+/// The ruleset's generation, which the kernel increments with every transaction in this network namespace.
 pub fn generation() -> Result<u32> {
-    generation_message().map_err(|e| Error::new("asking for the nftables generation", e))
+    generation_message().map_err(|e| Error::new("reading the nftables generation", e))
 }
 
 fn generation_message() -> io::Result<u32> {
@@ -214,7 +215,7 @@ fn generation_message() -> io::Result<u32> {
     reply
         .get(..length)
         .and_then(parse_generation)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer has no generation"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the kernel's reply has no generation"))
 }
 
 fn parse_generation(reply: &[u8]) -> Option<u32> {
@@ -271,7 +272,7 @@ mod tests {
                 let before = generation().unwrap();
                 apply("add table ip t\nadd chain ip t c\nadd rule ip t c accept\n").await.unwrap();
                 assert_eq!(generation().unwrap(), before + 1);
-                // The second line is wrong: the first must not have happened either.
+                // The second line is invalid, so the first must not take effect either.
                 let error = apply("add chain ip t d\nadd rule ip t nowhere accept\n").await.unwrap_err();
                 use std::error::Error as _;
                 let why = error.source().unwrap().to_string();

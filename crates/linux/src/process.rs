@@ -1,4 +1,5 @@
-//! Child processes, handles that cannot hit the wrong process, limits.
+//! Process control: child process settings, pidfd handles that are safe against PID reuse, and resource
+//! limits.
 
 use crate::{Error, Result};
 use nix::libc;
@@ -23,13 +24,14 @@ pub fn usual_umask(command: &mut std::process::Command) {
     }
 }
 
-/// Kills the group that a child leads. The child must not have been waited for yet: then the number may be another's.
+/// Kills the process group that a child leads. The child must not have been reaped yet, or its PID may have
+/// been reused.
 pub fn kill_group(leader: u32) {
-    // It fails only where nothing is left that we may kill.
+    // This fails only if no process is left that we may kill.
     let _ = nix::sys::signal::killpg(nix::unistd::Pid::from_raw(leader as i32), Signal::SIGKILL);
 }
 
-/// A process, by a handle that stays its own even when the number is used again (pidfd_open(2)).
+/// A process handle that is safe against PID reuse (pidfd_open(2)).
 #[derive(Debug)]
 pub struct Pidfd {
     fd: AsyncFd<OwnedFd>,
@@ -37,7 +39,7 @@ pub struct Pidfd {
 }
 
 impl Pidfd {
-    /// Within a tokio runtime. A process that is gone is `ESRCH`.
+    /// Must be called within a tokio runtime. Fails with `ESRCH` if the process is gone.
     pub fn open(pid: i32) -> Result<Self> {
         let doing = || format!("opening process {pid}");
         // SAFETY: pidfd_open takes two integers and touches no memory of ours.
@@ -45,7 +47,7 @@ impl Pidfd {
         if fd < 0 {
             return Err(Error::new(doing(), io::Error::last_os_error()));
         }
-        // SAFETY: the kernel has just returned this descriptor to us and nobody else owns it.
+        // SAFETY: the kernel has just returned this descriptor to us and nothing else owns it.
         let fd = unsafe { OwnedFd::from_raw_fd(fd as i32) };
         // SAFETY: an `OwnedFd` keeps its descriptor number, and keeps it open, for as long as it lives.
         let fd = unsafe { AsyncFd::register_with_interest(fd, tokio::io::Interest::READABLE) }
@@ -57,7 +59,7 @@ impl Pidfd {
         self.pid
     }
 
-    /// `false` when the process has already ended.
+    /// Sends a signal. Returns `false` if the process has already exited.
     pub fn signal(&self, signal: Signal) -> Result<bool> {
         // SAFETY: the descriptor is open for as long as `self`; a null siginfo is allowed.
         let result = unsafe {
@@ -78,20 +80,20 @@ impl Pidfd {
         }
     }
 
-    /// Returns when the process has ended. Works for processes that are not our children; ours still have to
-    /// be waited for.
+    /// Waits until the process exits. This works for any process, but our own children must still be reaped.
     pub async fn ended(&self) -> Result<()> {
         self.fd
             .readable()
             .await
             .map(|_| ())
-            .map_err(|e| Error::new(format!("waiting for process {} to end", self.pid), e))
+            .map_err(|e| Error::new(format!("waiting for process {} to exit", self.pid), e))
     }
 }
 
-/// Raises the soft limit of open files to the hard one, or to about a million, and returns it. The hard one is not touched.
+/// Raises the soft limit of open files to the hard limit, capped at about a million, and returns it. The hard
+/// limit is unchanged.
 pub fn raise_open_files() -> Result<u64> {
-    // Children inherit it, and some programs go through every descriptor that they could have.
+    // Children inherit the limit, and some programs iterate over every possible descriptor.
     const MOST: u64 = 1 << 20;
     let doing = "raising the limit of open files";
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|e| Error::new(doing, e))?;
@@ -102,8 +104,8 @@ pub fn raise_open_files() -> Result<u64> {
     Ok(wanted)
 }
 
-/// How eagerly the kernel kills this process for memory, -1000 (never) to 1000. Lowering it needs
-/// CAP_SYS_RESOURCE: without it the error is `EACCES`.
+/// Sets a process's `oom_score_adj`, from -1000 (never killed) to 1000. Lowering it needs CAP_SYS_RESOURCE,
+/// and fails with `EACCES` otherwise.
 pub fn set_oom_score_adj(pid: Option<u32>, score: i32) -> Result<()> {
     let file = match pid {
         Some(pid) => format!("/proc/{pid}/oom_score_adj"),

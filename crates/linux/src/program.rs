@@ -1,4 +1,5 @@
-//! Other programs of this machine. They are found also if the caller's `PATH` lacks `sbin`, as cron's and `su`'s do.
+//! Finds and runs external programs. They are found even if `PATH` lacks the `sbin` directories, as under
+//! cron and `su`.
 
 use crate::{Error, Result};
 use std::io;
@@ -11,7 +12,7 @@ use tokio::process::Command;
 
 const SYSTEM: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// A program that takes longer hangs, and is killed.
+/// The timeout after which a program is killed.
 const WITHIN: Duration = Duration::from_secs(300);
 
 fn search_path() -> Vec<PathBuf> {
@@ -24,7 +25,7 @@ fn search_path() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The executable file of this name or path.
+/// Finds the executable with this name or path.
 pub fn find(program: impl AsRef<Path>) -> Option<PathBuf> {
     let program = program.as_ref();
     let runs =
@@ -35,14 +36,15 @@ pub fn find(program: impl AsRef<Path>) -> Option<PathBuf> {
     search_path().into_iter().map(|dir| dir.join(program)).find(|path| runs(path))
 }
 
-/// A command whose own children are looked for in the same places.
+/// A command whose own `PATH` includes the same directories.
 pub fn command(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new(find(&program).as_deref().unwrap_or(program.as_ref()));
     command.envs(std::env::join_paths(search_path()).map(|path| ("PATH", path)));
     command
 }
 
-/// What a program of a Debian `package` prints, given `input`. The error has its own words, or is `NotFound` if it is missing.
+/// Runs a program of the Debian `package` with `input`, and returns its output. The error has the program's
+/// own message, or is `NotFound` if it is missing.
 pub(crate) async fn output(
     (program, package): (&str, &str),
     args: &[&str],
@@ -64,7 +66,7 @@ pub(crate) async fn output(
         .kill_on_drop(true)
         .spawn()
         .map_err(fail)?;
-    // Written beside reading the output: either pipe may fill up.
+    // Write the input while reading the output, because either pipe may fill up.
     let stdin = child.stdin.take();
     let write = async {
         if let Some(mut stdin) = stdin {
@@ -78,7 +80,7 @@ pub(crate) async fn output(
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         let why = if said.trim().is_empty() {
-            format!("{program} ended with {}", output.status)
+            format!("{program} failed with {}", output.status)
         } else {
             shorten(said.trim())
         };
@@ -88,7 +90,7 @@ pub(crate) async fn output(
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// nft repeats whole lines, which may hold thousands of elements.
+/// Truncates an error message. nft quotes whole lines, which may hold thousands of elements.
 fn shorten(said: &str) -> String {
     let mut out = String::new();
     for line in said.lines().take(12) {

@@ -1,4 +1,4 @@
-//! What the C library's resolver knows and the standard library does not ask it.
+//! Reverse name lookups through the C library's resolver, which the standard library does not offer.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, SocketAddr};
@@ -6,11 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use nix::libc;
 use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
 
-/// The first name that `/etc/hosts` or DNS has for an address. It blocks as long as name servers take.
+/// The first name that `/etc/hosts` or DNS has for an address. Blocks until the name servers respond.
 pub fn name_of(address: IpAddr) -> Option<String> {
     let socket = SockaddrStorage::from(SocketAddr::new(address, 0));
     let mut name = [0u8; libc::NI_MAXHOST as usize];
-    // SAFETY: `socket` and `name` outlive the call and are as long as it is told; no service is asked for.
+    // SAFETY: `socket` and `name` outlive the call and have the lengths passed to it; no service name is
+    // requested.
     let failure = unsafe {
         libc::getnameinfo(
             socket.as_ptr(),

@@ -1,10 +1,11 @@
-//! Kernel settings below `/proc/sys`. Those under `net/` belong to the calling thread's network namespace.
+//! Reads and writes sysctls below `/proc/sys`. Those under `net/` belong to the calling thread's network
+//! namespace.
 
 use crate::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// `name` with slashes, because interface names may contain dots: `net/ipv4/conf/eth0.1/forwarding`.
+/// `name` uses slashes, because interface names may contain dots: `net/ipv4/conf/eth0.1/forwarding`.
 fn path(name: &str) -> PathBuf {
     Path::new("/proc/sys").join(name.trim_start_matches('/'))
 }
@@ -13,7 +14,7 @@ fn path(name: &str) -> PathBuf {
 pub fn read(name: &str) -> Result<String> {
     fs::read_to_string(path(name))
         .map(|text| text.trim_end().to_owned())
-        .map_err(|e| Error::new(format!("reading the kernel setting {name}"), e))
+        .map_err(|e| Error::new(format!("reading the sysctl {name}"), e))
 }
 
 /// Sets `name` unless it already has the value; `true` when it changed.
@@ -23,7 +24,7 @@ pub fn ensure(name: &str, value: &str) -> Result<bool> {
     }
     fs::write(path(name), value)
         .map(|()| true)
-        .map_err(|e| Error::new(format!("setting the kernel setting {name} to {value}"), e))
+        .map_err(|e| Error::new(format!("setting the sysctl {name} to {value}"), e))
 }
 
 /// Whether this kernel has the setting at all.

@@ -1,18 +1,18 @@
-//! What this machine is: names, identifiers, sizes.
+//! System information: kernel and OS names, machine identifiers, CPUs and memory.
 
 use crate::{Error, Result};
 use std::fs;
 
-/// Names of the kernel, from uname(2) and `/etc/os-release`.
+/// Kernel and OS names, from uname(2) and `/etc/os-release`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct System {
     /// `Linux`.
     pub kernel: String,
     /// `6.1.0-40-amd64`.
     pub release: String,
-    /// The kernel's name of the processor family: `x86_64`, `aarch64`.
+    /// The kernel's name for the CPU architecture: `x86_64`, `aarch64`.
     pub machine: String,
-    /// `Debian GNU/Linux 12 (bookworm)`; `Linux` when the system does not say.
+    /// `Debian GNU/Linux 12 (bookworm)`; `Linux` if it is unknown.
     pub os_image: String,
 }
 
@@ -20,14 +20,14 @@ pub struct System {
 pub struct Memory {
     /// Bytes.
     pub total: u64,
-    /// Bytes that can be had without swapping.
+    /// Bytes that can be allocated without swapping.
     pub available: u64,
     pub swap_total: u64,
     pub swap_free: u64,
 }
 
 pub fn system() -> Result<System> {
-    let name = nix::sys::utsname::uname().map_err(|e| Error::new("asking for the kernel's name", e))?;
+    let name = nix::sys::utsname::uname().map_err(|e| Error::new("calling uname", e))?;
     let os_release =
         ["/etc/os-release", "/usr/lib/os-release"].iter().find_map(|f| fs::read_to_string(f).ok());
     Ok(System {
@@ -47,7 +47,7 @@ fn pretty_name(os_release: &str) -> Option<String> {
 pub fn hostname() -> Result<String> {
     nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
-        .map_err(|e| Error::new("asking for the host name", e))
+        .map_err(|e| Error::new("reading the hostname", e))
 }
 
 /// A UUID that is new at every boot.
@@ -55,7 +55,7 @@ pub fn boot_id() -> Result<String> {
     line("/proc/sys/kernel/random/boot_id")
 }
 
-/// 32 hexadecimal digits that stay; empty on a system without one.
+/// The persistent machine ID of 32 hexadecimal digits; empty on a system without one.
 pub fn machine_id() -> Result<String> {
     for file in ["/etc/machine-id", "/var/lib/dbus/machine-id"] {
         match line(file) {
@@ -67,7 +67,7 @@ pub fn machine_id() -> Result<String> {
     Ok(String::new())
 }
 
-/// The firmware's UUID; the machine id where the firmware has none to show.
+/// The firmware's UUID, or the machine ID if the firmware has none.
 pub fn system_uuid() -> Result<String> {
     match line("/sys/class/dmi/id/product_uuid") {
         Ok(uuid) if !uuid.is_empty() => Ok(uuid),
@@ -101,13 +101,13 @@ fn parse_meminfo(text: &str) -> Memory {
     }
 }
 
-/// How many processes and threads there can be.
+/// The maximum number of processes and threads.
 pub fn most_tasks() -> Option<u64> {
     let number = |name: &str| -> Option<u64> { crate::sysctl::read(name).ok()?.parse().ok() };
     Some(number("kernel/pid_max")?.min(number("kernel/threads-max").unwrap_or(u64::MAX)))
 }
 
-/// Processors that are switched on, whatever this process may use of them.
+/// The number of online CPUs, regardless of how many this process may use.
 pub fn cpu_count() -> usize {
     let online = nix::unistd::sysconf(nix::unistd::SysconfVar::_NPROCESSORS_ONLN);
     online.ok().flatten().and_then(|n| usize::try_from(n).ok()).unwrap_or(1).max(1)

@@ -1,5 +1,5 @@
-//! Connections, accepted or dialled, that notice that their peer is gone. Else a watch or a shell of a machine that has lost its power would
-//! stay for as long as there is nothing to tell it.
+//! TCP listeners and connections with keepalive. Without it, a watch or an exec session of a machine that
+//! lost power would stay open until there is something to send.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,23 +11,24 @@ use futures::stream::FuturesUnordered;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
-/// As upstream: after so many seconds of silence the peer is asked, so many seconds apart, so many times.
+/// Upstream's keepalive settings: the idle time in seconds before the first probe, the interval between
+/// probes, and their number.
 const SILENCE: u32 = 180;
 const SILENCE_IF_DIALLED: u32 = 30;
 const INTERVAL: u32 = 15;
 const PROBES: u32 = 9;
-/// How long an address is waited for before the next is tried beside it (RFC 8305).
+/// The delay before the next address is tried in parallel (Happy Eyeballs, RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// Linux gives the options of a listening socket to all that it accepts.
+/// Binds a listener with keepalive. On Linux, accepted sockets inherit the listener's options.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address).await?;
     keep_alive(&listener, SILENCE)?;
     Ok(listener)
 }
 
-/// Connects to whichever address of the host answers, without Nagle's delay. The name of a control plane may have one for each
-/// machine, and one that is down may say nothing at all.
+/// Connects to whichever address of the host responds first, with Nagle's algorithm off. A control plane's
+/// name may have one address per machine, and a machine that is down may not respond at all.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     first(lookup_host((host, port)).await?.map(dial).collect()).await
 }
@@ -39,7 +40,7 @@ async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(address).await
 }
 
-/// Begins them in their order, and answers the first success, or the last failure.
+/// Starts the attempts in order, and returns the first success or the last failure.
 async fn first<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut failure = io::Error::other("the name has no address");
     let mut begun = FuturesUnordered::new();

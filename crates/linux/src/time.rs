@@ -34,19 +34,19 @@ impl Default for SystemEntropy {
 
 impl Entropy for SystemEntropy {
     /// # Panics
-    /// When the kernel has no randomness to give, which Linux rules out once it has booted. Going on with
-    /// predictable bytes would be worse: they become keys.
+    /// If the kernel provides no randomness, which Linux rules out once it has booted. Continuing with
+    /// predictable bytes would be worse, because they become keys.
     fn fill(&self, bytes: &mut [u8]) {
         self.0.fill(bytes).expect("the kernel refused getrandom");
     }
 }
 
-/// The zone in which this process reads the clock, as Go's programs find it: the file that `TZ` names, UTC if it is
-/// empty, `/etc/localtime` if it is not set, and UTC where that does not help.
+/// The local time zone, found as Go does: the file that `TZ` names, UTC if `TZ` is empty, `/etc/localtime` if
+/// it is unset, and UTC as the fallback.
 pub fn time_zone() -> TimeZone {
     let path = match std::env::var("TZ") {
         Ok(name) if name.is_empty() => return TimeZone::UTC,
-        // A path that begins at the root stays as it is.
+        // An absolute path is used as it is.
         Ok(name) => Path::new("/usr/share/zoneinfo").join(name.trim_start_matches(':')),
         Err(_) => "/etc/localtime".into(),
     };

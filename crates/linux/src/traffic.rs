@@ -1,6 +1,6 @@
-//! What has gone through the interfaces of a network namespace.
+//! Reads the traffic counters of the interfaces in a network namespace.
 
-/// One direction of an interface, since it was made.
+/// The counters for one direction of an interface, since it was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     pub bytes: u64,
@@ -16,7 +16,7 @@ pub struct Traffic {
     pub sent: Counters,
 }
 
-/// That of the namespace which a process is in; nothing if the process has gone.
+/// The counters of a process's network namespace; empty if the process is gone.
 pub fn of_process(pid: u32) -> Vec<Traffic> {
     parse(&std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! The docker-archive format: a tar of one layer, an image configuration and a manifest.
+//! Writes the docker-archive format: a tar file with one layer, an image configuration and a manifest.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::Error;
 
-/// The machine's architecture in the words of the image specification (`amd64`, `arm64`).
+/// The machine's architecture as the OCI image specification names it (`amd64`, `arm64`).
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -24,8 +24,9 @@ enum Node {
     Link { target: String },
 }
 
-/// An image of one layer in the making. Paths inside the image are absolute or relative to its root; parent
-/// directories come by themselves. The same content always gives the same bytes, and so the same image ID.
+/// A builder for a single-layer image. Paths in the image are absolute or relative to its root, and parent
+/// directories are created automatically. The same content always gives the same bytes, and so the same image
+/// ID.
 #[derive(Clone, Debug)]
 pub struct Image {
     name: String,
@@ -38,7 +39,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// `name` is a whole reference, `registry.local/redis:7`.
+    /// `name` is a full reference, such as `registry.local/redis:7`.
     pub fn new(name: &str) -> Image {
         Image {
             name: name.to_owned(),
@@ -66,7 +67,7 @@ impl Image {
         self
     }
 
-    /// The user that the image asks for, `"65535:65535"` for example; root when empty.
+    /// Sets the image's user, such as `"65535:65535"`; root if empty.
     pub fn user(mut self, user: &str) -> Image {
         self.user = user.to_owned();
         self
@@ -109,7 +110,8 @@ impl Image {
         self.nodes.insert(path.to_owned(), node);
     }
 
-    /// The image's configuration and its one layer, an uncompressed tar: what a registry keeps as blobs.
+    /// The blobs that a registry would store: the image's configuration, and its single layer as an
+    /// uncompressed tar.
     pub fn blobs(&self) -> (Vec<u8>, Vec<u8>) {
         let layer = self.layer();
         let layer_id = hex(&Sha256::digest(&layer));
@@ -189,7 +191,7 @@ fn append(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8], mode: u32) 
 }
 
 fn finish(tar: tar::Builder<Vec<u8>>) -> Vec<u8> {
-    // A Vec takes every write, so there is no error to report.
+    // Writing to a `Vec` cannot fail.
     tar.into_inner().unwrap_or_default()
 }
 

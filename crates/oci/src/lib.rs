@@ -1,10 +1,10 @@
-//! Container images as files, without a registry and without a daemon.
+//! Builds container images as files, without a registry or a daemon.
 //!
-//! Start at [`Image`]: it collects files and writes a docker-archive, which containerd imports. [`pause`] makes
-//! the image that holds a pod's namespaces open. [`program`] adds a host program with the shared libraries that
-//! it needs, which is how the sample application and the tests come by images of real programs.
+//! Start at [`Image`]: it collects files and writes a docker-archive, which containerd imports. [`pause`]
+//! builds the pause image, which holds a pod's namespaces open. [`program`] adds a host program with its
+//! shared libraries, which is how the sample application and the tests get images of real programs.
 //!
-//! It does not pull, push or unpack: containerd does.
+//! This crate does not pull, push or unpack images: containerd does.
 
 pub mod archive;
 pub mod pause;
@@ -13,7 +13,7 @@ pub mod program;
 pub use archive::Image;
 pub use pause::pause;
 
-/// What can go wrong while an image is put together.
+/// An error in building an image.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("reading {path} for an image")]

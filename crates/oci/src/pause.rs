@@ -1,14 +1,15 @@
-//! The pause image: one program of about two hundred bytes that sleeps and reaps.
+//! The pause image: one program of about two hundred bytes that sleeps and reaps orphans.
 //!
-//! A sandbox container only has to exist. The program ignores SIGCHLD, which makes the kernel reap orphans when
-//! pods share a process namespace; SIGTERM and SIGINT end it; otherwise it sleeps. Written as machine code, so
-//! that it needs no C library, and a sleeping pod costs one page of memory.
+//! A sandbox container only has to exist. The program ignores SIGCHLD, which makes the kernel reap orphans
+//! when a pod's containers share a PID namespace. It exits on SIGTERM and SIGINT, and otherwise sleeps. It is
+//! written as machine code, so that it needs no C library, and a sleeping pod costs one page of memory.
 
 use crate::{Error, Image};
 
 /// `sigaction(SIGCHLD, SIG_IGN)`, `sigaction(SIGTERM | SIGINT, exit)`, then `pause()` for ever.
 const X86_64: &[u8] = &[
-    0x48, 0x83, 0xec, 0x20, // sub rsp, 32: room for a kernel sigaction {handler, flags, restorer, mask}
+    0x48, 0x83, 0xec,
+    0x20, // sub rsp, 32: space for a kernel sigaction {handler, flags, restorer, mask}
     0x48, 0xc7, 0x04, 0x24, 1, 0, 0, 0, // handler = SIG_IGN
     0x48, 0xc7, 0x44, 0x24, 0x08, 0, 0, 0, 0, // flags = 0
     0x48, 0xc7, 0x44, 0x24, 0x10, 0, 0, 0, 0, // restorer = 0
@@ -20,7 +21,7 @@ const X86_64: &[u8] = &[
     0xb8, 13, 0, 0, 0, 0x0f, 0x05, // rt_sigaction
     0x48, 0x8d, 0x05, 0x33, 0, 0, 0, // rax = quit
     0x48, 0x89, 0x04, 0x24, // handler = quit
-    0x48, 0xc7, 0x44, 0x24, 0x08, 0, 0, 0, 4, // flags = SA_RESTORER, which the kernel insists on
+    0x48, 0xc7, 0x44, 0x24, 0x08, 0, 0, 0, 4, // flags = SA_RESTORER, which the kernel requires
     0x48, 0x89, 0x44, 0x24, 0x10, // restorer = quit
     0xbf, 15, 0, 0, 0, // edi = SIGTERM
     0xb8, 13, 0, 0, 0, 0x0f, 0x05, // rt_sigaction

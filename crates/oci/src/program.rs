@@ -1,4 +1,4 @@
-//! A program of this machine, with what it needs to run, as part of an image.
+//! Adds a host program and its shared libraries to an image.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,7 +20,7 @@ pub fn libraries(program: &Path) -> Result<Vec<PathBuf>, Error> {
     parse(&String::from_utf8_lossy(&output.stdout)).map_err(|missing| fail(format!("{missing} is not found")))
 }
 
-/// The paths in ldd's output, or the name of a library that it did not find.
+/// Parses the paths in ldd's output. The error is the name of a library that ldd did not find.
 fn parse(text: &str) -> Result<Vec<PathBuf>, String> {
     let mut found = Vec::new();
     for line in text.lines().map(str::trim) {
@@ -35,10 +35,10 @@ fn parse(text: &str) -> Result<Vec<PathBuf>, String> {
 }
 
 impl Image {
-    /// Adds a host program at `to`, and its libraries at the places where it looks for them.
+    /// Adds a host program at `to`, and its libraries at the paths from which it loads them.
     ///
     /// # Errors
-    /// When the program or one of its libraries cannot be read.
+    /// If the program or one of its libraries cannot be read.
     pub fn program(self, from: &Path, to: &str) -> Result<Image, Error> {
         let mut image = self.copy(from, to, 0o755)?;
         for library in libraries(from)? {

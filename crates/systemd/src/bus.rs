@@ -1,4 +1,4 @@
-//! The connection to the system bus, and the deadline of every request.
+//! The connection to the system D-Bus, and the timeout of every request.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use zbus::{Connection, OwnedVariant};
 
 use crate::{Error, Result};
 
-/// The default of D-Bus clients. systemd replies to nothing during a `daemon-reload`.
+/// The default timeout of D-Bus clients. systemd does not reply during a `daemon-reload`.
 pub const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Whether there is a system bus to connect to. Minimal installations have systemd without one.
@@ -16,7 +16,7 @@ pub fn has_system_bus() -> bool {
 }
 
 pub async fn connect() -> Result<Connection> {
-    // The handshake is a large future, which every caller would carry.
+    // The handshake is boxed, because its large future would enlarge every caller's.
     request("connecting to the system D-Bus", Box::pin(Connection::system())).await
 }
 

@@ -1,9 +1,9 @@
 //! Clients of systemd and logind, over the system D-Bus.
 //!
-//! [`Manager`] creates, changes and stops slices. [`Logind`] delays a shutdown and announces it. Every call has a
-//! deadline: a systemd that does not reply blocks no caller.
+//! [`Manager`] creates, changes and stops slices. [`Logind`] delays a shutdown and announces it. Every call
+//! has a timeout, so an unresponsive systemd blocks no caller.
 //!
-//! It knows no Kubernetes and touches no cgroup file.
+//! This crate knows nothing of Kubernetes, and touches no cgroup file.
 
 mod bus;
 mod logind;

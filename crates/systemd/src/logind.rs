@@ -107,7 +107,7 @@ impl Logind {
     }
 }
 
-/// Undoes [`Logind::raise_max_delay`]. A file that does not exist is success.
+/// Undoes [`Logind::raise_max_delay`]. Succeeds if the file does not exist.
 pub async fn remove_drop_in(drop_in: &Path) -> Result<()> {
     match std::fs::remove_file(drop_in) {
         Ok(()) => {}

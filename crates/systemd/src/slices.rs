@@ -1,4 +1,4 @@
-//! Slices, through org.freedesktop.systemd1(5).
+//! Manages systemd slices through org.freedesktop.systemd1(5).
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Manager {
         Ok(Manager { connection: bus::connect().await? })
     }
 
-    /// systemd's version. Shows that it replies.
+    /// systemd's version. It also serves as a check that systemd responds.
     pub async fn version(&self) -> Result<String> {
         request("asking systemd for its version", async {
             String::try_from(&*bus::property(&self.connection, SERVICE, PATH, INTERFACE, "Version").await?)
@@ -71,7 +71,7 @@ impl Manager {
         request(&format!("setting the limits of {name}"), call).await.map(drop)
     }
 
-    /// Stops a slice with all units in it. One that does not exist is success.
+    /// Stops a slice with all units in it. Succeeds if the slice does not exist.
     pub async fn stop_slice(&self, name: &str) -> Result<()> {
         match request(&format!("stopping {name}"), self.run_job("StopUnit", name)).await {
             Err(error) if error.is_reply("org.freedesktop.systemd1.NoSuchUnit") => Ok(()),
@@ -94,8 +94,8 @@ impl Manager {
         .await
     }
 
-    /// A job's object is removed when it is done, for a slice nearly always before the first request. Subscribing to
-    /// `JobRemoved` would make systemd broadcast every change of every unit.
+    /// Polls until a job's object is gone, which for a slice is nearly always before the first request.
+    /// Subscribing to `JobRemoved` would make systemd broadcast every change of every unit.
     async fn wait_for_job(&self, reply: zbus::Message) -> zbus::Result<()> {
         let job: OwnedObjectPath = reply.body().deserialize()?;
         let mut pause = Duration::from_millis(2);

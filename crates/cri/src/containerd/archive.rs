@@ -1,4 +1,5 @@
-//! Reading an image archive: a tar file that may be compressed with gzip or zstd. Its first bytes say which.
+//! Decompression of image archives. An archive is a tar file, optionally compressed with gzip or zstd. The
+//! format is detected from its first bytes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
@@ -8,9 +9,9 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
 const BUFFER: usize = 256 << 10;
-/// The most that `zstd --long` writes.
+/// The largest window that `zstd --long` uses.
 const MAX_ZSTD_WINDOW: u64 = 1 << 31;
-/// Where a tar header has the word `ustar`.
+/// The position of the magic `ustar` in a tar header.
 const TAR_MAGIC: std::ops::Range<usize> = 257..262;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,7 @@ enum Compression {
 
 fn compression(head: &[u8]) -> Compression {
     match head {
-        // A tar file begins with a file's name, which may be anything.
+        // Checked first, because a tar file begins with a file name, which can look like any magic number.
         _ if head.get(TAR_MAGIC) == Some(b"ustar") => Compression::None,
         [0x1f, 0x8b, ..] => Compression::Gzip,
         // pzstd begins with a skippable frame.

@@ -1,4 +1,4 @@
-//! containerd's configuration file.
+//! Generates containerd's configuration file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use toml::{Table, Value};
 use super::DropIn;
 use super::drop_in::{CRI, RUNTIMES};
 
-/// Plugins that a node does not use. The snapshotter in use is taken off the list.
+/// Plugins that are disabled because a node does not need them. The snapshotter in use is removed from the
+/// list.
 const UNUSED_PLUGINS: [&str; 10] = [
     "io.containerd.internal.v1.opt",
     "io.containerd.internal.v1.restart",
@@ -22,49 +23,51 @@ const UNUSED_PLUGINS: [&str; 10] = [
     "io.containerd.tracing.processor.v1.otlp",
 ];
 
-/// Everything about one containerd. Fields are plain; nothing happens until [`super::Containerd::build`].
+/// The configuration of a managed containerd. It is plain data, and has no effect until
+/// [`super::Containerd::build`].
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where images and container file systems live.
+    /// The directory for images and container file systems.
     pub root: PathBuf,
-    /// Where run-time state lives: pid file, mounts, network namespaces. Emptied by a reboot or not: both work.
+    /// The directory for runtime state: PID file, mounts and network namespaces. It may or may not survive a
+    /// reboot.
     pub state: PathBuf,
     /// The socket of containerd and of the CRI.
     pub socket: PathBuf,
-    /// Standard output and error.
+    /// The file for containerd's standard output and error.
     pub log: PathBuf,
     /// `containerd` or a path to it.
     pub binary: PathBuf,
-    /// `ctr` or a path to it; imports archives.
+    /// `ctr` or a path to it. It is used to import archives.
     pub ctr: PathBuf,
-    /// The image that holds a pod's namespaces; never collected.
+    /// The pause image, which holds a pod's namespaces. It is never garbage-collected.
     pub sandbox_image: String,
     /// The directory of the CNI plugins.
     pub cni_bin_dir: PathBuf,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
-    /// For pulls that bring none of their own, by the host (and port) that asks for them: a registry or a mirror.
+    /// Credentials for pulls that have none of their own, by the host (and port) of the registry or mirror.
     pub credentials: BTreeMap<String, Credentials>,
     /// Runtime handlers; the first one is the default.
     pub runtimes: Vec<Runtime>,
-    /// How layers are put together: `overlayfs`, or `native` where the file system knows no overlay.
+    /// The snapshotter: `overlayfs`, or `native` if the file system does not support overlays.
     pub snapshotter: String,
-    /// Containers never ask for a lower OOM score than containerd's own. A must where CAP_SYS_RESOURCE is
-    /// missing: a sandbox fails without it.
+    /// Keeps the OOM score of containers from going below containerd's own. Required without
+    /// CAP_SYS_RESOURCE, where sandboxes fail otherwise.
     pub restrict_oom_score_adj: bool,
     /// Whether runc creates cgroups through systemd.
     pub systemd_cgroup: bool,
     /// Concurrent layer downloads per image.
     pub max_concurrent_downloads: u32,
-    /// How long an idle exec, attach or port-forward stream is kept, as Go prints it.
+    /// The idle timeout of exec, attach and port-forward streams, as a Go duration.
     pub stream_idle_timeout: String,
     /// `trace`, `debug`, `info`, `warn` or `error`.
     pub log_level: String,
-    /// The user's additions, merged in this order.
+    /// The user's drop-in files, merged in this order.
     pub drop_ins: Vec<DropIn>,
 }
 
-/// What a registry is shown. `Debug` hides it.
+/// Credentials for a registry. `Debug` hides them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
     Password { username: String, password: String },
@@ -111,7 +114,7 @@ impl Config {
         }
     }
 
-    /// The endpoint in the form that the kubelet's flag has.
+    /// The endpoint in the format of the kubelet's `--container-runtime-endpoint`.
     pub fn endpoint(&self) -> String {
         format!("unix://{}", self.socket.display())
     }
@@ -121,7 +124,7 @@ impl Config {
         self.root.with_file_name("certs.d")
     }
 
-    /// Where the user puts additions to the configuration.
+    /// The directory of the user's drop-in files.
     pub fn drop_in_dir(&self) -> PathBuf {
         self.root.with_file_name("config.d")
     }
@@ -131,7 +134,7 @@ impl Config {
         self.root.with_file_name("containerd.toml")
     }
 
-    /// The pid of the process, left for the next start.
+    /// The PID file, with which the next start finds the process.
     pub(super) fn pid_file(&self) -> PathBuf {
         self.state.with_file_name("containerd.pid")
     }
@@ -213,8 +216,8 @@ impl Config {
         file
     }
 
-    /// Every runtime behind the runc shim gets the cluster's cgroup driver and a private state directory, unless it
-    /// has its own.
+    /// Sets the cluster's cgroup driver and a private state directory for every runtime that uses the runc
+    /// shim, unless the runtime sets its own.
     fn complete_runc_runtimes(&self, file: &mut Table) {
         for (name, runtime) in table_at(file, &RUNTIMES).iter_mut() {
             let kind = runtime.get("runtime_type").and_then(Value::as_str);
@@ -229,7 +232,7 @@ impl Config {
     }
 }
 
-/// The table at this path. What is missing on the way, or is no table, becomes an empty one.
+/// Returns the table at this path. A missing or non-table entry on the path becomes an empty table.
 fn table_at<'a>(table: &'a mut Table, path: &[&str]) -> &'a mut Table {
     let Some((key, rest)) = path.split_first() else { return table };
     if !table.get(*key).is_some_and(Value::is_table) {

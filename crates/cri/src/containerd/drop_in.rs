@@ -1,6 +1,7 @@
-//! The user's additions to containerd's configuration.
+//! Drop-in files: the user's additions to containerd's configuration.
 //!
-//! They are merged here, key by key: `imports` in containerd 1.6 and 1.7 replaces a plugin's whole section.
+//! They are merged here, key by key, because `imports` in containerd 1.6 and 1.7 replaces a plugin's whole
+//! section.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,7 @@ pub(super) const CRI: &str = "io.containerd.grpc.v1.cri";
 pub(super) const RUNTIMES: [&str; 4] = ["plugins", CRI, "containerd", "runtimes"];
 pub(super) const SNAPSHOTTER: [&str; 4] = ["plugins", CRI, "containerd", "snapshotter"];
 
-/// containerd ignores other keys at the top of its file.
+/// The top-level keys that containerd knows. It silently ignores others.
 const TOP_LEVEL_KEYS: [&str; 18] = [
     "cgroup",
     "debug",
@@ -40,7 +41,7 @@ const TOP_LEVEL_KEYS: [&str; 18] = [
 const USE_VERSION_2: &str = "write the file for version 2, in which the CRI's settings are below \
                              [plugins.\"io.containerd.grpc.v1.cri\"]; containerd 2 converts it";
 const USE_REGISTRIES: &str = "configure registries in registries.yaml (--private-registry)";
-const IN_DATA_DIRECTORY: &str = "it belongs to the data directory";
+const IN_DATA_DIRECTORY: &str = "it is determined by the data directory";
 
 /// Keys that the rest of the node relies on, and what to do instead of changing them.
 const RESERVED: [(&[&str], &str); 12] = [
@@ -58,7 +59,7 @@ const RESERVED: [(&[&str], &str); 12] = [
     (&["plugins", CRI, "registry", "mirrors"], USE_REGISTRIES),
 ];
 
-/// One file of additions. `Debug` hides its content, which may hold passwords.
+/// One drop-in file. `Debug` hides its content, which may hold passwords.
 #[derive(Clone)]
 pub struct DropIn {
     path: PathBuf,
@@ -78,7 +79,7 @@ impl DropIn {
     pub fn parse(path: &Path, text: String) -> Result<DropIn, Error> {
         match text.parse::<Table>() {
             Ok(table) => Ok(DropIn { path: path.to_owned(), text, table }),
-            // Not its `Display`, which quotes the line.
+            // The error's `Display` is not used, because it quotes the line, which may hold a password.
             Err(error) => Err(Error::DropIn {
                 path: path.to_owned(),
                 line: line_at(&text, error.span().map_or(0, |span| span.start)),
@@ -87,17 +88,18 @@ impl DropIn {
         }
     }
 
-    /// Whether it connects a plugin of this name that runs in a process of its own.
+    /// Whether the file declares a proxy plugin, which runs in its own process, with this name.
     pub fn has_proxy_plugin(&self, name: &str) -> bool {
         value_at(&self.table, &["proxy_plugins", name]).is_some()
     }
 
-    /// Tables are merged, the lists of plugins are added to, and every other value is replaced.
+    /// Merges this drop-in into `file`. Tables are merged, plugin lists are extended, and all other values
+    /// are replaced.
     pub(super) fn merge_into(&self, file: &mut Table) {
         merge(file, &self.table);
     }
 
-    /// Checks it against the configuration that it is about to be merged into.
+    /// Validates this drop-in against the configuration that it will be merged into.
     fn check(&self, base: &Table) -> Result<(), Error> {
         if let Some(key) = self.table.keys().find(|key| !TOP_LEVEL_KEYS.contains(&key.as_str())) {
             let known = TOP_LEVEL_KEYS.join(", ");

@@ -1,6 +1,8 @@
-//! The `hosts.toml` files that tell containerd where a registry's images are pulled from. It reads them at each pull.
+//! Generates the `hosts.toml` files, which configure containerd's registry mirrors and TLS. containerd reads
+//! them at each pull.
 //!
-//! **Invariant.** A file that does not begin with [`HEADER`] is the user's, and is neither replaced nor removed.
+//! **Invariant.** A file that does not begin with [`HEADER`] belongs to the user, and is neither replaced nor
+//! removed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,14 +15,14 @@ const HEADER: &str =
     "# Corten replaces or removes this file at every start. Delete this line to keep your changes.\n";
 const FILE: &str = "hosts.toml";
 
-/// How one registry is reached.
+/// The mirrors and TLS settings of one registry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hosts {
-    /// In the order in which they are tried. The registry itself comes last.
+    /// The mirrors, in the order in which they are tried. The registry itself is tried last.
     pub mirrors: Vec<Endpoint>,
-    /// The registry's own URL, where containerd's default does not do.
+    /// The registry's own URL, if it differs from containerd's default.
     pub server: Option<String>,
-    /// For the registry itself.
+    /// TLS settings for the registry itself.
     pub tls: Tls,
 }
 
@@ -42,7 +44,7 @@ pub struct Tls {
 }
 
 impl Hosts {
-    /// Written line by line, since the order of the tables is the order of the mirrors.
+    /// Renders the file line by line, because the order of the tables determines the order of the mirrors.
     pub fn toml(&self) -> String {
         let mut text = HEADER.to_owned();
         if let Some(server) = &self.server {
@@ -79,8 +81,9 @@ impl Tls {
     }
 }
 
-/// Writes a file for each registry (`docker.io`, `registry.local:5000`, or `_default` for all others) and removes those
-/// written earlier for other registries. Returns the registries for which the user's own file counts instead.
+/// Writes a file for each registry (`docker.io`, `registry.local:5000`, or `_default` for all others) and
+/// removes the files generated earlier for other registries. Returns the registries for which the user's own
+/// file takes precedence.
 pub fn write_hosts(
     certs_dir: &Path,
     registries: &BTreeMap<String, Hosts>,
@@ -90,7 +93,8 @@ pub fn write_hosts(
         let file = entry.path().join(FILE);
         if !registries.contains_key(entry.file_name().to_string_lossy().as_ref()) && is_generated(&file) {
             fs::remove_file(&file).map_err(|source| failed("removing", &file, source))?;
-            // containerd does not look at `_default` for a registry that has a directory. Other files keep it.
+            // containerd ignores `_default` for a registry that has a directory. The removal fails if other
+            // files are in it.
             let _ = fs::remove_dir(entry.path());
         }
     }
@@ -110,13 +114,13 @@ pub fn write_hosts(
     Ok(overridden)
 }
 
-/// An empty file is what a power cut leaves of a generated one.
+/// An empty file counts as generated, because a power loss can truncate a generated one.
 fn is_generated(file: &Path) -> bool {
     fs::read(file).is_ok_and(|bytes| bytes.is_empty() || bytes.starts_with(HEADER.as_bytes()))
 }
 
-/// Replaces a file whole, for root alone to read, and returns whether its content has changed. A file that is right
-/// already is not written, so that this works on a full disk.
+/// Replaces a file atomically, readable by root only, and returns whether its content changed. A file that is
+/// up to date is not written, so that this works on a full disk.
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<bool> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;

@@ -1,4 +1,4 @@
-//! What the CRI has no call for: importing image archives, and removing one name of an image.
+//! Image operations that the CRI lacks: importing archives, and removing one name of an image.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use super::{Config, Error, archive, snapshotter};
 use crate::Client;
 use crate::client::CONTAINERD_NAMESPACE;
 
-/// The images of a containerd, by its own client program.
+/// Manages a containerd's images through `ctr`.
 #[derive(Debug, Clone)]
 pub struct Images {
     ctr: PathBuf,
     socket: PathBuf,
-    /// Where it is not known, the CRI is asked.
+    /// If `None`, the snapshotter is queried through the CRI.
     snapshotter: Option<String>,
     has_local_flag: OnceCell<bool>,
 }
@@ -30,7 +30,7 @@ impl Images {
         Images { ctr: config.ctr.clone(), snapshotter, ..Images::at(&config.socket) }
     }
 
-    /// For a containerd that another process runs.
+    /// Creates a handle for a containerd that another process supervises.
     pub fn at(socket: &Path) -> Images {
         Images {
             ctr: "ctr".into(),
@@ -40,16 +40,16 @@ impl Images {
         }
     }
 
-    /// Imports a `docker save` or OCI archive (tar: plain, gzip or zstd) and returns the names of its images, once the
-    /// CRI knows them. They are then on their way to the disk: see [`Client::sync_images`].
+    /// Imports a `docker save` or OCI archive (tar: plain, gzip or zstd), and returns the names of its images
+    /// once the CRI lists them. Flushing them to disk has then started: see [`Client::sync_images`].
     pub async fn import(&self, path: &Path) -> Result<Vec<String>, Error> {
         self.import_counting(path, Arc::default()).await
     }
 
-    /// The same, counting in `read` the bytes of the file that have been read. The file may be a pipe.
+    /// Like [`Images::import`], and counts in `read` the bytes read from the file. The file may be a pipe.
     pub async fn import_counting(&self, path: &Path, read: Arc<AtomicU64>) -> Result<Vec<String>, Error> {
         let fail = |message: String| Error::Import { path: path.to_owned(), message };
-        // The client program would wait for ever on a socket on which nobody listens.
+        // `ctr` would hang on a socket that has no listener.
         let client = Client::lazy(&format!("unix://{}", self.socket.display()))?;
         let runtime = client.version().await?.runtime_name;
         if runtime != "containerd" {
@@ -72,7 +72,7 @@ impl Images {
         }
         let (reader, writer) = std::io::pipe().map_err(|error| fail(error.to_string()))?;
         let child = command.arg("-").stdin(reader).spawn().map_err(|error| self.not_started(error))?;
-        // It holds the pipe open, and writing has to fail once the program has exited.
+        // The command holds the pipe open, and writes must fail once `ctr` has exited.
         drop(command);
         let feed = linux::aside(move || archive::decompress(file, writer, read));
         let (fed, output) = tokio::join!(feed, child.wait_with_output());
@@ -85,7 +85,7 @@ impl Images {
         }
         let names = imported(&String::from_utf8_lossy(&output.stdout));
         if names.is_empty() {
-            return Err(fail("it holds no image with a name".to_owned()));
+            return Err(fail("it contains no named image".to_owned()));
         }
         client.sync_images().await;
         for name in &names {
@@ -114,8 +114,9 @@ impl Images {
         Ok(first.and_then(|id| snapshotter::of_image_filesystem(&id.mountpoint).map(str::to_owned)))
     }
 
-    /// Since containerd 2 the daemon imports, unless told otherwise, and the names in its table of progress are cut
-    /// short and have blanks for hyphens. Before 1.7 there is no such flag, and no need for it.
+    /// Checks whether `ctr` has the flag `--local`. Since containerd 2 the daemon imports by default, and its
+    /// progress table truncates names and replaces hyphens with spaces. Before 1.7 the flag does not exist
+    /// and is not needed.
     async fn find_local_flag(&self) -> Result<bool, Error> {
         let help = self.command().args(["images", "import", "--help"]).output().await;
         Ok(String::from_utf8_lossy(&help.map_err(|error| self.not_started(error))?.stdout)
@@ -139,7 +140,7 @@ impl Images {
     }
 }
 
-/// The CRI learns of a change through an event, a moment later.
+/// Waits until the CRI reflects a change, which it learns of asynchronously through an event.
 async fn await_status(client: &Client, name: &str, present: bool) -> Result<(), crate::Error> {
     for _ in 0..2400 {
         if client.image_status(name).await?.is_some() == present {
@@ -147,16 +148,16 @@ async fn await_status(client: &Client, name: &str, present: bool) -> Result<(), 
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
-    Err(crate::Error::Incomplete { call: "ImageStatus", what: "the change that was made to the image" })
+    Err(crate::Error::Incomplete { call: "ImageStatus", what: "the change to the image" })
 }
 
-/// The names in what the client program prints: `unpacking NAME (sha256:…)...done`.
+/// Parses the image names from `ctr`'s output: `unpacking NAME (sha256:…)...done`.
 fn imported(output: &str) -> Vec<String> {
     let name = |line: &str| Some(line.strip_prefix("unpacking ")?.split_once(" (")?.0.to_owned());
     output.lines().filter_map(name).collect()
 }
 
-/// Why the client program has failed, without the warnings that it has logged before.
+/// Extracts `ctr`'s error message, without the warnings that precede it.
 fn complaint(stderr: &str) -> &str {
     stderr.split_once("ctr: ").map_or(stderr, |(_, why)| why).trim()
 }

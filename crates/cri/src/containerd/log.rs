@@ -1,24 +1,24 @@
-//! containerd's own log: the file that is its standard output and error.
+//! Rotation and reading of containerd's log file, which receives its standard output and error.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-/// A log beyond this size is moved aside.
+/// The size above which the log is rotated.
 const MAX_SIZE: u64 = 16 << 20;
-/// How much is copied before other tasks get their turn.
+/// The number of bytes copied before yielding to other tasks.
 const PIECE: u64 = 256 << 10;
-/// How often the size is looked at.
+/// How often the size is checked.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// For appending, so that the writer goes on at the beginning when the file has been emptied.
+/// Opens the log in append mode, so that the writer continues at the start after a truncation.
 pub(super) async fn open(path: &Path) -> io::Result<File> {
     trim(path).await;
     File::options().create(true).append(true).open(path)
 }
 
-/// Keeps the log small while `work` lasts.
+/// Rotates the log as needed while `work` runs.
 pub(super) async fn small_during<T>(path: &Path, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
@@ -29,22 +29,22 @@ pub(super) async fn small_during<T>(path: &Path, work: impl Future<Output = T>) 
     }
 }
 
-/// Copies a large log aside and empties it. containerd never opens it anew, and a pipe would break when our process ends.
-/// A line that is written between the two steps is lost.
+/// Rotates a large log by copy and truncate. containerd never reopens its log, and a pipe would break when
+/// this process exits. A line that is written between the two steps is lost.
 async fn trim(path: &Path) {
     if !fs::metadata(path).is_ok_and(|meta| meta.len() > MAX_SIZE) {
         return;
     }
     let copied = copy_aside(path).await;
-    // Also without a copy: the disk may be full.
+    // Truncate even if the copy failed: the disk may be full.
     let emptied = File::options().write(true).open(path).and_then(|file| file.set_len(0));
     if let Err(error) = copied.and(emptied) {
-        tracing::warn!("moving {} aside: {error}", path.display());
+        tracing::warn!("rotating {}: {error}", path.display());
     }
 }
 
 async fn copy_aside(path: &Path) -> io::Result<()> {
-    // It can be of any size after a time in which nobody looked.
+    // The log can have any size after containerd ran unsupervised.
     let mut end = last(path, 2 * MAX_SIZE)?;
     let mut copy = File::create(path.with_extension("log.1"))?;
     while io::copy(&mut end.by_ref().take(PIECE), &mut copy)? == PIECE {
@@ -53,7 +53,7 @@ async fn copy_aside(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The file, to be read from so many bytes before its end.
+/// Opens the file and seeks to `bytes` before its end.
 fn last(path: &Path, bytes: u64) -> io::Result<File> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -61,7 +61,7 @@ fn last(path: &Path, bytes: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// The last lines of a log, for an error.
+/// The last lines of a log, for an error message.
 pub(super) fn tail(path: &Path) -> String {
     let mut bytes = Vec::new();
     let _ = last(path, 1000).and_then(|mut end| end.read_to_end(&mut bytes));

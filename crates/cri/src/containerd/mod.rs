@@ -1,9 +1,9 @@
-//! A containerd of our own: its configuration as pure text ([`Config::toml`], [`DropIn`], [`Hosts`]), its process
-//! ([`Containerd`]) and the import of image archives ([`Images`]).
+//! A managed containerd: its configuration as pure text ([`Config::toml`], [`DropIn`], [`Hosts`]),
+//! supervision of its process ([`Containerd`]), and the import of image archives ([`Images`]).
 //!
-//! **Invariants.** Containers outlive everything here: the process that supervises containerd, and containerd.
-//! A containerd that an earlier run left behind is taken over when its configuration still fits, and replaced
-//! when not. Two of them with different directories never touch each other.
+//! **Invariants.** Containers outlive both containerd and its supervisor. A containerd left by an earlier run
+//! is adopted if its configuration is unchanged, and replaced otherwise. Two instances with different
+//! directories never affect each other.
 
 mod archive;
 mod config;
@@ -23,37 +23,38 @@ pub use process::{Containerd, Handle, remove_all, run_during};
 
 use std::path::PathBuf;
 
-/// What can go wrong with containerd.
+/// An error in configuring or running containerd.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A program is not installed.
     #[error("{program} is not installed: no {} in the search path; on Debian: apt-get install {package}", binary.display())]
     NotInstalled { program: &'static str, binary: PathBuf, package: &'static str },
-    /// A unix socket's path may have 107 bytes, and containerd makes a second one with six more.
-    #[error("the path of containerd's socket is {} bytes long, and 101 are possible: {}", path.as_os_str().len(), path.display())]
+    /// A Unix socket path is limited to 107 bytes, and containerd creates a second socket whose path is six
+    /// bytes longer.
+    #[error("the path of containerd's socket is {} bytes long, and the limit is 101: {}", path.as_os_str().len(), path.display())]
     SocketPath { path: PathBuf },
     /// A file could not be written or read.
     #[error("{doing} {}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: std::io::Error },
-    /// A file of additions to the configuration cannot be used.
+    /// A drop-in file is invalid.
     #[error("{}, line {line}: {message}", path.display())]
     DropIn { path: PathBuf, line: usize, message: String },
-    /// The process ended before it answered.
-    #[error("containerd ended ({status}) before it was ready; the end of {}: {tail}", log.display())]
+    /// The process exited before it was ready.
+    #[error("containerd exited ({status}) before it was ready; last lines of {}: {tail}", log.display())]
     Ended { status: String, log: PathBuf, tail: String },
-    /// The process runs but does not answer.
+    /// The process is running but did not become ready in time.
     #[error("containerd has not become ready within {seconds} s; its log is {}", log.display())]
     NotReady { seconds: u64, log: PathBuf },
-    /// The process runs, without the interface.
+    /// The process is running without its CRI plugin.
     #[error("containerd runs without its CRI plugin: {reason}; its log is {}", log.display())]
     NoCri { log: PathBuf, reason: String },
-    /// What the supervisor last met.
+    /// The supervisor's last error.
     #[error("{0}")]
     Failed(String),
-    /// The supervisor has ended.
+    /// The supervisor has stopped.
     #[error("containerd has been stopped")]
     Stopped,
-    /// An archive was refused.
+    /// An archive could not be imported.
     #[error("importing {}: {message}", path.display())]
     Import { path: PathBuf, message: String },
     /// A call to the runtime failed.

@@ -1,4 +1,4 @@
-//! Finding the containerd of an earlier run.
+//! The PID file, and finding a containerd that an earlier run left running.
 
 use std::{fs, io};
 
@@ -7,7 +7,7 @@ use tokio::net::UnixStream;
 
 use super::Config;
 
-/// Writes the pid file. By a rename, so that a reader finds the old number or the new one, and never an empty file.
+/// Writes the PID file by a rename, so that a reader sees the old PID or the new one, never an empty file.
 pub(super) fn write_down(config: &Config, pid: Pid) -> io::Result<()> {
     let path = config.pid_file();
     let new = path.with_extension("pid.new");
@@ -15,16 +15,16 @@ pub(super) fn write_down(config: &Config, pid: Pid) -> io::Result<()> {
     fs::rename(&new, &path)
 }
 
-/// The containerd of an earlier run with this very configuration file, when it still runs.
+/// Finds a running containerd that an earlier run started with the same configuration file.
 pub(super) async fn left_over(config: &Config) -> Option<Pid> {
     let written = fs::read_to_string(config.pid_file()).ok().and_then(|text| text.trim().parse::<i32>().ok());
     if let Some(pid) = written.and_then(|pid| ours(config, pid)) {
         return Some(pid);
     }
-    // That run may have been killed before it wrote the number down. The kernel knows who listens at the socket.
+    // That run may have been killed before it wrote the PID file. The socket's peer credentials give the PID.
     let connection = UnixStream::connect(&config.socket).await.ok()?;
     let pid = ours(config, connection.peer_cred().ok()?.pid()?)?;
-    // If this fails, it is found in the same way again.
+    // If this fails, the next run finds the process through the socket again.
     let _ = write_down(config, pid);
     Some(pid)
 }
@@ -37,7 +37,7 @@ fn ours(config: &Config, pid: i32) -> Option<Pid> {
 }
 
 pub(super) fn alive(pid: Pid) -> bool {
-    // A process that nobody has waited for still has its number.
+    // A zombie still has its PID.
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z') && !rest.starts_with('X'))
 }

@@ -1,4 +1,5 @@
-//! The process: start or take over, wait until it answers, watch, start again, stop.
+//! The containerd supervisor: starts or adopts the process, waits until it is ready, restarts it when it
+//! exits, and stops it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,11 +18,12 @@ use super::pid::{alive, left_over, write_down};
 use super::{Config, Error, hosts};
 use crate::Client;
 
-/// How long [`run_during`] waits for containerd. A supervised one is waited for as long as it lives.
+/// How long [`run_during`] waits for containerd to become ready. The supervisor waits as long as the process
+/// is alive.
 const READY_WITHIN: Duration = Duration::from_secs(600);
 /// How often a slow start is logged.
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// How long it may take to stop before it is killed.
+/// How long containerd may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
@@ -32,18 +34,18 @@ enum State {
     Stopped,
 }
 
-/// A containerd about to be run.
+/// A configured containerd, ready to be run.
 #[derive(Debug)]
 pub struct Containerd {
     config: Config,
     binary: PathBuf,
-    /// Whether the configuration on disk is new, so that a running process has to be replaced.
+    /// Whether the configuration on disk changed, so that a running process must be replaced.
     changed: bool,
     state: watch::Sender<State>,
     handle: Handle,
 }
 
-/// What others need of a running containerd.
+/// A handle to a supervised containerd: its readiness and a client.
 #[derive(Debug, Clone)]
 pub struct Handle {
     state: watch::Receiver<State>,
@@ -51,7 +53,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Waits until the CRI answers. Errors with the last fault when the process keeps dying, or was stopped.
+    /// Waits until the CRI is ready. Returns the last error if the process keeps exiting or was stopped.
     pub async fn ready(&self) -> Result<(), Error> {
         let mut state = self.state.clone();
         let answer = match state.wait_for(|s| !matches!(s, State::Starting)).await {
@@ -68,7 +70,7 @@ impl Handle {
         })
     }
 
-    /// A client of its CRI; usable before it is ready, and across restarts.
+    /// A CRI client. It can be created before containerd is ready, and stays valid across restarts.
     pub fn client(&self) -> Client {
         self.client.clone()
     }
@@ -76,7 +78,7 @@ impl Handle {
 
 enum Process {
     Child(tokio::process::Child),
-    /// Started by an earlier run: not our child.
+    /// Started by an earlier run, so not a child of this process.
     Adopted(Pid),
 }
 
@@ -117,9 +119,9 @@ impl Containerd {
         self.handle.clone()
     }
 
-    /// Runs containerd until `shutdown`: takes over one that is left from an earlier run, starts it again with
-    /// back-off (0.2 s doubling to 10 s) when it ends. At `shutdown` the process is stopped; containers stay.
-    /// Errors only when it cannot be started at all at the first attempt.
+    /// Runs containerd until `shutdown`. Adopts a process left by an earlier run, and restarts it with
+    /// back-off (0.2 s doubling to 10 s) when it exits. At `shutdown` the process is stopped, and containers
+    /// keep running. Fails only if the first start fails.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
         let mut backoff = Duration::from_millis(200);
         let mut first = true;
@@ -132,7 +134,7 @@ impl Containerd {
             }
             match outcome {
                 Ok(how) => {
-                    tracing::warn!("containerd ended ({how}); its containers go on; starting it again");
+                    tracing::warn!("containerd exited ({how}); restarting it; containers keep running");
                     self.state.send_replace(State::Starting);
                 }
                 Err(error) if first => {
@@ -157,7 +159,7 @@ impl Containerd {
         }
     }
 
-    /// One life of the process; the answer says how it ended.
+    /// Runs the process once, and returns a description of how it exited.
     async fn once(&mut self, shutdown: &CancellationToken) -> Result<String, Error> {
         let mut process = self.start().await?;
         let ready = tokio::select! {
@@ -208,11 +210,12 @@ impl Containerd {
         })?;
         let _ = fs::remove_file(&config.socket);
         let mut command = program::command(&self.binary);
-        // Under a stricter one only root could read a container's files.
+        // With a stricter umask, only root could read a container's files.
         linux::process::usual_umask(command.as_std_mut());
-        // Or it would tell systemd that our service is ready, and later that it stops.
+        // Otherwise containerd would notify systemd that our service is ready, and later that it is stopping.
         command.env_remove("NOTIFY_SOCKET");
-        // In a process group of its own, so that Ctrl-C in a terminal does not reach it: it is stopped in order.
+        // A separate process group keeps a terminal's Ctrl-C from reaching containerd, so that it is stopped
+        // in order.
         let child = command
             .arg("--config")
             .arg(config.path())
@@ -224,7 +227,8 @@ impl Containerd {
             .map_err(|source| Error::Io { doing: "starting", path: self.binary.clone(), source })?;
         let mut process = Process::Child(child);
         if let Some(Err(source)) = process.pid().map(|pid| write_down(config, pid)) {
-            // Until it listens nobody would find it, and a later one would wait for its database.
+            // Without a PID file the process cannot be found until it listens, and a second one would block
+            // on its database.
             stop(&mut process).await;
             return Err(Error::Io { doing: "writing the pid file", path: config.pid_file(), source });
         }
@@ -233,7 +237,7 @@ impl Containerd {
 
     async fn await_ready(&self, process: &mut Process) -> Result<(), Error> {
         let mut warned = tokio::time::Instant::now();
-        let mut last = "no answer".to_owned();
+        let mut last = "no response".to_owned();
         let mut pause = Duration::from_millis(10);
         loop {
             if warned.elapsed() > WARN_EVERY {
@@ -268,8 +272,8 @@ impl Containerd {
     }
 }
 
-/// Ends a containerd that an earlier run left, with all its sandboxes and containers, and removes what it keeps
-/// below its state directory. For taking a cluster down for good; the root directory is the caller's to delete.
+/// Stops a containerd that an earlier run left, with all its sandboxes and containers, and removes what it
+/// keeps below its state directory. This is for deleting a cluster. The caller deletes the root directory.
 pub async fn remove_all(config: &Config) -> Result<(), Error> {
     let remove = |client: Client| async move {
         for sandbox in client.list_pod_sandboxes(None).await? {
@@ -281,7 +285,7 @@ pub async fn remove_all(config: &Config) -> Result<(), Error> {
     run_during(config, remove).await?
 }
 
-/// Starts containerd, or takes over one that is left from an earlier run, and stops it once `work` is done.
+/// Starts containerd, or adopts one left by an earlier run, and stops it once `work` is done.
 pub async fn run_during<T, F: Future<Output = T>>(
     config: &Config,
     work: impl FnOnce(Client) -> F,
@@ -300,11 +304,11 @@ pub async fn run_during<T, F: Future<Output = T>>(
     worked
 }
 
-/// Writes the configuration; answers whether containerd's own file differs from what was there.
+/// Writes the configuration, and returns whether containerd's main file changed.
 fn write_all(config: &Config) -> Result<bool, Error> {
     let make = |path: &Path| {
         fs::create_dir_all(path).map_err(|source| Error::Io {
-            doing: "making the directory",
+            doing: "creating the directory",
             path: path.to_owned(),
             source,
         })
@@ -322,7 +326,7 @@ fn write_all(config: &Config) -> Result<bool, Error> {
     hosts::replace(&path, &config.toml()).map_err(|source| Error::Io { doing: "writing", path, source })
 }
 
-/// Waits for the end of the process.
+/// Waits until the process exits.
 async fn ended(process: &mut Process, socket: &Path) -> String {
     let pid = match process {
         Process::Child(child) => {
@@ -333,8 +337,8 @@ async fn ended(process: &mut Process, socket: &Path) -> String {
         }
         Process::Adopted(pid) => *pid,
     };
-    // Not our child: a connection that breaks tells of its end, without a timer. containerd itself closes
-    // connections on which nothing is said, every two minutes.
+    // The process is not our child, so a closed connection signals its exit, without polling. containerd also
+    // closes idle connections every two minutes.
     while alive(pid) {
         if let Ok(mut connection) = tokio::net::UnixStream::connect(socket).await {
             let mut buffer = [0; 64];
@@ -345,7 +349,7 @@ async fn ended(process: &mut Process, socket: &Path) -> String {
     "gone".to_owned()
 }
 
-/// SIGTERM, and SIGKILL when that does not help.
+/// Sends SIGTERM, and SIGKILL if the process does not exit in time.
 async fn stop(process: &mut Process) {
     let Some(pid) = process.pid() else { return };
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
@@ -366,7 +370,7 @@ async fn stop(process: &mut Process) {
             return;
         }
     }
-    tracing::warn!(pid = pid.as_raw(), "containerd does not end");
+    tracing::warn!(pid = pid.as_raw(), "containerd did not exit after SIGKILL");
 }
 
 #[cfg(test)]
@@ -397,7 +401,7 @@ mod tests {
         fs::create_dir(directory.path().join("containerd.pid.new")).unwrap();
         let ended = Containerd::build(config).unwrap().run(CancellationToken::new()).await;
         assert!(matches!(ended, Err(Error::Io { doing: "writing the pid file", .. })), "{ended:?}");
-        // Not every kernel lists them.
+        // Not every kernel has this file.
         assert_eq!(fs::read_to_string("/proc/thread-self/children").unwrap_or_default(), "");
     }
 }

@@ -1,4 +1,4 @@
-//! Which snapshotter works on a file system, and which one has a containerd's images.
+//! Snapshotter detection: which one works on a file system, and which one holds a containerd's images.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use super::Config;
 use super::config::value_at;
 use super::drop_in::SNAPSHOTTER;
 
-/// Followed by a snapshotter's name, this is its plugin and its directory below containerd's root.
+/// This prefix and a snapshotter's name form its plugin ID and its directory below containerd's root.
 pub(super) const PLUGIN_PREFIX: &str = "io.containerd.snapshotter.v1.";
 
-/// Those that one version of containerd or another has built in.
+/// The snapshotters that are built into some version of containerd.
 pub const BUILT_IN: [&str; 8] =
     ["overlayfs", "native", "btrfs", "zfs", "devmapper", "blockfile", "erofs", "aufs"];
 
@@ -21,20 +21,20 @@ fn directory(config: &Config, name: &str) -> PathBuf {
     config.root.join(format!("{PLUGIN_PREFIX}{name}"))
 }
 
-/// The snapshotter that has the images: that of the last start, unless it has stored nothing.
+/// The snapshotter that holds the images: the one used at the last start, unless it has stored nothing.
 pub fn in_use(config: &Config) -> Option<String> {
     let file: Option<toml::Table> = fs::read_to_string(config.path()).ok().and_then(|text| text.parse().ok());
     let last = file.as_ref().and_then(|file| value_at(file, &SNAPSHOTTER)?.as_str());
     let has_snapshots = |name: &&str| match fs::read_dir(directory(config, name).join("snapshots")) {
         Ok(mut snapshots) => snapshots.next().is_some(),
-        // zfs and devmapper keep them elsewhere.
+        // zfs and devmapper store their snapshots elsewhere.
         Err(_) => directory(config, name).join("metadata.db").exists(),
     };
     last.into_iter().chain(["overlayfs", "native"]).find(has_snapshots).map(str::to_owned)
 }
 
-/// Mounts an overlay where the overlayfs snapshotter would, and returns the kernel's objection. There is none when the
-/// trial says nothing about overlays: without root, or on a full or read-only disk.
+/// Tries to mount an overlay where the overlayfs snapshotter would, and returns the kernel's error. Also
+/// returns `None` if the test is inconclusive: without root, or on a full or read-only disk.
 pub fn overlay_failure(config: &Config) -> Option<String> {
     let place = directory(config, "overlayfs");
     let existing = place.ancestors().find(|path| path.is_dir()).filter(|_| linux::is_root())?;
@@ -54,7 +54,7 @@ fn try_overlay(scratch: &Path) -> Option<Errno> {
     let options =
         format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
     let mount = |options: &str| linux::mount::mount("overlay", &merged, "overlay", MsFlags::empty(), options);
-    // Without `volatile`, which came with Linux 5.10, unmounting waits for all that is unwritten on the disk.
+    // Without `volatile` (Linux 5.10 and later), unmounting waits for all dirty data of the file system.
     match mount(&format!("{options},volatile")).or_else(|_| mount(&options)) {
         Ok(()) => {
             let _ = linux::mount::unmount_lazily(&merged);
@@ -66,7 +66,7 @@ fn try_overlay(scratch: &Path) -> Option<Errno> {
     }
 }
 
-/// The snapshotter that owns a directory which the CRI names as the file system of its images.
+/// The snapshotter that owns the directory which the CRI reports as its image file system.
 pub(super) fn of_image_filesystem(mountpoint: &str) -> Option<&str> {
     mountpoint.rsplit('/').next()?.strip_prefix(PLUGIN_PREFIX)
 }

@@ -1,8 +1,8 @@
-//! Which cgroup driver the container runtime uses. Kubelet and runtime must agree.
+//! Detects the container runtime's cgroup driver. The kubelet and the runtime must use the same one.
 
 use cri::v1;
 
-/// What creates cgroups (`cgroupDriver`).
+/// How cgroups are created (`cgroupDriver`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum CgroupDriver {
     #[default]
@@ -26,13 +26,13 @@ impl std::str::FromStr for CgroupDriver {
         match name {
             "cgroupfs" => Ok(CgroupDriver::Cgroupfs),
             "systemd" => Ok(CgroupDriver::Systemd),
-            _ => Err("give cgroupfs or systemd"),
+            _ => Err("must be cgroupfs or systemd"),
         }
     }
 }
 
-/// From `RuntimeConfig`, or from the configuration that containerd 1.x shows instead. `None` if the runtime does not
-/// tell.
+/// Reads the driver from `RuntimeConfig`, or from the configuration that containerd 1.x reports instead.
+/// Returns `None` if the runtime reports neither.
 pub async fn runtime_cgroup_driver(runtime: &cri::Client) -> Result<Option<CgroupDriver>, cri::Error> {
     match runtime.runtime_config().await {
         Ok(reply) => Ok(reply.linux.map(|linux| match linux.cgroup_driver() {
@@ -46,7 +46,7 @@ pub async fn runtime_cgroup_driver(runtime: &cri::Client) -> Result<Option<Cgrou
     }
 }
 
-/// Only runc's shim has the option, and without it uses cgroupfs.
+/// Only the runc shim has the `SystemdCgroup` option. It uses cgroupfs by default.
 fn from_containerd_config(json: &str) -> Option<CgroupDriver> {
     let config: serde_json::Value = serde_json::from_str(json).ok()?;
     let containerd = &config["containerd"];

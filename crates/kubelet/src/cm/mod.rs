@@ -1,9 +1,10 @@
-//! The cgroups of pods, through either driver. Named after upstream's container manager.
+//! The container manager, named after upstream's `cm`: manages pod cgroups with either cgroup driver.
 //!
-//! With the driver `systemd` every group is a slice. Limits go to systemd first, which would otherwise overwrite them
-//! at the next `daemon-reload`, and then to the files, as runc does. Usage is always read from the files.
+//! With the `systemd` driver every cgroup is a slice. Limits are first sent to systemd, which would otherwise
+//! overwrite them at the next `daemon-reload`, and then written to the cgroup files, as runc does. Usage is
+//! always read from the files.
 //!
-//! The names of the groups are in [`crate::pod::cgroups`].
+//! The cgroup names are defined in [`crate::pod::cgroups`].
 
 mod driver;
 pub mod qos;
@@ -22,19 +23,20 @@ use crate::config::Config;
 use crate::pod::cgroups::Tree;
 pub use driver::{CgroupDriver, runtime_cgroup_driver};
 
-/// How long a change waits for the ones before it, which may each wait for a silent systemd.
+/// How long a change waits for earlier changes, each of which may be waiting for an unresponsive systemd.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct CgroupManager {
-    /// `None` if there are none and pods need none.
+    /// `None` if no hierarchy is mounted and `cgroupsPerQOS` is off.
     hierarchies: Option<Cgroups>,
-    /// Whether the kubelet creates groups (`cgroupsPerQOS`).
+    /// Whether the kubelet creates cgroups (`cgroupsPerQOS`).
     per_qos: bool,
     missing_controllers: Vec<&'static str>,
     configured: Tree,
     /// Set once the runtime has been asked for its driver.
     confirmed: OnceLock<Tree>,
-    /// systemd refuses a transient slice whose name a child has just brought into being.
+    /// Serializes slice changes. systemd rejects a transient slice that it has just created implicitly as a
+    /// parent.
     slice_changes: Mutex<()>,
 }
 
@@ -72,8 +74,9 @@ impl CgroupManager {
         })
     }
 
-    /// Adopts the runtime's driver if it names one. Asks until the runtime has replied once, so that a kubelet may
-    /// start before its runtime. Must have succeeded before a group is changed.
+    /// Adopts the runtime's cgroup driver if it reports one. Each call queries the runtime until it has
+    /// replied once, so that the kubelet can start before its runtime. Must succeed before any cgroup is
+    /// changed.
     pub async fn confirm_driver(&self, runtime: &cri::Client) -> Result<(), cri::Error> {
         if self.confirmed.get().is_none() {
             let configured = self.configured.driver();
@@ -89,7 +92,7 @@ impl CgroupManager {
         self.confirmed.get().unwrap_or(&self.configured)
     }
 
-    /// The files of the groups; `None` if the kubelet creates no groups.
+    /// The cgroup file system; `None` if the kubelet creates no cgroups.
     pub fn files(&self) -> Option<&Cgroups> {
         self.hierarchies.as_ref().filter(|_| self.per_qos)
     }
@@ -103,7 +106,7 @@ impl CgroupManager {
         self.hierarchies.as_ref().filter(|found| found.can_limit_swap()).map(Cgroups::version)
     }
 
-    /// Removes the limits for which runc would refuse the container.
+    /// Removes the limits whose controller is missing, because runc would reject the container.
     pub fn drop_unsupported(&self, resources: &mut LinuxContainerResources) {
         if !self.has_controller("memory") {
             resources.memory_limit_in_bytes = 0;
@@ -113,12 +116,12 @@ impl CgroupManager {
         }
     }
 
-    /// What a sandbox names as its parent.
+    /// The cgroup parent of a pod's sandbox.
     pub fn sandbox_parent(&self, pod: &Pod) -> String {
         self.files().map(|_| self.tree().pod(pod)).unwrap_or_default()
     }
 
-    /// The group that the runtime has created for a container.
+    /// The cgroup that the runtime created for a container.
     pub fn container(&self, pod_group: &str, id: &str) -> String {
         let mut candidates = self.tree().container_candidates(pod_group, id);
         let found = candidates.iter().position(|group| self.files().is_some_and(|files| files.exists(group)));
@@ -129,14 +132,14 @@ impl CgroupManager {
         self.files()?.stats(group).ok()
     }
 
-    /// Sends SIGKILL to what still runs in a group.
+    /// Sends SIGKILL to all processes in a cgroup.
     pub fn kill(&self, group: &str) {
         if let Some(Err(error)) = self.files().map(|files| files.kill(group)) {
             tracing::debug!(group, "killing the processes of a cgroup: {}", error.chain());
         }
     }
 
-    /// Creates a group, and its parents where they are missing, and sets its limits.
+    /// Creates a cgroup and its missing parents, and sets its limits.
     pub async fn create(&self, group: &str, resources: &Resources) -> Result<(), String> {
         let Some(files) = self.files() else { return Ok(()) };
         if self.tree().driver() == CgroupDriver::Cgroupfs {
@@ -146,7 +149,7 @@ impl CgroupManager {
         slices::create(files, group, resources).await
     }
 
-    /// Changes the limits of an existing group.
+    /// Changes the limits of an existing cgroup.
     pub async fn set(&self, group: &str, resources: &Resources) -> Result<(), String> {
         let Some(files) = self.files() else { return Ok(()) };
         if self.tree().driver() == CgroupDriver::Cgroupfs {
@@ -156,7 +159,7 @@ impl CgroupManager {
         slices::set(files, group, resources).await
     }
 
-    /// Kills what runs in a group and removes it. One that does not exist is success.
+    /// Kills the processes in a cgroup and removes it. Succeeds if the cgroup does not exist.
     pub async fn remove(&self, group: &str) -> Result<(), String> {
         let Some(files) = self.files() else { return Ok(()) };
         self.kill(group);

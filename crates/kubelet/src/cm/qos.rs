@@ -1,4 +1,5 @@
-//! The groups above those of pods: `kubepods` with the node's allocatable resources, and one per QoS class.
+//! The QoS cgroups above the pod cgroups: `kubepods`, limited to the node's allocatable resources, and one
+//! per QoS class.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::node;
 use crate::pod::{cgroups, resources, spec};
 use crate::pods::Pods;
 
-/// Creates the groups and keeps the CPU weight of burstable pods current, until `stop`.
+/// Creates the QoS cgroups and keeps the CPU weight of the Burstable class up to date, until `stop`.
 pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
     if context.cgroups.files().is_some() {
         stop.run_until_cancelled(maintain(&context, &pods)).await;
@@ -24,15 +25,16 @@ async fn maintain(context: &Context, pods: &Pods) {
         return;
     }
     let mut has_failed = false;
-    // Version 1 refuses a memory limit below what pods use, so a larger reservation has to wait for them.
+    // cgroup v1 rejects a memory limit below the current usage, so a larger reservation must wait for usage
+    // to drop.
     while let Err(error) = create(context).await {
         if !std::mem::replace(&mut has_failed, true) {
-            tracing::error!("creating the cgroups of pods; this is retried: {error}");
+            tracing::error!("creating the pod cgroups failed, retrying: {error}");
         }
         tokio::time::sleep(context.config.eviction.period).await;
     }
     if has_failed {
-        tracing::info!("the cgroups of pods have their limits now");
+        tracing::info!("the pod cgroups now have their limits");
     }
     let mut applied = None;
     loop {
@@ -70,7 +72,7 @@ async fn create(context: &Context) -> Result<(), String> {
     Ok(())
 }
 
-/// What burstable pods request together.
+/// The CPU shares for the total requests of Burstable pods.
 fn burstable_shares(pods: &Pods) -> u64 {
     let all: Vec<Arc<Pod>> = pods.list().iter().map(|handle| handle.pod()).collect();
     let active = all.iter().filter(|pod| !spec::is_terminal(spec::status(pod).phase.as_deref()));

@@ -1,4 +1,4 @@
-//! The driver `systemd`: a group is the path of a slice, and its last component is the unit's name.
+//! The `systemd` cgroup driver. A cgroup is the path of a slice, and its last component is the unit's name.
 
 use linux::cgroup::{Cgroups, Resources, Version, weight_of_shares};
 use systemd::{Manager, SliceLimit};
@@ -23,7 +23,7 @@ pub async fn create(files: &Cgroups, group: &str, resources: &Resources) -> Resu
         manager.start_slice(unit(group), &limits(files.version(), &resources)).await
     };
     started.await.map_err(|e| e.to_string())?;
-    // With version 1 there are hierarchies that systemd does not manage.
+    // With cgroup v1 there are hierarchies that systemd does not manage.
     files.create(group, &resources).map_err(|e| e.chain())
 }
 
@@ -34,7 +34,7 @@ pub async fn set(files: &Cgroups, group: &str, resources: &Resources) -> Result<
     let resources = round_quota(resources);
     let manager = Manager::connect().await.map_err(|e| e.to_string())?;
     manager.set_limits(unit(group), &limits(files.version(), &resources)).await.map_err(|e| e.to_string())?;
-    // systemd does not report a value that the kernel refuses.
+    // systemd does not report it when the kernel rejects a value.
     files.set(group, &resources).map_err(|e| e.chain())
 }
 
@@ -42,8 +42,8 @@ pub async fn stop(group: &str) -> systemd::Result<()> {
     Manager::connect().await?.stop_slice(unit(group)).await
 }
 
-/// systemd stores a quota in whole percent of a CPU. runc rounds those of containers up, and version 1 refuses a
-/// child more than its parent has.
+/// Rounds the CPU quota up to a whole percent of a CPU, which is how systemd stores it. runc rounds container
+/// quotas up, and cgroup v1 rejects a child quota above its parent's.
 fn round_quota(resources: &Resources) -> Resources {
     let percent = (resources.cpu_period_us.unwrap_or(CPU_PERIOD) / 100).max(1);
     let round = |quota: i64| match u64::try_from(quota) {
@@ -53,7 +53,8 @@ fn round_quota(resources: &Resources) -> Resources {
     Resources { cpu_quota_us: resources.cpu_quota_us.map(round), ..*resources }
 }
 
-/// The period is left out: the kubelet's is systemd's default.
+/// Converts limits to systemd properties. The CPU period is omitted, because the kubelet's equals systemd's
+/// default.
 fn limits(version: Version, resources: &Resources) -> Vec<SliceLimit> {
     let limit = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
     let period = resources.cpu_period_us.unwrap_or(CPU_PERIOD);

@@ -1,4 +1,4 @@
-//! How much swap a container may use (KEP-2400).
+//! Swap limits of containers (KEP-2400).
 
 use api::core::v1::{Container, Pod};
 use cri::v1::LinuxContainerResources;
@@ -11,7 +11,8 @@ use crate::pod::{resources, spec};
 pub enum SwapBehavior {
     #[default]
     NoSwap,
-    /// Containers of burstable pods get the share of the swap that they request of the memory.
+    /// A container of a Burstable pod gets the same fraction of the node's swap as it requests of the node's
+    /// memory.
     LimitedSwap,
 }
 
@@ -29,7 +30,8 @@ pub fn allowance(behavior: SwapBehavior, pod: &Pod, container: &Container, memor
     u64::try_from(i128::from(swap) * i128::from(request) / i128::from(memory)).unwrap_or_default()
 }
 
-/// Version 1 limits only memory and swap together, so there a container without a memory limit may swap.
+/// Applies the swap limit. cgroup v1 limits only memory and swap together, so there a container without a
+/// memory limit may swap.
 pub fn restrict(resources: &mut LinuxContainerResources, version: Version, allowance: u64) {
     match version {
         Version::V1 => resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes,

@@ -1,4 +1,4 @@
-//! Whether a pod has written more than it said it would: pure.
+//! Pure checks of a pod's ephemeral storage usage against its limits.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::volumes::size::{DEEPEST, Size};
 
 const STORAGE: &str = "ephemeral-storage";
 
-/// What a pod has on the node's disks.
+/// A pod's ephemeral storage usage.
 #[derive(Debug, Clone, Default)]
 pub struct Written {
-    /// Those that run, by name.
+    /// Running containers, by name.
     pub containers: BTreeMap<String, OfContainer>,
-    /// By name.
+    /// Volumes, by name.
     pub volumes: BTreeMap<String, Size>,
     /// The kubelet's files that containers can write to: `/etc/hosts`, termination messages.
     pub files: Size,
@@ -23,7 +23,7 @@ pub struct Written {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OfContainer {
-    /// Over its image.
+    /// The container's writable layer.
     pub layer: Size,
     pub logs: Size,
 }
@@ -35,12 +35,12 @@ impl OfContainer {
 }
 
 impl Written {
-    /// What lies with the images.
+    /// The usage on the image file system (`imagefs`).
     pub fn layers(&self) -> Size {
         self.containers.values().map(|c| c.layer).fold(Size::default(), Size::plus)
     }
 
-    /// What lies with the kubelet.
+    /// The usage on the kubelet's file system (`nodefs`).
     pub fn others(&self) -> Size {
         let logs = self.containers.values().map(|c| c.logs);
         logs.chain(self.volumes.values().copied()).fold(self.files, Size::plus)
@@ -51,19 +51,19 @@ impl Written {
     }
 }
 
-/// Whether a volume lies on the node's disk, and goes with its pod.
+/// Whether a volume is stored on the node's disk and deleted with its pod.
 pub fn is_on_disk(volume: &Volume) -> bool {
     let plain = volume.empty_dir.as_ref().is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty());
     plain || volume.config_map.is_some()
 }
 
-/// In memory, the size of the mount holds a volume to its limit.
+/// The size limit of a disk-backed emptyDir. A memory-backed one is limited by the size of its tmpfs instead.
 pub fn of_volume(volume: &Volume) -> Option<Quantity> {
     let limit = volume.empty_dir.as_ref()?.size_limit.as_ref()?;
     Quantity::parse(&limit.0).ok().filter(|limit| limit.sign() > 0 && is_on_disk(volume))
 }
 
-/// As upstream: the sum of those containers that have one holds for all of the pod.
+/// The pod's limit. As upstream, it is the sum of the containers' limits, even if some containers have none.
 pub fn of_pod(pod: &Pod) -> Option<Quantity> {
     kinds::pod::resources::limits(spec::spec(pod)).remove(STORAGE)
 }
@@ -73,7 +73,7 @@ fn of_container(container: &Container) -> Option<Quantity> {
     Quantity::parse(&limit.0).ok().filter(|limit| limit.sign() > 0)
 }
 
-/// The message for a pod that is over one of its limits.
+/// Returns the eviction message if the pod exceeds one of its limits.
 pub fn exceeded(pod: &Pod, written: &Written) -> Option<String> {
     let mut message = first_exceeded(pod, written)?;
     if written.all() == Size::ENDLESS {

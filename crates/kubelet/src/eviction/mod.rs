@@ -1,7 +1,8 @@
-//! Eviction: of pods that write more than their limits allow, and of one pod after the other while the node is short
-//! of something. The node's conditions of pressure come from here alone.
+//! The eviction manager. It evicts pods that exceed their ephemeral storage limits, and one pod at a time
+//! while the node is under resource pressure. It is the only source of the node's pressure conditions.
 //!
-//! `plan` and `limits` are pure, `observe` measures, and a pod's worker ends it on a [`Notice`].
+//! `plan` and `limits` are pure, and `observe` measures. A pod's files are measured only if the pod has a
+//! limit or the disk is short. A pod is evicted by sending its worker a [`Notice`].
 
 mod limits;
 mod observe;
@@ -27,14 +28,15 @@ use plan::{History, Part, Reading, Relief, Shortage};
 pub use plan::{Pressure, refusal};
 use settings::{Eviction, Signal};
 
-/// Of the status and the event of a pod that is evicted, or refused for pressure.
+/// The reason in the status and event of a pod that is evicted, or rejected because of node pressure.
 pub const REASON: &str = "Evicted";
-/// How long a pod is waited for beyond its grace, before the next one goes; upstream's.
+/// How long to wait for an evicted pod beyond its grace period, before the next one is evicted. The value is
+/// upstream's.
 const GONE_WITHIN: Duration = Duration::from_secs(30);
-/// The longest look at one pod's files, and the longest rest after a look at all of them.
+/// The time limit for measuring one pod's files, and the longest pause after measuring all pods.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// What others see of eviction.
+/// The eviction state that other parts of the kubelet read.
 #[derive(Default)]
 pub struct State {
     pressure: watch::Sender<Pressure>,
@@ -42,7 +44,7 @@ pub struct State {
 }
 
 impl State {
-    /// The node's conditions as they are now.
+    /// The node's current pressure conditions.
     pub fn pressure(&self) -> Pressure {
         *self.pressure.borrow()
     }
@@ -51,7 +53,8 @@ impl State {
         self.pressure.subscribe()
     }
 
-    /// All pods are known. Before that the wrong one would go, and so would images that pods need.
+    /// Enables eviction, once all pods are known. Any earlier, it could evict the wrong pod or remove images
+    /// that pods need.
     pub fn begin(&self) {
         self.begun.store(true, Ordering::Relaxed);
     }
@@ -61,13 +64,13 @@ impl State {
 #[derive(Debug)]
 pub struct Notice {
     pub message: String,
-    /// The most seconds that the pod has to end.
+    /// The maximum grace period in seconds.
     pub grace: i64,
-    /// For its last status, if it is not the pod's own fault.
+    /// The `DisruptionTarget` condition for the final status, unless the pod exceeded its own limits.
     pub condition: Option<PodCondition>,
-    /// Cancelled by the worker when all that the pod had is free.
+    /// Cancelled by the worker when the pod's resources have been freed.
     pub freed: CancellationToken,
-    /// After this, nobody waits for that.
+    /// The deadline for waiting on `freed`.
     until: Instant,
 }
 
@@ -78,7 +81,7 @@ impl Notice {
         Notice { message, grace, condition, freed: CancellationToken::new(), until }
     }
 
-    /// Whether what the pod has is about to be free.
+    /// Whether the pod's resources are still expected to be freed soon.
     fn is_awaited(&self) -> bool {
         !self.freed.is_cancelled() && Instant::now() < self.until
     }
@@ -86,7 +89,8 @@ impl Notice {
 
 /// Runs until `shutdown`.
 pub(crate) async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
-    // Side by side: a volume of millions of files does not keep a shortage of memory waiting.
+    // The loops run concurrently, so that measuring a volume with millions of files does not delay a memory
+    // eviction.
     tokio::select! {
         biased;
         () = shutdown.cancelled() => {}
@@ -109,8 +113,8 @@ async fn watch_node(context: &Context, pods: &Pods) {
     rounds(&context.config.eviction, &context.eviction, look, act).await;
 }
 
-/// Looks and acts for ever. The disk has rounds of its own: they remove images and count files, and memory cannot wait
-/// for that.
+/// The endless loop that checks the signals and acts on them. Disk signals have a separate loop: it removes
+/// images and counts files, and memory pressure cannot wait for that.
 async fn rounds<L, A>(
     settings: &Eviction,
     state: &State,
@@ -154,7 +158,7 @@ async fn rounds_of<L, A>(
         match evicted {
             Some(notice) => {
                 let _ = tokio::time::timeout_at(notice.until, notice.freed.cancelled()).await;
-                // Kernel and runtime take a moment to give back what was freed.
+                // The kernel and the runtime take a moment to release what was freed.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             None => tokio::time::sleep(settings.period).await,
@@ -162,7 +166,7 @@ async fn rounds_of<L, A>(
     }
 }
 
-/// Evicts one pod, unless something else helps. Answers with the eviction that is to be waited for.
+/// Evicts one pod, unless reclaiming node resources is enough. Returns the eviction to wait for.
 async fn relieve(
     context: &Context,
     pods: &Pods,
@@ -194,7 +198,7 @@ async fn relieve(
     }
 }
 
-/// The memory or the process ids of the pods that were told to go at once.
+/// The memory or PIDs still used by pods that are being evicted without a grace period.
 async fn coming(context: &Context, pods: &Pods, signal: Signal) -> u64 {
     let mut sum: u64 = 0;
     for handle in pods.list() {
@@ -207,7 +211,7 @@ async fn coming(context: &Context, pods: &Pods, signal: Signal) -> u64 {
     sum
 }
 
-/// Frees what no pod needs: the containers and logs of pods whose end the API knows, and unused images.
+/// Reclaims disk space: the containers and logs of pods that are terminal in the API, and unused images.
 async fn free_disk(context: &Context, pods: &Pods) {
     let Ok(overview) = context.runtime.overview().await else { return };
     for handle in pods.list() {
@@ -240,7 +244,7 @@ async fn watch_limits(context: &Context, pods: &Pods) {
                 evict(context, pods, &pod, message, plan::AT_ONCE, None);
             }
         }
-        // Where there are many files, they are counted less often.
+        // The longer measuring takes, the less often it runs.
         rest = (began.elapsed() * 20).min(LONGEST).max(period);
     }
 }
@@ -259,7 +263,7 @@ fn evictable(pods: &Pods) -> Vec<Handle> {
     all
 }
 
-/// `None` if the pod has gone meanwhile, or is going.
+/// Sends the eviction notice. Returns `None` if the pod is gone, has terminated or is already being evicted.
 fn evict(
     context: &Context,
     pods: &Pods,
@@ -298,7 +302,7 @@ mod tests {
             let hard = BTreeMap::from([(Signal::NodeBytes, ten), (signal, ten)]);
             let (given, state) = (Eviction { hard, ..Eviction::default() }, State::default());
             state.begin();
-            // The round for the disk never ends, and only once it has begun is anything else short.
+            // The disk round never finishes, and another resource becomes short only after it has started.
             let (counting, relieved) = (&Cell::new(false), &Cell::new(None));
             let look = move |part: Part| {
                 let all = [(Signal::NodeBytes, 0), (signal, if counting.get() { 0 } else { 10 })];

@@ -1,4 +1,4 @@
-//! What the node has left, and what pods have of it.
+//! Measures the eviction signals of the node, and the usage of pods.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,15 +16,15 @@ use crate::pod::{labels, spec};
 use crate::volumes::size::{self, Size};
 use crate::worker::Handle;
 
-/// A runtime that says nothing does not keep anybody from being evicted.
+/// The timeout of runtime calls, so that an unresponsive runtime does not block eviction.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// A node that is short of disk looks no longer at one pod's files.
+/// The time limit for measuring one pod's files under disk pressure.
 const RANKED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Where the runtime keeps images, and what containers write over them.
+/// The image file system (`imagefs`), which holds images and writable layers.
 pub struct ImageDisk {
     path: PathBuf,
-    /// Not the file system of the kubelet's directory.
+    /// Whether it is separate from the file system of the kubelet's root directory.
     pub apart: bool,
 }
 
@@ -34,7 +34,7 @@ pub async fn image_disk(context: &Context) -> Option<ImageDisk> {
     Some(ImageDisk { apart: device(&path)? != device(&context.config.root_dir)?, path })
 }
 
-/// Of those signals of `part` that have a threshold.
+/// Reads the signals of `part` that have a threshold.
 pub fn readings(context: &Context, images: Option<&ImageDisk>, part: Part) -> BTreeMap<Signal, Reading> {
     let signals = plan::rules(&context.config.eviction).into_iter().map(|rule| rule.signal);
     let own = signals.filter(|signal| part.has(*signal));
@@ -44,15 +44,16 @@ pub fn readings(context: &Context, images: Option<&ImageDisk>, part: Part) -> BT
 pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Reading> {
     let left = |capacity: u64, used: u64| Reading { available: capacity.saturating_sub(used), capacity };
     let found = match signal {
-        // Upstream takes the working set, which has the files that were read twice in it: there a build or a database
-        // gets pods evicted for memory that the kernel would give back (kubernetes/kubernetes#43916).
+        // This uses `MemAvailable`. Upstream uses the working set, which includes active page cache, so that
+        // a build or a database can get pods evicted for memory that the kernel could reclaim
+        // (kubernetes/kubernetes#43916).
         Signal::Memory => {
             let memory = linux::sysinfo::memory().ok()?;
             Reading { available: memory.available, capacity: memory.total }
         }
         Signal::PodsMemory => {
             let stats = context.cgroups.stats(&context.cgroups.tree().kubepods())?;
-            // With nothing reserved, the machine's reading says it better.
+            // If nothing is reserved, the node-wide signal is more accurate.
             let limit = stats.memory_limit.filter(|limit| *limit < context.machine.memory as u64)?;
             left(limit, stats.memory_working_set)
         }
@@ -76,7 +77,7 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
     (found.capacity > 0).then_some(found)
 }
 
-/// What a pod has of what is short. `apart`: see [`ImageDisk`].
+/// Measures a pod's usage of the resource of `signal`. For `apart`, see [`ImageDisk`].
 pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart: bool) -> Candidate {
     let pod = handle.pod();
     let mut containers = Vec::new();
@@ -106,7 +107,7 @@ pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart
     Candidate { pod, used, containers }
 }
 
-/// As much of what a pod has written as its limits are about: for most pods nothing is read.
+/// Measures only the storage that the pod has limits for. For most pods nothing is read.
 pub async fn limited(context: &Context, handle: &Handle, until: Instant) -> Written {
     let pod = handle.pod();
     if limits::of_pod(&pod).is_some() {
@@ -154,12 +155,15 @@ async fn volumes(
     out
 }
 
-/// What a pod's containers have written over their images, by id, as the runtime has last counted it.
+/// The sizes of the writable layers of a pod's containers, by container ID, as last measured by the runtime.
 async fn layers(context: &Context, pod: &Pod) -> BTreeMap<String, Size> {
     let selector = BTreeMap::from([(labels::POD_UID.to_owned(), spec::uid(pod).to_owned())]);
     let asked = context.runtime.client.container_stats_by_labels(selector);
     let Ok(Ok(all)) = tokio::time::timeout(ANSWER_WITHIN, asked).await else {
-        tracing::warn!(pod = spec::full(pod), "the runtime does not say what containers have written");
+        tracing::warn!(
+            pod = spec::full(pod),
+            "cannot get the size of writable layers from the container runtime"
+        );
         return BTreeMap::new();
     };
     let layer = |stats: cri::v1::ContainerStats| {

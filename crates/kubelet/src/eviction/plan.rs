@@ -1,4 +1,4 @@
-//! What the node is short of, and who goes for it: pure.
+//! The pure logic of node-pressure eviction: which thresholds are met, and which pod to evict.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use apimachinery::quantity::{Format, Quantity};
 use super::settings::{Eviction, Signal, Threshold};
 use crate::pod::{resources, spec};
 
-/// Seconds for a pod that is to go at once.
+/// The grace period in seconds for an immediate eviction.
 pub const AT_ONCE: i64 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Reading {
     pub capacity: u64,
 }
 
-/// The node's conditions.
+/// The node's pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pressure {
     pub memory: bool,
@@ -28,7 +28,7 @@ pub struct Pressure {
     pub pids: bool,
 }
 
-/// Signals that are watched together.
+/// A group of signals that one loop watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
     MemoryAndPids,
@@ -40,7 +40,7 @@ impl Part {
         signal.is_disk() == (self == Part::Disk)
     }
 
-    /// Its own conditions as it has `seen` them, and the others as they were.
+    /// Takes this group's conditions from `seen`, and the others from `old`.
     pub fn pressure(self, seen: Pressure, old: Pressure) -> Pressure {
         match self {
             Part::MemoryAndPids => Pressure { disk: old.disk, ..seen },
@@ -49,7 +49,7 @@ impl Part {
     }
 }
 
-/// One threshold. A hard one has no grace.
+/// One eviction threshold. A hard threshold has no grace period.
 pub struct Rule {
     pub signal: Signal,
     threshold: Threshold,
@@ -57,7 +57,7 @@ pub struct Rule {
     reclaim: Option<Threshold>,
 }
 
-/// All thresholds, the most urgent first: memory, and then what is hard.
+/// All thresholds, the most urgent first: memory before other signals, and hard before soft.
 pub fn rules(settings: &Eviction) -> Vec<Rule> {
     let rule = |signal: Signal, threshold: Threshold, grace: Duration| Rule {
         signal,
@@ -79,33 +79,34 @@ pub fn rules(settings: &Eviction) -> Vec<Rule> {
     out
 }
 
-/// What earlier looks have seen. Times count from any fixed moment.
+/// The state carried over from earlier checks. Times are measured from an arbitrary fixed instant.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// The rules that are broken, by their place: since when, and whether their grace is over.
+    /// The thresholds that are met, by rule index: since when, and whether their grace period has passed.
     broken: BTreeMap<usize, (Duration, bool)>,
-    /// When each signal was last short.
+    /// When each signal last met a threshold.
     last: BTreeMap<Signal, Duration>,
 }
 
-/// A reason to evict.
+/// A threshold that is met and requires eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
     pub signal: Signal,
     pub hard: bool,
     pub available: u64,
     pub threshold: u64,
-    /// It is over when so much is available.
+    /// The shortage ends when this much is available.
     pub enough: u64,
 }
 
 impl Shortage {
-    /// Whether dead containers and unused images go before any pod. `apart`: images have a disk of their own.
+    /// Whether dead containers and unused images are removed before any pod is evicted. `apart` means that
+    /// images have a separate file system.
     pub fn cleans_first(self, apart: bool) -> bool {
         self.signal.is_disk() && (self.signal.is_of_images() || !apart)
     }
 
-    /// As a later reading has it; `None` if it is over, or nothing is known.
+    /// Updates the shortage with a later reading. Returns `None` if it has ended or there is no reading.
     pub fn after(self, reading: Option<Reading>) -> Option<Shortage> {
         let available = reading?.available;
         (available < self.enough).then_some(Shortage { available, ..self })
@@ -115,11 +116,11 @@ impl Shortage {
 pub struct Plan {
     pub pressure: Pressure,
     pub shortage: Option<Shortage>,
-    /// For the next look.
+    /// The input for the next check.
     pub history: History,
 }
 
-/// A signal without a reading is not short.
+/// Evaluates the thresholds. A signal without a reading meets none.
 pub fn plan(
     settings: &Eviction,
     readings: &BTreeMap<Signal, Reading>,
@@ -154,33 +155,34 @@ pub fn plan(
     Plan { pressure, shortage, history }
 }
 
-/// What a pod has of what is short.
+/// A pod and its usage of the scarce resource.
 pub struct Candidate {
     pub pod: Arc<Pod>,
-    /// `None`: not known.
+    /// `None` if the usage is unknown.
     pub used: Option<u64>,
-    /// Its containers' parts, by name, for the message.
+    /// The usage by container name, for the eviction message.
     pub containers: Vec<(String, u64)>,
 }
 
-/// Who is to go.
+/// The pod to evict.
 pub struct Victim<'a> {
     pub pod: &'a Pod,
     pub message: String,
-    /// Seconds.
+    /// The grace period in seconds.
     pub grace: i64,
 }
 
-/// What is done about a shortage once the pods have been measured.
+/// The action to take on a shortage once the pods have been measured.
 pub enum Relief<'a> {
     Nothing,
-    /// For the pod that is going already.
+    /// Wait for an eviction that is in progress.
     Wait,
     Evict(Victim<'a>),
 }
 
-/// `reading` is from after the measuring, which takes its time. `one_is_going`: an evicted pod is about to be gone.
-/// `coming`: what those that were told to go at once still have of what is short.
+/// Decides what to do about a shortage. `reading` is taken after the pods were measured, which can be slow.
+/// `one_is_going` means that an eviction is in progress. `coming` is how much of the resource is still used
+/// by pods that are being evicted without a grace period.
 pub fn relief<'a>(
     settings: &Eviction,
     shortage: Shortage,
@@ -189,11 +191,13 @@ pub fn relief<'a>(
     coming: u64,
     all: &'a [Candidate],
 ) -> Relief<'a> {
-    // A pod that is going for its limits is no candidate, and may well be the one that has filled the disk.
+    // A pod that is being evicted for its limits is not a candidate, and may well be the one that filled the
+    // disk.
     if one_is_going && shortage.signal.is_disk() {
         return Relief::Wait;
     }
-    // A pod that has just been evicted for the disk may have taken the memory too: no other goes in its place.
+    // A pod that was just evicted for disk usage may have used the memory too. No other pod is evicted in its
+    // place.
     let lasting = shortage.after(reading).filter(|left| left.available.saturating_add(coming) < left.enough);
     let chosen = lasting.and_then(|shortage| victim(settings, &shortage, all));
     chosen.map_or(Relief::Nothing, Relief::Evict)
@@ -203,8 +207,8 @@ fn priority(pod: &Pod) -> i32 {
     spec::spec(pod).priority.unwrap_or_default()
 }
 
-/// First who has more than it asked for, then the lowest priority, then who has most beyond it. As upstream, a pod of
-/// which nothing is known comes before the others.
+/// Ranks pods by whether usage exceeds requests, then by lowest priority, then by the largest excess. As
+/// upstream, a pod with unknown usage comes first.
 fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) -> Option<Victim<'a>> {
     let signal = shortage.signal;
     let evictable = || all.iter().filter(|c| !spec::is_critical(&c.pod));
@@ -216,7 +220,7 @@ fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) ->
         let requests = kinds::pod::resources::requests(spec::spec(&c.pod));
         let asked = requests.get(signal.resource()).map_or(0, |amount| amount.value());
         let beyond = c.used.map(|used| i128::from(used) - i128::from(asked));
-        // Nobody asks for processes.
+        // PIDs have no requests.
         let within = beyond.filter(|_| signal != Signal::Pids).map(|beyond| beyond <= 0);
         (within, priority(&c.pod), beyond.map(Reverse))
     })?;
@@ -246,8 +250,8 @@ fn message(shortage: &Shortage, chosen: &Candidate) -> String {
     out
 }
 
-/// Why a node under pressure does not take a pod; the reason to go with it is [`super::REASON`]. One that a kubelet
-/// has taken before is not refused: it is ranked with the others.
+/// Returns the message if a node under pressure rejects this pod. The matching reason is [`super::REASON`]. A
+/// pod that was admitted earlier is not rejected, but ranked for eviction with the others.
 pub fn refusal(pod: &Pod, pressure: Pressure) -> Option<String> {
     if pressure == Pressure::default() || spec::is_critical(pod) || spec::status(pod).start_time.is_some() {
         return None;

@@ -22,11 +22,11 @@ fn grace_reclaim_and_transition() {
         ..Eviction::default()
     };
     let mut history = History::default();
-    // Seconds, what is available, the condition, and whether the shortage is hard.
+    // Columns: seconds, available amount, pressure condition, and whether the threshold is hard.
     for (now, available, pressure, hard) in [
         (0, 300, false, None),
         (10, 299, true, None),
-        // The grace begins anew, and no more is asked for before it is over.
+        // The grace period restarts, and the minimum reclaim does not apply until it has passed.
         (20, 300, true, None),
         (30, 299, true, None),
         (50, 299, true, None),
@@ -124,7 +124,7 @@ fn nobody_goes_for_what_others_have_taken() {
 
 #[test]
 fn cleaning_comes_first_where_it_frees_what_is_short() {
-    // With images on the node's disk, and on one of their own.
+    // With images on the node's file system, and on a separate one.
     for (signal, expect) in [
         (Signal::NodeBytes, [true, false]),
         (Signal::ImageInodes, [true, true]),
@@ -139,7 +139,7 @@ fn cleaning_comes_first_where_it_frees_what_is_short() {
 #[test]
 fn the_last_reading_decides() {
     let all = [candidate("p", 0, "0", Some(1))];
-    // MiB that are left after the measuring, and whether a pod is going already.
+    // Columns include the MiB left after measuring, and whether an eviction is in progress.
     for (signal, left, one_is_going, expect) in [
         (Signal::NodeBytes, Some(109_u64), false, "available: 109Mi"),
         (Signal::NodeBytes, Some(110), false, "nothing"),

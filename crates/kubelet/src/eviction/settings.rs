@@ -1,27 +1,27 @@
-//! When pods are evicted, in the words of upstream's flags and `KubeletConfiguration`.
+//! Eviction settings, in the syntax of upstream's flags and `KubeletConfiguration`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apimachinery::quantity::Quantity;
 
-/// What can run short.
+/// An eviction signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     Memory,
-    /// Of what pods may have together.
+    /// The memory allocatable to all pods together.
     PodsMemory,
     /// The file system of the kubelet's directory.
     NodeBytes,
     NodeInodes,
-    /// The file system of images and of what containers write over them.
+    /// The file system of images and writable layers.
     ImageBytes,
     ImageInodes,
     Pids,
 }
 
 impl Signal {
-    /// `None` for those of `containerfs`, which upstream takes and overrides too.
+    /// Returns `None` for the `containerfs` signals, which upstream also accepts and overrides.
     fn parse(name: &str) -> Result<Option<Signal>, String> {
         Ok(Some(match name {
             "memory.available" => Signal::Memory,
@@ -36,7 +36,7 @@ impl Signal {
         }))
     }
 
-    /// As messages and pods' requests name it.
+    /// The resource name used in messages and pod requests.
     pub fn resource(self) -> &'static str {
         match self {
             Signal::Memory | Signal::PodsMemory => "memory",
@@ -58,24 +58,24 @@ impl Signal {
         matches!(self, Signal::ImageBytes | Signal::ImageInodes)
     }
 
-    /// Whether it counts bytes, and not things.
+    /// Whether the signal is measured in bytes rather than as a count.
     pub fn is_bytes(self) -> bool {
         self.is_memory() || matches!(self, Signal::NodeBytes | Signal::ImageBytes)
     }
 }
 
-/// A bound on what must be left.
+/// The minimum that must stay available.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Threshold {
     Amount(u64),
-    /// Of the whole, 0 to 1.
+    /// A fraction of the capacity, from 0 to 1.
     Share(f64),
-    /// An amount or a share, whichever is less.
+    /// An amount or a fraction, whichever is less.
     Lesser(u64, f64),
 }
 
 impl Threshold {
-    /// How much must be left of `capacity`.
+    /// The threshold as an absolute amount, given `capacity`.
     pub fn of(self, capacity: u64) -> u64 {
         match self {
             Threshold::Amount(amount) => amount,
@@ -84,9 +84,9 @@ impl Threshold {
         }
     }
 
-    /// Reads `100Mi` or `10%`.
+    /// Parses `100Mi` or `10%`.
     fn parse(text: &str) -> Result<Threshold, String> {
-        let invalid = || format!("invalid eviction threshold {text:?}: a quantity or a percentage is wanted");
+        let invalid = || format!("invalid eviction threshold {text:?}: must be a quantity or a percentage");
         if let Some(percent) = text.strip_suffix('%') {
             let share = percent.parse::<f64>().map_err(|_| invalid())? / 100.0;
             return if (0.0..=1.0).contains(&share) { Ok(Threshold::Share(share)) } else { Err(invalid()) };
@@ -96,26 +96,27 @@ impl Threshold {
     }
 }
 
-/// Values by the names of signals, as they were given.
+/// Unparsed values by signal name.
 pub type Statements = BTreeMap<String, String>;
 
-/// The default is upstream's.
+/// Eviction settings. The defaults are upstream's.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Eviction {
-    /// Below these, pods are evicted at once.
+    /// Below these thresholds, pods are evicted at once.
     pub hard: BTreeMap<Signal, Threshold>,
-    /// Below these, after `soft_grace`.
+    /// Below these thresholds, pods are evicted after `soft_grace`.
     pub soft: BTreeMap<Signal, Threshold>,
     pub soft_grace: BTreeMap<Signal, Duration>,
-    /// Once eviction has begun, it goes on until so much more than the threshold is free.
+    /// Once eviction has begun, it continues until this much more than the threshold is available.
     pub minimum_reclaim: BTreeMap<Signal, Threshold>,
-    /// The most seconds that a pod is given to end for a soft threshold.
+    /// The maximum grace period in seconds of a pod evicted for a soft threshold.
     pub max_pod_grace: i64,
-    /// How long a condition outlasts its cause.
+    /// How long a pressure condition stays set after its cause has ended.
     pub transition: Duration,
-    /// Between two looks.
+    /// The interval between checks.
     pub period: Duration,
-    /// Nobody is evicted while all pods together have less than is missing: then others have taken it.
+    /// Evicts no pod while all pods together use less than is missing, because other processes then cause the
+    /// shortage.
     pub only_if_it_helps: bool,
 }
 
@@ -141,7 +142,7 @@ impl Default for Eviction {
 }
 
 impl Eviction {
-    /// Signals that are not named keep their threshold.
+    /// Sets hard thresholds. Signals that are not named keep theirs.
     pub fn merge_hard(&mut self, given: &Statements) -> Result<(), String> {
         self.hard = thresholds(given, self.hard.clone())?;
         Ok(())
@@ -165,7 +166,7 @@ impl Eviction {
         Ok(())
     }
 
-    /// For when file and flags have both had their say.
+    /// Validates the settings. Call it after both the configuration file and the flags have been applied.
     pub fn check(&self) -> Result<(), String> {
         match self.soft.keys().find(|signal| !self.soft_grace.contains_key(*signal)) {
             Some(signal) => {
@@ -175,7 +176,7 @@ impl Eviction {
         }
     }
 
-    /// What a hard threshold keeps from pods.
+    /// The amount that the signal's hard threshold subtracts from Allocatable.
     pub fn held(&self, signal: Signal, capacity: i64) -> i64 {
         self.hard.get(&signal).map_or(0, |threshold| threshold.of(capacity as u64) as i64)
     }
@@ -195,7 +196,7 @@ fn by_signal<T>(
     Ok(out)
 }
 
-/// `given` over `out`. `0%` and `100%` turn a signal off.
+/// Merges `given` into `out`. `0%` and `100%` disable a signal.
 fn thresholds(
     given: &Statements,
     mut out: BTreeMap<Signal, Threshold>,
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn thresholds_are_read() {
-        // What is held of a thousand bytes of memory and of disk.
+        // The amounts reserved out of 1,000 bytes of memory and of disk.
         for (name, text, expect) in [
             ("memory.available", "1Gi", Some((1 << 30, 100))),
             ("nodefs.available", "5%", Some((100 << 20, 50))),

@@ -1,4 +1,4 @@
-//! Which credentials of pull secrets are for an image: upstream's docker keyring.
+//! Selects the credentials for an image from pull secrets, like upstream's Docker keyring.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 
 use crate::images::origins::Grant;
 
-/// Where Docker's configuration keeps what is for `docker.io`.
+/// The key for `docker.io` in Docker's configuration.
 const DOCKER_HUB: &str = "index.docker.io";
 
-/// The credentials in pull secrets that fit an image, those of the longest address first.
+/// The credentials in pull secrets that match an image, the most specific registry address first.
 pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<(v1::AuthConfig, Grant)> {
     let auths = |secret: &Secret| {
         let parse =
@@ -27,7 +27,7 @@ pub fn credentials(image: &str, secrets: &[Arc<Secret>]) -> Vec<(v1::AuthConfig,
     found.into_iter().map(|(auth, secret)| (decoded(auth.clone()), grant(secret, &auth))).collect()
 }
 
-/// The same from Docker's configuration in a file of the node. They are for all its pods.
+/// The matching credentials from the node's Docker configuration file. They apply to all pods.
 pub fn of_node(image: &str, file: &Path) -> Vec<v1::AuthConfig> {
     let config = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice::<tree::Value>(&bytes)?));
     if let Some(error) = config.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
@@ -37,7 +37,7 @@ pub fn of_node(image: &str, file: &Path) -> Vec<v1::AuthConfig> {
     fitting(image, auths).into_iter().map(|(auth, ())| decoded(auth)).collect()
 }
 
-/// Of tables by address, each with where it is from.
+/// Finds the matching entries in `auths` tables. Each table is paired with its source.
 fn fitting<S: Copy>(
     image: &str,
     tables: impl IntoIterator<Item = (tree::Value, S)>,
@@ -50,8 +50,8 @@ fn fitting<S: Copy>(
                 continue;
             }
             let text = |key: &str| field(entry, key).and_then(|v| v.as_str()).unwrap_or_default().to_owned();
-            // Without an address: the runtime would compare it with the registry's host, as a URL, and leave the
-            // credentials away where it is none.
+            // The server address stays empty. The runtime would parse it as a URL and compare it with the
+            // registry's host, and drop the credentials if it is not a URL.
             let auth = v1::AuthConfig {
                 username: text("username"),
                 password: text("password"),
@@ -63,17 +63,18 @@ fn fitting<S: Copy>(
             found.push((address, auth, source));
         }
     }
-    // Stable: secrets keep their order among equals.
+    // The sort is stable, so secrets with the same address keep their order.
     found.sort_by(|a, b| b.0.cmp(&a.0));
     found.into_iter().map(|(_, auth, source)| (auth, source)).collect()
 }
 
-/// In capitals or not, as Go reads it.
+/// Looks up a field case-insensitively, as Go does.
 fn field<'a>(object: &'a tree::Value, name: &str) -> Option<&'a tree::Value> {
     object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
-/// `auth`, which is `name:password` in base64, goes before the two fields. To a runtime it is the other way round.
+/// Decodes `auth` (`name:password` in base64) into the username and password fields. `auth` must take
+/// precedence, but runtimes prefer the two fields.
 fn decoded(mut auth: v1::AuthConfig) -> v1::AuthConfig {
     let bytes = STANDARD_NO_PAD.decode(auth.auth.replace(['=', '\r', '\n'], "")).unwrap_or_default();
     // With a token, Docker writes no password.
@@ -121,12 +122,12 @@ pub fn location(image: &str) -> String {
     }
 }
 
-/// All names of Docker's own registry are one.
+/// Maps all aliases of Docker Hub to one name.
 fn hub(host: &str) -> &str {
     if matches!(host, "docker.io" | "registry-1.docker.io") { DOCKER_HUB } else { host }
 }
 
-/// A registry's address as people write it, without scheme and the API's version.
+/// Normalizes a registry address by removing the scheme and the API version.
 fn normal(address: &str) -> String {
     let bare = address.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
@@ -140,7 +141,7 @@ fn normal(address: &str) -> String {
     if path.is_empty() { hub(host).to_owned() } else { format!("{}/{path}", hub(host)) }
 }
 
-/// Whether an address, with `*` for parts of its host, is where an image lies.
+/// Whether a registry address, which may have `*` in parts of its host, matches an image.
 fn fits(address: &str, image: &str) -> bool {
     let split = |text: &str| {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));

@@ -1,4 +1,4 @@
-//! Images: present, to be pulled, or not to be had.
+//! The image manager: applies the pull policy, and pulls images with back-off.
 
 pub mod access;
 pub mod credentials;
@@ -30,19 +30,19 @@ pub struct Images {
     clock: Arc<dyn Clock>,
     events: Events,
     state: Mutex<State>,
-    /// Held while pulling, when pulls are to come one after the other.
+    /// Held during a pull if pulls are serialized.
     turn: Option<tokio::sync::Mutex<()>>,
     pub uses: Uses,
     access: Access,
-    /// Only what was pulled may be collected.
+    /// Whether only pulled images may be garbage-collected.
     only_pulled: bool,
-    /// The node's own credentials, if it has any.
+    /// The file with the node's own registry credentials. It need not exist.
     docker_config: std::path::PathBuf,
 }
 
 struct State {
     backoff: Backoff,
-    /// The last error, shown while waiting.
+    /// The last pull error, shown during the back-off.
     errors: BTreeMap<String, String>,
 }
 
@@ -69,7 +69,8 @@ impl Images {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sees to it that a container's image is there and the pod may use it, and answers with the runtime's name for it.
+    /// Ensures that a container's image is present and that the pod may use it. Returns the runtime's
+    /// reference to the image.
     pub async fn ensure(
         &self,
         pod: &Pod,
@@ -119,7 +120,7 @@ impl Images {
         self.pull(pod, container, asked, &image, secrets, sandbox).await
     }
 
-    /// The images that a container mounts as volumes, pulled.
+    /// Ensures the images that a container mounts as volumes.
     pub async fn volumes(
         &self,
         pod: &Pod,
@@ -195,7 +196,7 @@ impl Images {
                     if let Some(found) = &found {
                         self.uses.touch(&found.id);
                         if let Err(error) = self.access.pulled(pulling, before.as_deref(), found, grant) {
-                            tracing::warn!(image = found.id, "writing a pull down: {error}");
+                            tracing::warn!(image = found.id, "writing the image pull record: {error}");
                         }
                     }
                     drop(turn);
@@ -216,21 +217,21 @@ impl Images {
             }
         }
         if let Some(pulling) = pulling {
-            // At once: the image may be preloaded next.
+            // Resolve the intent at once, because the image may be preloaded next.
             drop(pulling);
             self.settle().await;
         }
         Err(self.failed(pod, container, key, last.map(|e| describe(&e)).unwrap_or_default()))
     }
 
-    /// Tells of a failed pull, and begins the back-off of `key`.
+    /// Records an event for a failed pull, and starts the back-off for `key`.
     fn failed(&self, pod: &Pod, container: &Container, key: String, error: String) -> StartError {
         let asked = container.image.as_deref().unwrap_or_default();
         let message = format!("Failed to pull image {asked:?}: {error}");
         self.events.container(pod, &container.name, true, "Failed", &message);
         let mut state = self.state();
         let now = self.clock.now();
-        // Nothing else tells that a pod has gone.
+        // This is the only cleanup of the entries of deleted pods.
         for old in state.backoff.prune(now) {
             state.errors.remove(&old);
         }
@@ -239,28 +240,31 @@ impl Images {
         StartError::new(Reason::ErrImagePull, error)
     }
 
-    /// Writes down that a pull with a secret begins, and answers with what the runtime has so far.
+    /// Writes the intent for a pull with a secret, and returns the runtime's images before the pull.
     async fn announce(&self, image: &str) -> Result<(Vec<v1::Image>, Pulling), String> {
         self.settle().await;
         let before = self.client.list_images().await.map_err(|e| describe(&e))?;
-        let pulling =
-            self.access.announce(image, &before).map_err(|e| format!("writing the pull down: {e}"))?;
+        let pulling = self
+            .access
+            .announce(image, &before)
+            .map_err(|e| format!("writing the image pull intent: {e}"))?;
         Ok((before, pulling))
     }
 
-    /// Finds out what pulls that were cut short have left. Until that succeeds, their intents keep it closed.
+    /// Writes records for the images left by interrupted pulls. Until that succeeds, the intents deny access
+    /// to them.
     pub async fn settle(&self) {
         let abandoned = self.access.abandoned().unwrap_or_default();
         if !abandoned.is_empty()
             && let Ok(present) = self.client.list_images().await
             && let Err(error) = self.access.settle(&abandoned, &present)
         {
-            tracing::warn!("writing down what unfinished pulls have left: {error}");
+            tracing::warn!("writing the records of interrupted image pulls: {error}");
         }
     }
 }
 
-/// As Go prints a gRPC error.
+/// Formats a gRPC error as Go does.
 pub fn describe(error: &cri::Error) -> String {
     match error {
         cri::Error::Call { code, message, .. } => format!("rpc error: code = {code:?} desc = {message}"),
@@ -268,7 +272,7 @@ pub fn describe(error: &cri::Error) -> String {
     }
 }
 
-/// Milliseconds as Go prints a duration: `1.234s`, `56ms`.
+/// Formats a duration as Go does, to the millisecond: `1.234s`, `56ms`.
 fn go_millis(d: std::time::Duration) -> String {
     go_compat::format_std_duration(std::time::Duration::new(d.as_secs(), d.subsec_millis() * 1_000_000))
 }

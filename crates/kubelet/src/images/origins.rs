@@ -1,7 +1,8 @@
-//! Where images came from, on disk: `images/pulled/ID` has the [`Record`] of an image's pulls, `images/imported` the names
-//! that came from archives. The runtime cannot be asked, and containerd 1.6 pins nothing.
+//! On-disk records of where images came from. `images/pulled/ID` holds the [`Record`] of an image's pulls,
+//! and `images/imported` lists the names imported from archives. The runtime does not track this, and
+//! containerd 1.6 pins no images.
 //!
-//! **Invariant.** An image of which nothing is written here counts as the only copy there is.
+//! **Invariant.** An image without a record is assumed to be the only copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,10 +18,10 @@ use super::gc::plan::is_named;
 const PULLED: &str = "images/pulled";
 const IMPORTED: &str = "images/imported";
 const DRAFT: &str = "images/draft";
-/// For one image; namespaces come and go.
+/// The limit per image. Without one, the list would grow as namespaces come and go.
 const MAX_GRANTS: usize = 100;
 
-/// None if there is no such file.
+/// The lines of a file; empty if the file does not exist.
 fn lines(path: &Path) -> io::Result<BTreeSet<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
@@ -28,12 +29,13 @@ fn lines(path: &Path) -> io::Result<BTreeSet<String>> {
     }
 }
 
-/// Adds the lines that a file has not yet, and syncs it. In one write at its end, since another process may do the same.
+/// Appends the lines that a file lacks, and syncs it. It uses a single write, because another process may
+/// append too.
 fn add(path: &Path, new: &[String]) -> io::Result<()> {
     let old = lines(path)?;
     let mut text = String::new();
     for line in new.iter().filter(|line| !old.contains(*line)) {
-        // Before it: the last one may have been cut short by a full disk.
+        // The newline goes first, because a full disk may have truncated the last line.
         text.push('\n');
         text.push_str(line);
     }
@@ -45,11 +47,11 @@ fn add(path: &Path, new: &[String]) -> io::Result<()> {
     fs::File::open(directory)?.sync_all()
 }
 
-/// Tells the kubelet of `root_dir` that these names came from an archive: an image that bears one stays, even if it was
-/// pulled before.
+/// Records for the kubelet of `root_dir` that these names were imported from an archive. An image with such a
+/// name is not garbage-collected, even if it was pulled before.
 ///
 /// # Errors
-/// That cannot be written down.
+/// If the record cannot be written.
 pub fn note_import(root_dir: &Path, names: &[String]) -> io::Result<()> {
     add(&root_dir.join(IMPORTED), names)
 }
@@ -66,7 +68,7 @@ pub fn names(image: &Image) -> impl Iterator<Item = &String> {
     image.repo_tags.iter().chain(&image.repo_digests)
 }
 
-/// Writes a file whole or not at all; `durable`, it outlasts a loss of power. For one caller at a time.
+/// Writes a file atomically. With `durable`, it survives a power loss. Calls must not run concurrently.
 pub fn replace(root_dir: &Path, path: &Path, bytes: &[u8], durable: bool) -> io::Result<()> {
     let (draft, directory) = (root_dir.join(DRAFT), path.parent().unwrap_or(root_dir));
     fs::create_dir_all(directory)?;
@@ -84,12 +86,12 @@ pub fn replace(root_dir: &Path, path: &Path, bytes: &[u8], durable: bool) -> io:
 pub enum Source {
     #[default]
     Pulled,
-    /// There before any pull, as far as is known. The alias is in records that were written over a blank one.
+    /// Present before any known pull. The alias occurs in records that replaced an empty one.
     #[serde(alias = "Earlier")]
     Found,
 }
 
-/// Credentials, without what is secret of them.
+/// Identifies pull credentials without revealing them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// `NAMESPACE/NAME/UID`
@@ -97,16 +99,16 @@ pub struct Grant {
     pub hash: String,
 }
 
-/// How an image came, and for whom. The default is for nobody.
+/// An image's origin, and the credentials that may use it. The default grants no access.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
     pub source: Source,
-    /// Those that pulls gave it.
+    /// The tags that pulls added to the image.
     pub tags: BTreeSet<String>,
-    /// Imported names that it has from a pull: the archive had another image.
+    /// Imported names that a pull has moved to this image from the archive's image.
     pub replaced: BTreeSet<String>,
-    /// A pull needed no pod's secret.
+    /// Whether a pull succeeded without a pod's secret.
     pub open: bool,
     /// The oldest first.
     pub grants: Vec<Grant>,
@@ -122,15 +124,15 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
-        // A loss of power may leave a record blank, but only one that was for all: see `write`.
+        // A power loss can leave a record empty, but only that of a public image: see `write`.
         if !text.starts_with('{') {
             return Ok(Some(Record::found()));
         }
-        // A damaged one is mended by the next pull.
+        // A corrupt record is repaired by the next pull.
         Ok(Some(serde_json::from_str(&text).unwrap_or_default()))
     }
 
-    /// Waits for the disk only if the record's loss would let somebody in.
+    /// Writes the record. It is synced only if losing it would grant access.
     pub fn write(&self, root_dir: &Path, id: &str) -> io::Result<()> {
         if Record::read(root_dir, id)?.as_ref() == Some(self) {
             return Ok(());
@@ -138,10 +140,10 @@ impl Record {
         replace(root_dir, &record(root_dir, id), &serde_json::to_vec(self)?, !self.open)
     }
 
-    /// A pull has answered with `image`; `before` is all that the runtime had until then.
+    /// Records that a pull returned `image`. `before` lists the runtime's images before the pull.
     pub fn note_pull(&mut self, before: &[Image], image: &Image, imported: &BTreeSet<String>) {
         let old = before.iter().find(|old| old.id == image.id);
-        // To pull what was there does not make it ours.
+        // Pulling an image that was already present does not make it collectable.
         if old.is_none() {
             self.source = Source::Pulled;
         }
@@ -150,7 +152,7 @@ impl Record {
         self.replaced.extend(names(image).filter(|name| is_new(name) && imported.contains(*name)).cloned());
     }
 
-    /// The registry has given the image for these credentials, or for none.
+    /// Records that the registry served the image for these credentials, or without any.
     pub fn admit(&mut self, grant: Option<Grant>) {
         self.open |= grant.is_none();
         let new = grant.filter(|grant| !self.grants.contains(grant));
@@ -162,13 +164,13 @@ impl Record {
         }
     }
 
-    /// The same credentials in any secret, or the same secret with any credentials.
+    /// Whether the record has the same credentials in any secret, or the same secret with any credentials.
     pub fn knows(&self, grant: &Grant) -> bool {
         self.grants.iter().any(|known| known.hash == grant.hash || known.secret == grant.secret)
     }
 
-    /// Notes a copy of a known secret, so that it may be rotated, or a rotation, so that it may be copied.
-    /// Answers whether there was one.
+    /// Records a copy of a known secret, so that the copy can be rotated, or a rotation, so that it can be
+    /// copied. Returns whether the record changed.
     pub fn learn(&mut self, grants: &[Grant]) -> bool {
         let has_room = self.grants.len() < MAX_GRANTS;
         let new = grants.iter().find(|&grant| has_room && self.knows(grant) && !self.grants.contains(grant));
@@ -178,7 +180,7 @@ impl Record {
 }
 
 pub struct Origins {
-    /// By id.
+    /// Records by image ID.
     pulled: BTreeMap<String, Record>,
     imported: BTreeSet<String>,
 }
@@ -193,7 +195,8 @@ impl Origins {
         Ok(Origins { pulled, imported: imported(root_dir)? })
     }
 
-    /// Whether pulls can bring all of it back. An image goes with all its tags, whoever gave them.
+    /// Whether pulls can restore the image with all its tags. Removing an image removes every tag, including
+    /// those added by hand.
     pub fn can_be_pulled(&self, image: &Image) -> bool {
         let ours = |record: &Record| {
             record.source != Source::Found && image.repo_tags.iter().all(|tag| record.tags.contains(tag))
@@ -233,18 +236,18 @@ mod tests {
             record.write(root, &image.id).expect("noted");
         };
 
-        // Imported, by whatever version of this program; and then pulled as well.
+        // An image imported by any version of Corten, and then also pulled.
         assert!(!may_go("1", &["app:1"]) && !may_go("1", &[]));
         pull(&[image("1", &["app:1"])], image("1", &["app:1"]));
         assert!(!may_go("1", &["app:1"]));
 
-        // Pulled; its tag may have moved on, and a second pull may give it another.
+        // A pulled image. Its tag may move to another image, and a second pull may add another tag.
         pull(&[], image("2", &["web:1"]));
         assert!(may_go("2", &["web:1"]) && may_go("2", &[]));
         pull(&[image("2", &["web:1"])], image("2", &["web:1", "web:2"]));
         assert!(may_go("2", &["web:1", "web:2"]));
 
-        // Somebody has given it a name, which no later pull makes ours.
+        // The user has added a tag. A later pull does not make that tag collectable.
         pull(&[image("2", &["web:1", "mine:1"])], image("2", &["web:1", "mine:1"]));
         assert!(!may_go("2", &["web:1", "mine:1"]));
 
@@ -253,7 +256,7 @@ mod tests {
         note_import(root, &["other:1".to_owned()]).expect("noted");
         assert!(!may_go("2", &["web:1", "web:2"]));
 
-        // Pulled by digest; removed by hand, it is nobody's when it comes again.
+        // Pulled by digest. After it is removed by hand and reappears, it no longer counts as pulled.
         pull(&[], image("3", &[]));
         let prune = |present: &[Image]| read().gone(present).for_each(|id| forget_pull(root, id));
         prune(&[image("3", &[])]);

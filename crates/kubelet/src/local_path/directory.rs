@@ -1,4 +1,5 @@
-//! The directories behind the volumes. Nothing outside the one that holds them is ever touched.
+//! Creates and removes the directories of local-path volumes. Nothing outside their parent directory is ever
+//! touched.
 
 use std::fs;
 use std::io;
@@ -9,45 +10,49 @@ pub(super) fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(name).components();
     match (parts.next(), parts.next()) {
         (Some(Component::Normal(part)), None) if part == name => Ok(directory.join(name)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a directory"))),
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{name:?} is not a valid directory name"),
+        )),
     }
 }
 
-/// Creates the directory that holds volumes, for root alone. One that exists keeps its mode.
+/// Creates the parent directory of volumes, accessible to root only. An existing directory keeps its mode.
 pub fn make_parent(directory: &Path) -> io::Result<()> {
     if !directory.is_dir() {
         directory.parent().map_or(Ok(()), fs::create_dir_all)?;
-        // In one step: a later call leaves it as it finds it.
+        // Set the mode at creation, because a later call does not change it.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
     Ok(())
 }
 
-/// Makes the directory of a volume. Whoever a pod runs as may write there; only root comes past the directory above.
+/// Creates a volume's directory. It is writable by any user that a pod runs as, but only root can enter its
+/// parent.
 pub fn make(directory: &Path, name: &str) -> io::Result<()> {
     let path = within(directory, name)?;
     make_parent(directory)?;
     match fs::create_dir(&path) {
-        // Made before a restart, which may have come before it had its mode.
+        // It was created before a restart, possibly without its mode.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => made?,
     }
-    // No link is followed, and what is in use has the mode that its user wants.
+    // Symlinks are not followed, and a non-empty directory keeps the mode that its user set.
     if fs::symlink_metadata(&path)?.is_dir() && fs::read_dir(&path)?.next().is_none() {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
     }
     Ok(())
 }
 
-/// Removes the directory of a volume that never came to be, unless there is something in it.
+/// Removes the directory of a volume whose provisioning failed, unless it has content.
 pub fn abandon(directory: &Path, name: &str) {
     if let Ok(path) = within(directory, name) {
         let _ = fs::remove_dir(path);
     }
 }
 
-/// Removes the directory of a volume with everything in it; what was begun before a restart is finished. Takes as long
-/// as there are files, so it is to be called where that holds nobody up.
+/// Removes a volume's directory recursively, and finishes a removal that a restart interrupted. The time
+/// grows with the number of files, so call it on a blocking thread.
 pub fn remove(directory: &Path, name: &str) -> io::Result<()> {
     let path = within(directory, name)?;
     let found = match fs::symlink_metadata(&path) {
@@ -57,12 +62,15 @@ pub fn remove(directory: &Path, name: &str) -> io::Result<()> {
     if !found.is_dir() {
         return Err(io::Error::new(
             io::ErrorKind::NotADirectory,
-            format!("{} is no directory", path.display()),
+            format!("{} is not a directory", path.display()),
         ));
     }
-    // What is mounted there is not the volume's.
+    // Mounts below the directory are not the volume's data.
     if !linux::mount::mounts_below(&path).map_err(io::Error::other)?.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::ResourceBusy, format!("{} holds mounts", path.display())));
+        return Err(io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            format!("{} contains mount points", path.display()),
+        ));
     }
     crate::volumes::remove::tree(&path)
 }
@@ -100,7 +108,8 @@ mod tests {
         for name in ["", ".", "..", "../outside", "/etc", "a/b", "pvc-1/", "pvc-1/.."] {
             assert!(make(&volumes, name).is_err() && remove(&volumes, name).is_err(), "{name:?}");
         }
-        // A link in the volume goes, and what it leads to stays; a link in a volume's place is none.
+        // A symlink in the volume is removed, and its target is kept. A symlink in place of a volume is not a
+        // volume.
         std::os::unix::fs::symlink(&outside, volumes.join("pvc-1/link")).expect("link");
         std::os::unix::fs::symlink(&outside, volumes.join("pvc-2")).expect("link");
         abandon(&volumes, "pvc-1");

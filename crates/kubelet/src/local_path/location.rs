@@ -1,8 +1,9 @@
-//! Where each volume is stored now.
+//! Finds the current location of each local-path volume.
 //!
-//! The path in a PersistentVolume cannot be changed, so it is wrong once the data directory has been moved, and in a copy
-//! of the data directory it leads to the original's data. A volume is therefore found by its name: in `D/volumes`, or
-//! through a record in `D/corten.state/volumes` if it was created elsewhere. Only what is found that way is ever removed.
+//! The path in a PersistentVolume is immutable, so it is wrong once the data directory `D` has been moved,
+//! and in a copy of the data directory it points to the original's data. A volume is therefore found by its
+//! name: in `D/volumes`, or through a record in `D/corten.state/volumes` if it was created elsewhere. Only
+//! volumes found that way are ever removed.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -15,7 +16,8 @@ use super::directory;
 
 const RECORD_VERSION: u32 = 1;
 
-/// A volume outside `D/volumes`. It is written before the volume's directory is created, and removed after it.
+/// The record of a volume outside `D/volumes`. It is written before the volume's directory is created, and
+/// removed after the directory.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
@@ -60,7 +62,7 @@ impl Locations {
         Locations { data_dir: data_dir.to_owned() }
     }
 
-    /// Of the data directory whose kubelet has this root directory, `D/kubelet`.
+    /// The volumes of the data directory whose kubelet has this root directory, `D/kubelet`.
     pub fn of_kubelet(root: &Path) -> Locations {
         Locations::new(root.parent().unwrap_or(root))
     }
@@ -125,7 +127,7 @@ impl Locations {
         record.directory.is_relative() || is_same_file(&record.owner, &self.data_dir)
     }
 
-    /// Whether the record came here in a copy: after a move, the old path has no such record.
+    /// Whether the record is in a copy of the data directory. After a move, the old path has no such record.
     fn is_copy(&self, name: &str, record: &Record) -> bool {
         let original_has_it = || Locations::new(&record.owner).record_file(name).is_ok_and(|f| f.exists());
         !self.is_owner(record) && (record.is_copy || original_has_it())
@@ -176,12 +178,13 @@ impl Locations {
     pub fn abandon(&self, name: &str, directory: &Path) {
         directory::abandon(directory, name);
         if directory.join(name).symlink_metadata().is_err() {
-            // A record without a directory does no harm.
+            // A leftover record without a directory is harmless.
             let _ = self.forget(name);
         }
     }
 
-    /// Removes a volume with its data if it is this node's, and says where it was. Blocks for as long as there are files.
+    /// Removes a volume with its data if this node owns it, and returns its location. Blocks until all files
+    /// are removed.
     pub fn remove(&self, name: &str, named: &Path) -> io::Result<Location> {
         let location = self.locate(name, named)?;
         if let Location::Own(directory) = &location {
@@ -190,7 +193,7 @@ impl Locations {
         self.forget(name).map(|()| location)
     }
 
-    /// Notes in the records that the data directory has been moved or copied.
+    /// Updates the records after the data directory has been moved or copied.
     pub fn adopt(&self) -> io::Result<()> {
         for name in self.recorded_names()? {
             let Some(record) = self.record(&name)? else { continue };
@@ -205,8 +208,9 @@ impl Locations {
         Ok(())
     }
 
-    /// Removes this node's volumes outside `D/volumes`. Returns those that it leaves because they were last used from
-    /// another data directory: a backup that was never started cannot be told from a directory that was moved.
+    /// Removes this node's volumes outside `D/volumes`. Returns the volumes that it keeps because they were
+    /// last used from another data directory: a backup that was never started is indistinguishable from a
+    /// moved directory.
     pub fn purge(&self) -> io::Result<Vec<PathBuf>> {
         let mut left = Vec::new();
         for name in self.recorded_names()? {

@@ -1,9 +1,10 @@
-//! Volumes for those who have no storage of their own: directories of this node, made when a claim asks for one and
-//! removed when it is gone. Each node does this for itself, beside its kubelet, as CSI drivers for local disks do
-//! ("node deployment").
+//! The `local-path` provisioner. It backs PersistentVolumeClaims with directories of this node, and removes
+//! them when the claim is deleted. Each node runs its own provisioner beside its kubelet, like the "node
+//! deployment" of CSI drivers for local disks.
 //!
-//! The directory comes before the volume's object and goes before it, so that whatever is cut short is seen and
-//! finished later. [`plan`] decides, [`Locations`] knows where volumes are, and [`directory`] creates and removes them.
+//! The directory is created before the PersistentVolume and removed before it, so that interrupted work is
+//! noticed and finished later. [`plan`] decides, [`Locations`] finds volumes by name, and [`directory`]
+//! creates and removes them. Only volumes that [`Locations`] finds are ever removed.
 
 pub mod directory;
 mod location;
@@ -27,18 +28,18 @@ use location::Location;
 pub use location::Locations;
 pub use parameters::unsupported_in_class;
 
-/// What storage classes call this provisioner.
+/// The provisioner's name in StorageClasses.
 pub const PROVISIONER: &str = "corten.dev/local-path";
 
-/// Removing one large volume does not hold up the others.
+/// Several workers, so that removing one large volume does not delay the others.
 const WORKERS: usize = 4;
 
-/// What this node is, and where its volumes lie.
+/// The provisioner's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name of its Node object.
+    /// The name of the Node object.
     pub node_name: String,
-    /// Its label `kubernetes.io/hostname`.
+    /// The node's `kubernetes.io/hostname` label.
     pub hostname: String,
     /// The node's data directory.
     pub data_dir: PathBuf,
@@ -46,10 +47,11 @@ pub struct Config {
     pub directory: PathBuf,
 }
 
-/// Where the kubelet with this root directory finds a volume, if this provisioner created it.
+/// The current path of a volume for the kubelet with this root directory, if this provisioner created the
+/// volume.
 ///
 /// # Errors
-/// Why the volume must not be used, for an event.
+/// A message for an event, if the volume must not be used.
 pub fn current_path(kubelet_root: &Path, volume: &PersistentVolume) -> Result<Option<PathBuf>, String> {
     let Some((name, named)) = plan::provisioned(volume) else { return Ok(None) };
     let locations = Locations::of_kubelet(kubelet_root);
@@ -93,8 +95,8 @@ fn claims_of(pod: &Pod) -> Vec<String> {
 }
 
 impl LocalPath {
-    /// Nothing is asked of the API server yet. The client reads claims, volumes, classes and this node's pods, and writes
-    /// volumes and the status of claims.
+    /// Creates the provisioner without sending any request. The client must be able to read PVCs, PVs,
+    /// StorageClasses and this node's pods, and to write PVs and the status of PVCs.
     pub fn new(
         config: Config,
         client: Client,
@@ -244,7 +246,7 @@ impl Worker {
         let (mut volume, wanted) = match planned.and_then(|v| Ok((v, plan::directory(&class, &self.config)?)))
         {
             Ok(planned) => planned,
-            // Nothing but another claim will help.
+            // The error is permanent for this claim, so it is not retried.
             Err(why) => {
                 self.recorder.event(claim, EventType::Warning, "ProvisioningFailed", failed(&why));
                 return Ok(());
@@ -276,7 +278,7 @@ impl Worker {
                 }
                 Ok(())
             }
-            // Another node may have been quicker, or this one's store is behind.
+            // Another node may have created the volume first, or the informer cache is stale.
             Err(error) if error.is_already_exists() => {
                 let made = self.client.get::<PersistentVolume>("", &name).await;
                 if made.is_ok_and(|made| !plan::is_here(&made, &self.config)) {
@@ -285,7 +287,8 @@ impl Worker {
                 Ok(())
             }
             Err(error) => {
-                // Without a refusal the volume may come to be all the same, and an earlier try may have made it.
+                // Unless the server rejected the request, the volume may still be created. An earlier attempt
+                // may also have created it.
                 if (400..500).contains(&error.code()) {
                     let made = self.client.get::<PersistentVolume>("", &name).await;
                     if made.is_err_and(|error| error.is_not_found()) {
@@ -297,14 +300,14 @@ impl Worker {
         }
     }
 
-    /// What a directory holds is not limited, so a claim that asks for more has it at once.
+    /// Expands a volume. A directory has no size limit, so only the objects are updated.
     async fn grow(&self, claim: &PersistentVolumeClaim) -> Result<(), String> {
         let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
         let Some(volume) = self.volumes.get("", name) else { return Ok(()) };
         if !plan::grows(claim, &volume, &self.config) {
             return Ok(());
         }
-        let failed = |error: client::Error| format!("letting volume {name} grow: {}", error.chain());
+        let failed = |error: client::Error| format!("expanding volume {name}: {}", error.chain());
         let size = api::resource::Quantity(requested(claim).canonical());
         let mut wanted = PersistentVolume::clone(&volume);
         let capacity = wanted.spec.get_or_insert_default().capacity.get_or_insert_default();
@@ -348,7 +351,7 @@ impl Worker {
         if plan::end(volume, &self.config) == plan::End::No {
             return Ok(());
         }
-        // What is removed does not come back, and somebody may have saved the volume since it was seen.
+        // Removal is irreversible, and the user may have changed the volume to keep it since it was cached.
         let volume = &match self.client.get::<PersistentVolume>("", &name).await {
             Err(error) if error.is_not_found() => return Ok(()),
             answer => answer.map_err(|error| format!("reading volume {name}: {}", error.chain()))?,
@@ -368,7 +371,7 @@ impl Worker {
                 _ => {}
             }
         }
-        // Its finalizer has kept the object until now.
+        // The finalizer has kept the object until now.
         let answer = match self.client.get::<PersistentVolume>("", &name).await {
             Ok(mut fresh) if fresh.metadata.uid == volume.metadata.uid => {
                 fresh
@@ -382,7 +385,7 @@ impl Worker {
         };
         match answer {
             Err(error) if !error.is_not_found() => {
-                Err(format!("letting go of volume {name}: {}", error.chain()))
+                Err(format!("removing the finalizer of volume {name}: {}", error.chain()))
             }
             _ => Ok(()),
         }

@@ -1,4 +1,5 @@
-//! What storage classes and claims can ask of this provisioner, under the names of Rancher's local-path-provisioner.
+//! The StorageClass parameters and claim annotations of this provisioner. The names are those of Rancher's
+//! local-path-provisioner.
 
 use std::path::{Component, Path};
 
@@ -17,7 +18,7 @@ pub(super) fn is_plain(path: &Path) -> bool {
 /// The directory that the class names for its volumes.
 ///
 /// # Errors
-/// What is wrong with it, for an event.
+/// A message for an event, if the path is invalid.
 pub(super) fn node_path(class: &StorageClass) -> Result<Option<&Path>, String> {
     let given = class.parameters.as_ref().and_then(|parameters| parameters.get("nodePath"));
     match given.filter(|path| !path.is_empty()).map(Path::new) {
@@ -36,7 +37,7 @@ fn volume_type(key: &str, value: Option<&str>) -> Option<String> {
     ))
 }
 
-/// What a class of this provisioner asks for and does not get, each with what to do.
+/// Lists the unsupported settings of a StorageClass, each with a remedy.
 pub fn unsupported_in_class(class: &StorageClass) -> Vec<String> {
     let parameters = class.parameters.iter().flatten().map(|(key, _)| ("parameter", key.as_str()));
     let annotations = OWNERSHIP.into_iter().filter(|key| annotation(&class.metadata, key).is_some());
@@ -70,7 +71,7 @@ pub fn unsupported_in_class(class: &StorageClass) -> Vec<String> {
     found
 }
 
-/// What the volume of a claim is created without.
+/// Lists the settings of a claim and its class that are ignored when the volume is created.
 pub(super) fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Vec<String> {
     let name = class.metadata.name.as_deref().unwrap_or_default();
     let of_class = unsupported_in_class(class).into_iter().map(|why| format!("StorageClass {name}: {why}"));

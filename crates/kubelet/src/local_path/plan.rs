@@ -1,4 +1,5 @@
-//! Which claims this node makes a volume for, what the volume is, and when it goes.
+//! The pure logic of the provisioner: which claims this node provisions, the resulting PersistentVolume, and
+//! when it is deleted.
 
 use std::path::Path;
 
@@ -19,9 +20,9 @@ fn phase(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Whether this node is to make a volume for a claim. Who binds claims says so, once no volume that is there will do.
-/// `here` tells that a pod of this node uses the claim: one that got its node from somebody who does not care for
-/// volumes would wait for ever.
+/// Whether this node should provision a volume for a claim. The PersistentVolume controller requests that
+/// once no existing volume matches. `here` means that a pod on this node uses the claim: a pod that was bound
+/// without the scheduler's volume binding would otherwise wait forever.
 pub fn is_wanted(
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
@@ -43,7 +44,7 @@ pub fn is_wanted(
     }
 }
 
-/// The name of a claim's volume: always the same, so that it is made once.
+/// The name of a claim's volume. It is deterministic, so that the volume is created only once.
 pub fn name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
 }
@@ -58,15 +59,15 @@ fn affinity(config: &Config) -> VolumeNodeAffinity {
     VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
 }
 
-/// The directory that is to hold a new volume of a class.
+/// The parent directory for a new volume of a class.
 pub fn directory<'a>(class: &'a StorageClass, config: &'a Config) -> Result<&'a Path, String> {
     Ok(parameters::node_path(class)?.unwrap_or(&config.directory))
 }
 
-/// The volume for a claim.
+/// Builds the PersistentVolume for a claim.
 ///
 /// # Errors
-/// Why it cannot be had, for an event.
+/// A message for an event, if the claim is not supported.
 pub fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -79,7 +80,7 @@ pub fn volume(
     if wanted.data_source.is_some() || wanted.data_source_ref.is_some() {
         return Err("dataSource and dataSourceRef are not supported: create an empty claim, and copy the data into it".into());
     }
-    // Who selects by labels means a volume that has something in it, and waits for that.
+    // A claim with a selector wants an existing volume with content, and waits for it.
     if wanted.selector.is_some_and(|selector| selector != LabelSelector::default()) {
         return Err("a new volume has no labels for the claim's selector: remove it, or create a PersistentVolume that matches".into());
     }
@@ -111,18 +112,18 @@ pub fn volume(
     })
 }
 
-/// What is to be done about a volume.
+/// The reclaim action for a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub enum End {
-    /// It stays, or it is none of this node's.
+    /// Keep the volume. This also applies to volumes of other nodes.
     No,
-    /// Its object may go; what is in the directory stays, as its policy says.
+    /// Let the object be deleted, and keep the directory, as the reclaim policy says.
     Forget,
-    /// The directory goes, then the object.
+    /// Remove the directory, then the object.
     Remove,
 }
 
-/// The name of a volume that this provisioner created, on any node, and the path that it had then.
+/// The name and original path of a volume that this provisioner created, on any node.
 pub fn provisioned(volume: &PersistentVolume) -> Option<(&str, &Path)> {
     let name = volume.metadata.name.as_deref()?;
     let path = Path::new(&volume.spec.as_ref()?.local.as_ref()?.path);
@@ -130,7 +131,7 @@ pub fn provisioned(volume: &PersistentVolume) -> Option<(&str, &Path)> {
     (own && parameters::is_plain(path) && path.ends_with(name)).then_some((name, path))
 }
 
-/// Whether a volume was created on this node. Where it is now is for [`super::Locations`] to say.
+/// Whether a volume was created on this node. [`super::Locations`] finds its current location.
 pub fn is_here(volume: &PersistentVolume, config: &Config) -> bool {
     let nodes = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     provisioned(volume).is_some() && nodes == Some(&affinity(config))
@@ -140,11 +141,12 @@ pub fn end(volume: &PersistentVolume, config: &Config) -> End {
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let held = volume.metadata.finalizers.iter().flatten().any(|name| name == PROVISIONER_FINALIZER);
     let deleted = volume.metadata.deletion_timestamp.is_some();
-    // Somebody who takes the finalizer off wants to keep the directory.
+    // A user who removes the finalizer wants to keep the directory.
     if !is_here(volume, config) || !held || phase(volume) == "Bound" {
         return End::No;
     }
-    // One whose claim has been struck out is for the next claim, though its phase does not say so yet.
+    // A volume whose `claimRef` was cleared is available for the next claim, though its phase does not show
+    // that yet.
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
     let released = phase(volume) == "Released" && claim.is_some_and(|uid| !uid.is_empty());
     match policy {
@@ -155,7 +157,8 @@ pub fn end(volume: &PersistentVolume, config: &Config) -> End {
     }
 }
 
-/// Whether a claim asks for more than its volume of this node says to hold. A directory has no size of its own.
+/// Whether a claim requests more than the recorded capacity of its volume on this node. A directory has no
+/// real size limit.
 pub fn grows(claim: &PersistentVolumeClaim, volume: &PersistentVolume, config: &Config) -> bool {
     let has = storage(claim.status.as_ref().and_then(|status| status.capacity.as_ref()));
     let bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
@@ -264,7 +267,7 @@ mod tests {
             assert_eq!(made(phase, policy, deleted, same), expect, "{phase} {policy} {deleted}");
         }
         assert_eq!(made("Released", "Delete", false, |v| v["spec"]["claimRef"] = Value::Null), End::No);
-        // Others' volumes, and paths that are not this node's, are left alone.
+        // Volumes of other provisioners, and paths that are not this node's, are left alone.
         for edit in [
             |v: &mut Value| v["spec"]["local"]["path"] = json!("/etc"),
             |v: &mut Value| v["spec"]["local"]["path"] = json!("/d/volumes/../pvc-7"),

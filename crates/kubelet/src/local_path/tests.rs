@@ -1,4 +1,5 @@
-//! What becomes of a directory when the server knows better than the stores, or does not say how a write has ended.
+//! Tests of what happens to a directory when the informer caches are stale, or the outcome of a write is
+//! unknown.
 
 use bytes::Bytes;
 use client::{Body, Transport, TransportError, full_body};
@@ -21,7 +22,7 @@ impl Transport for Server {
             ("GET", None) => (404, r#"{"kind":"Status","code":404,"reason":"NotFound"}"#.to_owned()),
             _ => (self.1, format!(r#"{{"kind":"Status","code":{}}}"#, self.1)),
         };
-        let answer = http::Response::builder().status(code).body(full_body(body)).expect("an answer");
+        let answer = http::Response::builder().status(code).body(full_body(body)).expect("a response");
         Box::pin(async move { Ok(answer) })
     }
 }

@@ -1,4 +1,4 @@
-//! A container's log and its older files.
+//! File operations of log rotation: renaming, compressing and finding rotated files.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use super::plan::{COMPRESSED, Plan, UNFINISHED};
 use crate::volumes::held::Held;
 
-/// So much is compressed before other tasks have their turn.
+/// The number of bytes compressed before yielding to other tasks.
 const BLOCK: usize = 32 << 10;
 
 pub fn with_ending(log: &Path, ending: &str) -> PathBuf {
@@ -20,7 +20,7 @@ pub fn with_ending(log: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
-/// The endings of a log's older files, the oldest first.
+/// The suffixes of a log's rotated files, the oldest first.
 pub fn older(log: &Path) -> Vec<String> {
     let name = log.file_name().and_then(|name| name.to_str());
     let (Some(name), Some(Ok(entries))) = (name, log.parent().map(fs::read_dir)) else { return Vec::new() };
@@ -30,7 +30,7 @@ pub fn older(log: &Path) -> Vec<String> {
     all
 }
 
-/// Removes a log with its older files.
+/// Removes a log and its rotated files.
 pub fn remove(log: &Path) {
     let _ = fs::remove_file(log);
     for ending in older(log) {
@@ -38,7 +38,7 @@ pub fn remove(log: &Path) {
     }
 }
 
-/// Does all of a plan but the compressing. `reopen` makes the runtime begin a new file.
+/// Executes a plan, except for the compression. `reopen` makes the runtime start a new file.
 pub async fn rotate(
     log: &Path,
     plan: &Plan,
@@ -48,16 +48,16 @@ pub async fn rotate(
         let _ = fs::remove_file(with_ending(log, ending));
     }
     let rotated = with_ending(log, &plan.rename);
-    fs::rename(log, &rotated).map_err(|error| format!("renaming it: {error}"))?;
+    fs::rename(log, &rotated).map_err(|error| format!("renaming the log file: {error}"))?;
     let reopened = reopen.await;
-    // The runtime goes on with the old file then, unless only its answer was lost.
+    // The runtime then keeps writing to the old file, unless only its response was lost.
     if reopened.is_err() && !log.exists() {
         let _ = fs::rename(&rotated, log);
     }
     reopened
 }
 
-/// Puts `PATH.gz` in the place of a file.
+/// Replaces a file with `PATH.gz`.
 pub async fn compress(path: &Path) -> io::Result<()> {
     let unfinished = with_ending(path, UNFINISHED);
     let written = write_compressed(path, &unfinished).await;
@@ -69,10 +69,10 @@ pub async fn compress(path: &Path) -> io::Result<()> {
 }
 
 async fn write_compressed(from: &Path, to: &Path) -> io::Result<()> {
-    // Collectors of logs have this directory as a volume: no link is followed, for reading or for writing.
+    // Log collectors mount this directory, so symlinks are followed neither for reading nor for writing.
     let held = Held::new(from)?;
     if !held.meta.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a plain file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     let mut source = File::open(&held.path)?;
     let target = File::options().write(true).create_new(true).mode(held.meta.mode() & 0o666).open(to)?;
@@ -87,13 +87,14 @@ async fn write_compressed(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// The file in which a log goes on after `current`; `None` while that is the newest. What is compressed by now is left out.
+/// The file in which the log continues after `current`; `None` while `current` is the newest. Compressed
+/// files are skipped.
 pub fn successor(log: &Path, current: &File) -> Option<File> {
     let current = current.metadata().ok()?;
     if fs::metadata(log).ok()?.ino() == current.ino() {
         return None;
     }
-    // Before the listing, so that no rotation in between is missed.
+    // Opened before the listing, so that no rotation in between is missed.
     let newest = File::open(log).ok()?;
     let is_plain = |ending: &String| !ending.ends_with(COMPRESSED) && !ending.ends_with(UNFINISHED);
     let with_meta = |ending: String| {
@@ -103,7 +104,7 @@ pub fn successor(log: &Path, current: &File) -> Option<File> {
     let plain: Vec<_> = older(log).into_iter().filter(is_plain).filter_map(with_meta).collect();
     let next = match plain.iter().position(|(_, meta)| meta.ino() == current.ino()) {
         Some(at) => plain.get(at + 1),
-        // It has no name any more.
+        // The current file has been deleted.
         None => plain.iter().find(|(_, meta)| meta.modified().ok() >= current.modified().ok()),
     };
     Some(next.and_then(|(path, _)| File::open(path).ok()).unwrap_or(newest))
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
     use crate::log_rotation::plan::plan;
 
-    /// As a runtime would, which then writes `text`.
+    /// Rotates the log, and then writes `text` as a runtime would.
     async fn turn(log: &Path, second: i64, text: &str) {
         let now = jiff::Timestamp::from_second(second).expect("a time");
         let plan = plan(&older(log), 4, now).expect("a plan");
@@ -153,7 +154,7 @@ mod tests {
         assert!(older(&log).is_empty());
         let unanswered = async {
             fs::write(&log, "new").expect("write");
-            Err("no answer".to_owned())
+            Err("no response".to_owned())
         };
         assert!(rotate(&log, &plan, unanswered).await.is_err());
         assert_eq!(fs::read_to_string(&log).expect("read"), "new");

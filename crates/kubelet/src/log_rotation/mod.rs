@@ -1,6 +1,7 @@
-//! Keeps containers' logs from filling the disk.
+//! Container log rotation, like upstream's container log manager.
 //!
-//! **Invariant.** The runtime is asked nothing while all logs are there and small: which containers run, the workers know.
+//! **Invariant.** No runtime call is made while all logs exist and are small. The pod workers know which
+//! containers are running.
 
 pub mod files;
 pub mod plan;
@@ -16,7 +17,7 @@ use crate::pod::observed::{State, state};
 use crate::pod::spec;
 use crate::pods::Pods;
 
-/// Runs until `shutdown`. What that breaks off, the next kubelet mends.
+/// Runs until `shutdown`. The next kubelet finishes an interrupted rotation.
 pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
     let policy = context.config.log_rotation;
     if policy.max_size.is_none() {
@@ -39,7 +40,7 @@ async fn once(context: &Context, pods: &Pods) {
             Err(error) => tracing::warn!(container = id, "rotating a log: {error}"),
         }
     }
-    // Last, since it takes long, and fails on a full disk.
+    // Compression comes last, because it is slow and fails on a full disk.
     for file in plain {
         match files::compress(&file).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -55,7 +56,7 @@ fn size(log: &Path) -> Option<u64> {
     std::fs::metadata(log).ok().map(|meta| meta.len())
 }
 
-/// The running containers whose logs are large or gone.
+/// The running containers whose logs are too large or missing.
 fn due(context: &Context, pods: &Pods) -> Vec<String> {
     let mut ids = Vec::new();
     for handle in pods.list() {
@@ -70,7 +71,7 @@ fn due(context: &Context, pods: &Pods) -> Vec<String> {
     ids
 }
 
-/// Answers with the files that are to be compressed.
+/// Rotates a container's log, and returns the files to compress.
 async fn rotate(context: &Context, id: &str) -> Result<Vec<PathBuf>, String> {
     let (client, policy) = (&context.runtime.client, &context.config.log_rotation);
     let log = match client.container_status(id).await {
@@ -80,7 +81,7 @@ async fn rotate(context: &Context, id: &str) -> Result<Vec<PathBuf>, String> {
     };
     let reopen = async { client.reopen_container_log(id).await.map_err(|error| error.to_string()) };
     let plan = match size(&log) {
-        // The runtime writes to a file that nobody finds, and that would grow for ever.
+        // The runtime is writing to a deleted file, which would grow forever.
         None => return reopen.await.map(|()| Vec::new()),
         Some(size) if policy.is_due(size) => {
             plan::plan(&files::older(&log), policy.max_files, context.clock.now())

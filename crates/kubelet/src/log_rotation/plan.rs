@@ -1,5 +1,6 @@
-//! When a log is rotated, and what becomes of its older files. Their names are upstream's, which log collectors know:
-//! `0.log`, `0.log.20240101-120000`, `0.log.20240101-110000.gz`.
+//! The pure logic of log rotation: when a log is rotated, and which rotated files are compressed or removed.
+//! File names are upstream's, which log collectors rely on: `0.log`, `0.log.20240101-120000`,
+//! `0.log.20240101-110000.gz`.
 
 use std::time::Duration;
 
@@ -7,17 +8,17 @@ use apimachinery::quantity::Quantity;
 use jiff::{SignedDuration, Timestamp};
 
 pub const COMPRESSED: &str = ".gz";
-/// Of a file that is being compressed into.
+/// The suffix of a compressed file while it is being written.
 pub const UNFINISHED: &str = ".tmp";
 
-/// How much of a container's log is kept.
+/// The log rotation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRotation {
-    /// Bytes from which on a file is rotated; `None` for never.
+    /// The size in bytes at which a file is rotated; `None` disables rotation.
     pub max_size: Option<u64>,
-    /// With the one that is written to.
+    /// The maximum number of files, including the active one.
     pub max_files: usize,
-    /// How often the sizes are looked at.
+    /// How often the sizes are checked.
     pub interval: Duration,
 }
 
@@ -28,17 +29,17 @@ impl Default for LogRotation {
 }
 
 impl LogRotation {
-    /// Reads `10Mi`. A negative size turns rotation off, as upstream.
+    /// Parses a size such as `10Mi`. A negative size disables rotation, as upstream.
     pub fn parse_size(text: &str) -> Result<Option<u64>, String> {
         match Quantity::parse(text) {
             Ok(size) => Ok(u64::try_from(size.value()).ok()),
             Err(_) => Err(format!(
-                "containerLogMaxSize (--container-log-max-size) {text:?}: a quantity such as 10Mi is wanted"
+                "containerLogMaxSize (--container-log-max-size) {text:?}: must be a quantity such as 10Mi"
             )),
         }
     }
 
-    /// Upstream's bounds.
+    /// Validates the settings with upstream's bounds.
     pub fn check(&self) -> Result<(), String> {
         if self.max_files < 2 {
             return Err("containerLogMaxFiles (--container-log-max-files) must be at least 2".into());
@@ -54,37 +55,39 @@ impl LogRotation {
     }
 }
 
-/// Files are named by their *endings*: what follows the name of the log.
+/// The steps of one rotation. Files are identified by their suffix after the log's name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub remove: Vec<String>,
-    /// What the log becomes.
+    /// The suffix that the active log gets.
     pub rename: String,
-    /// The oldest first. The newest is never among them: collectors may still be reading it.
+    /// The files to compress, the oldest first. The newest is never included, because collectors may still be
+    /// reading it.
     pub compress: Vec<String>,
 }
 
-/// The time in an ending.
+/// Parses the timestamp in a suffix.
 fn rotated_at(ending: &str) -> Option<Timestamp> {
     let (day, time) = ending.get(1..16)?.split_once('-')?;
     format!("{day}T{time}Z").parse().ok()
 }
 
-/// One rotation of a log whose older files have the sorted endings `older`. `None` if there was one in this second.
+/// Plans one rotation of a log whose rotated files have the sorted suffixes `older`. Returns `None` if the
+/// log was already rotated in this second.
 pub fn plan(older: &[String], max_files: usize, now: Timestamp) -> Option<Plan> {
     let newest = older.iter().rev().find_map(|ending| rotated_at(ending));
     let at = match newest {
         Some(newest) if newest.as_second() == now.as_second() => return None,
-        // The clock was set back. The order of the names must stay that of the files.
+        // The clock was set back. The names must still sort in the order of the files.
         Some(newest) if newest > now => newest.checked_add(SignedDuration::from_secs(1)).unwrap_or(now),
         _ => now,
     };
     let rename = at.strftime(".%Y%m%d-%H%M%S").to_string();
-    // What a compression that was broken off leaves: half of its result, or its source.
+    // An interrupted compression leaves a partial result or its source.
     let is_left_over =
         |ending: &String| ending.ends_with(UNFINISHED) || older.contains(&format!("{ending}{COMPRESSED}"));
     let (mut remove, mut stay): (Vec<String>, Vec<String>) = older.iter().cloned().partition(is_left_over);
-    // Two more are about to be: the log under its new name, and its successor.
+    // Two more files are about to exist: the renamed log, and the new active one.
     let excess = stay.len().saturating_sub(max_files.saturating_sub(2));
     remove.extend(stay.drain(..excess));
     stay.retain(|ending| !ending.ends_with(COMPRESSED));

@@ -1,4 +1,4 @@
-//! The node's lease: the cheap sign of life.
+//! Renews the node's Lease, which is its cheap heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::context::Context;
 
 const NAMESPACE: &str = "kube-node-lease";
 
-/// A lease is renewed four times in its duration.
+/// The renewal interval: a quarter of the lease duration.
 pub fn period(duration: Duration) -> Duration {
     duration / 4
 }
@@ -63,7 +63,7 @@ async fn renew(client: &Client, name: &str, held: Option<Lease>, spec: LeaseSpec
         },
         spec: None,
     });
-    // The Node may come later than its lease, which is to go with it.
+    // The Node may be created after its Lease, which must be garbage-collected with it.
     if lease.metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
         && let Ok(node) = heartbeat(client.get::<Node>("", name)).await
     {
@@ -122,7 +122,7 @@ mod tests {
         }
     }
 
-    /// Has a Node, and answers a write with what was written.
+    /// A server that has a Node, and echoes every write.
     struct Echo;
 
     impl Transport for Echo {

@@ -1,4 +1,4 @@
-//! This node in the API: its object, its status, its lease.
+//! Node registration, status updates and the node's Lease.
 
 mod lease;
 mod own;
@@ -23,14 +23,14 @@ pub use own::Own;
 
 const RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(7);
-/// A runtime that says nothing does not keep the node from saying so.
+/// The timeout of runtime calls, so that an unresponsive runtime does not block the status that reports it.
 const REFRESH_WITHIN: Duration = Duration::from_secs(5);
-/// An API that says nothing does not keep static pods from starting.
+/// The timeout for reading the Node, so that an unresponsive API server does not block static pods.
 const NODE_WITHIN: Duration = Duration::from_secs(5);
-/// A sign of life that hangs leaves time for another, before the node is taken for dead.
+/// The timeout of a heartbeat. It leaves time for a retry before the node is considered unreachable.
 const HEARTBEAT_WITHIN: Duration = Duration::from_secs(10);
 
-/// A request for the lease or the status, with less patience than others have.
+/// Sends a lease or status request, with a shorter timeout than other requests have.
 async fn heartbeat<T>(request: impl Future<Output = client::Result<T>>) -> client::Result<T> {
     match tokio::time::timeout(HEARTBEAT_WITHIN, request).await {
         Ok(answer) => answer,
@@ -38,7 +38,7 @@ async fn heartbeat<T>(request: impl Future<Output = client::Result<T>>) -> clien
     }
 }
 
-/// The address from which this machine would reach others; nothing is sent.
+/// Detects the node IP as the source address of the default route. No packet is sent.
 pub fn find_address() -> Result<IpAddr, String> {
     let ask = |to: &str| -> std::io::Result<IpAddr> {
         let socket = UdpSocket::bind(if to.contains('[') { "[::]:0" } else { "0.0.0.0:0" })?;
@@ -53,14 +53,15 @@ pub fn find_address() -> Result<IpAddr, String> {
         .ok_or_else(|| "can't get ip address of node: no default route; name one with --node-ip".to_owned())
 }
 
-/// The directories below `cpus` that count how often a processor was too hot, which tells of other pods' work.
+/// The `thermal_throttle` directories below `cpus`. Their counters leak information about other pods'
+/// activity.
 pub fn throttle_counters(cpus: &std::path::Path) -> Vec<String> {
     let all = std::fs::read_dir(cpus).into_iter().flatten().flatten();
     let there = all.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
     there.map(|path| path.to_string_lossy().into_owned()).collect()
 }
 
-/// What pods may have of this machine: thousandths of processors, bytes of memory and of disk.
+/// Node allocatable: CPU in millicores, then memory and ephemeral storage in bytes.
 pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     let reserved = |name: &str| config.reserved.get(name).and_then(|text| Quantity::parse(text).ok());
     let cpu = reserved("cpu").map_or(0, |q| q.milli_value());
@@ -75,13 +76,13 @@ pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     ]
 }
 
-/// How many of the `most` tasks pods may have; `None` if none are reserved.
+/// How many of the `most` PIDs pods may use; `None` if none are reserved.
 pub fn allocatable_tasks(config: &Config, most: u64) -> Option<i64> {
     let reserved = Quantity::parse(config.reserved.get("pid")?).ok()?.value();
     Some(i64::try_from(most).ok()?.saturating_sub(reserved).max(0))
 }
 
-/// Refuses to reserve more than there is: the limits that would be left end the pods that run.
+/// Rejects reservations above the node's capacity, because the resulting limits would kill running pods.
 pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) -> Result<(), String> {
     let rest = |signal: Signal, all: i64| all - config.eviction.held(signal, all);
     let tasks = tasks.and_then(|tasks| i64::try_from(tasks).ok()).unwrap_or(i64::MAX);
@@ -93,20 +94,22 @@ pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) ->
     ] {
         let Some(text) = config.reserved.get(name) else { continue };
         if Quantity::parse(text).is_ok_and(|amount| amount.value() > most) {
-            return Err(format!("{text} of {name} cannot be reserved: this machine has {most} to give"));
+            return Err(format!(
+                "{text} of {name} cannot be reserved: this machine has only {most} available"
+            ));
         }
     }
     Ok(())
 }
 
-/// Registers the node and keeps status and lease fresh until `shutdown`.
+/// Registers the node, and updates its status and lease until `shutdown`.
 pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
     let mut readiness = context.readiness.clone();
     let mut pressure = context.eviction.changes();
     let mut shutting_down = context.shutting_down.subscribe();
     let mut identity = status::Identity::read(&context, port);
     if context.config.register_node {
-        // The runtime usually answers at once, and then the node begins its life ready.
+        // The runtime usually responds at once, and the node then registers as Ready.
         let all = |r: &crate::context::Readiness| r.runtime.is_ok() && r.network.is_ok();
         let _ = tokio::time::timeout(Duration::from_secs(1), readiness.wait_for(all)).await;
         let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
@@ -136,7 +139,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            // A change of readiness or pressure is told at once.
+            // A change of readiness or pressure is reported at once.
             changed = readiness.changed() => if changed.is_err() { return },
             _ = pressure.changed() => {}
             _ = shutting_down.changed() => {}
@@ -145,7 +148,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
     }
 }
 
-/// Labels that every node bears.
+/// The default labels of every node, and the configured ones.
 fn labels(config: &Config) -> BTreeMap<String, String> {
     let arch = status::architecture();
     let mut out = BTreeMap::from([
@@ -159,14 +162,15 @@ fn labels(config: &Config) -> BTreeMap<String, String> {
     out
 }
 
-/// What is enough to take a pod, or to let it wait.
+/// The cached Node. It is enough to admit or defer a pod, but not to reject one.
 pub fn cached_for_admission(context: &Context, pod: &Pod) -> Option<admission::Node> {
     let node = context.node.cached().filter(|_| admission::needs_node(pod))?;
     Some(admission::Node::of(Arc::unwrap_or_clone(node)))
 }
 
-/// What a pod may be rejected by: the Node as it is now, so never older than the one that the scheduler saw.
-/// Without a Node it is what that would be made with; for a static pod, also without an API.
+/// The Node by which a pod may be rejected. It is read from the API server, so it is never older than the one
+/// that the scheduler saw. If the Node does not exist, the values that it would be registered with are used.
+/// A static pod also gets those if the API server is unreachable.
 pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::Node, String> {
     let config = &context.config;
     if admission::needs_node(pod) {
@@ -175,7 +179,7 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
             Ok(Err(error)) if error.is_not_found() => {}
             _ if spec::is_static(pod) => {}
             Ok(Err(error)) => return Err(format!("reading the node: {}", error.chain())),
-            Err(_) => return Err("reading the node: no answer".to_owned()),
+            Err(_) => return Err("reading the node: timed out".to_owned()),
         }
     }
     let [cpu, memory, disk] = context.allocatable;
@@ -213,7 +217,7 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
         Err(error) if error.is_already_exists() => {}
         Err(error) => return Err(error.chain()),
     }
-    // It was here before: labels may have changed.
+    // The Node already exists, and its labels may have changed.
     let there: Node = context.client.get("", &config.node_name).await.map_err(|e| e.chain())?;
     let have = there.metadata.labels.unwrap_or_default();
     let missing: BTreeMap<_, _> =
@@ -245,7 +249,7 @@ mod tests {
             ("cpu", "2", true),
             ("cpu", "2001m", false),
             ("memory", "3Gi", true),
-            // The default threshold of eviction takes its part.
+            // The default eviction threshold is subtracted too.
             ("memory", "4Gi", false),
             ("ephemeral-storage", "1Gi", true),
             ("ephemeral-storage", "11Gi", false),

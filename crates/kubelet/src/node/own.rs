@@ -1,5 +1,8 @@
-//! This node's object, as a watch has it. That only ever spares a request: a watch may be behind, or dead without a sign.
-//! Who is about to write the status or to reject a pod reads the Node anew.
+//! A watch-based cache of the kubelet's own Node.
+//!
+//! The cache only saves requests, because a watch can lag or die silently. The kubelet reads the Node again
+//! before it writes the status or rejects a pod, and at every status check until its lease has been renewed
+//! for a full lease duration.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::lease;
 use crate::config::Config;
 
-/// The first and the last of the lease's renewals that have followed each other in time. By the wall clock, which goes on
-/// while a machine sleeps.
+/// The first and the last renewal in an unbroken series of timely lease renewals. These are wall-clock times,
+/// which advance while the machine is suspended.
 #[derive(Debug, Clone, Copy)]
 struct Contact {
     since: Timestamp,
@@ -22,18 +25,20 @@ struct Contact {
 }
 
 impl Contact {
-    /// After a renewal of a lease of this `duration`.
+    /// The series after one more renewal of a lease with this `duration`.
     fn renewed(before: Option<Contact>, duration: Duration, now: Timestamp) -> Contact {
         let unbroken = before.filter(|before| before.lasts(duration, now));
         Contact { since: unbroken.map_or(now, |before| before.since), last: now }
     }
 
-    /// Whether the next renewal is not overdue. One that hangs does not fail.
+    /// Whether the next renewal is not overdue. A renewal that hangs reports no error, so the time must be
+    /// checked.
     fn lasts(self, duration: Duration, now: Timestamp) -> bool {
         now.duration_since(self.last).unsigned_abs() <= lease::period(duration) * 3 / 2
     }
 
-    /// The node controller may still answer a silence that has just ended.
+    /// Whether the series has lasted a full lease duration. Until then, the node controller may still react
+    /// to the previous outage.
     fn is_steady(self, duration: Duration, now: Timestamp) -> bool {
         self.lasts(duration, now) && self.last.duration_since(self.since).unsigned_abs() >= duration
     }
@@ -59,24 +64,25 @@ impl Own {
         self.informer.run(shutdown).await;
     }
 
-    /// What the watch has told last.
+    /// The Node as last seen by the watch.
     pub fn cached(&self) -> Option<Arc<Node>> {
         self.informer.store().get("", &self.name)
     }
 
-    /// The same, unless the node may have been cut off of late. Then it may have been marked `Unknown`, and the watch be dead.
+    /// The cached Node, unless the node may have been disconnected recently. In that case it may have been
+    /// marked `Unknown`, and the watch may be dead.
     pub fn trusted(&self, now: Timestamp) -> Option<Arc<Node>> {
         let contact = *self.contact();
         contact.filter(|contact| contact.is_steady(self.lease_duration, now)).and_then(|_| self.cached())
     }
 
-    /// The lease has been renewed.
+    /// Records a successful lease renewal.
     pub fn renewed(&self, now: Timestamp) {
         let mut contact = self.contact();
         *contact = Some(Contact::renewed(*contact, self.lease_duration, now));
     }
 
-    /// A request for the lease or the status has failed.
+    /// Records that a lease or status request failed.
     pub fn doubt(&self) {
         *self.contact() = None;
     }

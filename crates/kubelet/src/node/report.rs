@@ -1,4 +1,4 @@
-//! When the node's status is written, and what of it.
+//! Decides when the node status is written, and builds the patch.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use super::heartbeat;
 use super::status::{self, Identity};
 use crate::context::Context;
 
-/// What this kubelet has written last, and when.
+/// The status that this kubelet last wrote, and when.
 pub type Reported = (NodeStatus, Timestamp);
 
-/// A status that is to be written.
+/// A pending status update.
 struct Write {
-    /// What events tell it against.
+    /// The previous status, from which events are derived.
     old: NodeStatus,
     new: NodeStatus,
     rebooted: bool,
 }
 
-/// The status is written when it has changed, here or in the API (`there`), or has not been written for `longest`.
-/// `status` gives the one of now over the one before.
+/// Plans an update if the status changed, locally or in the API (`there`), or has not been written for
+/// `longest`. `status` computes the current status from the previous one.
 fn plan(
     there: &NodeStatus,
     reported: Option<&Reported>,
@@ -59,8 +59,8 @@ fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     still(a) != still(b)
 }
 
-/// Whether somebody has written over a condition: the node controller does, when a node has been silent for a while.
-/// Or over the way to this kubelet: an older snapshot may have another.
+/// Whether a condition was overwritten, as the node controller does when heartbeats stop, or the addresses or
+/// the port differ, as after a restore from an older snapshot.
 fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
     if said.addresses != there.addresses || said.daemon_endpoints != there.daemon_endpoints {
         return true;
@@ -70,8 +70,8 @@ fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
     !said.conditions.iter().flatten().all(stands)
 }
 
-/// Extended resources are advertised by writing them into `capacity`, and all of them is allocatable. These are not yet as
-/// they should be; `None`: it is gone.
+/// The extended resources whose `allocatable` differs from their `capacity`. They are advertised by writing
+/// `capacity`, and are fully allocatable. `None` means that the resource was removed.
 fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
     let (capacity, allocatable) = (there.capacity.as_ref(), there.allocatable.as_ref());
     let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
@@ -82,12 +82,12 @@ fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
         .collect()
 }
 
-/// What the API lacks of `new`.
+/// Builds the patch with the parts of `new` that the API lacks.
 fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
     let mut patch = tree::to_value(new).map_err(|e| e.to_string())?;
     if let (Some(patch), Ok(Value::Object(has))) = (patch.as_object_mut(), tree::to_value(there)) {
         patch.retain(|key, value| has.get(key) != Some(value));
-        // Else addresses that are no longer there would stay: the list is merged.
+        // The list is merged by default, which would keep stale addresses.
         if let Some(Value::Array(list)) = patch.get_mut("addresses") {
             list.push(json!({"$patch": "replace"}));
         }
@@ -98,7 +98,8 @@ fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
     Ok(json!({"status": patch}))
 }
 
-/// Writes the status if that is due: against the Node as it is now, which is not read if the watch says that nothing is.
+/// Writes the status if an update is due. The patch is based on a fresh read of the Node, which is skipped if
+/// the cached Node shows that nothing is due.
 pub async fn report(
     context: &Context,
     identity: &Identity,
@@ -124,7 +125,7 @@ pub async fn report(
         context.events.node(true, "Rebooted", &message);
     }
     tell(context, &old, &new);
-    // After a failure nobody knows what the API has.
+    // After a failure, the status in the API is unknown.
     *reported = None;
     let patch = Patch::Strategic(patch(&there, &new)?);
     heartbeat(context.client.patch_status::<Node>("", name, &patch)).await.map_err(|e| e.chain())?;
@@ -132,7 +133,7 @@ pub async fn report(
     Ok(())
 }
 
-/// Events for conditions that changed.
+/// Records events for the conditions that changed.
 fn tell(context: &Context, old: &NodeStatus, new: &NodeStatus) {
     let before = old.conditions.as_deref().unwrap_or_default();
     for c in new.conditions.iter().flatten() {
@@ -172,7 +173,7 @@ mod tests {
         let at = |s: i64| Timestamp::from_second(s).expect("in range");
         let said = status_of("True", "a");
         let reported = (said.clone(), at(0));
-        // If it is written: whether with the news of a reboot.
+        // If the status is written, returns whether it reports a reboot.
         let written = |there: &NodeStatus, reported: Option<&Reported>, new: &NodeStatus, now: i64| {
             let longest = SignedDuration::from_secs(300);
             plan(there, reported, |_| new.clone(), longest, at(now)).map(|write| write.rebooted)

@@ -1,4 +1,4 @@
-//! The status of the node.
+//! Computes the node status.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,18 @@ use crate::pod::{resize, restart_all};
 
 const NAMES_PER_IMAGE: usize = 5;
 
-/// What hardly ever changes.
+/// The parts of the node status that rarely change.
 #[derive(Debug, Clone, Default)]
 pub struct Identity {
     port: u16,
     info: NodeSystemInfo,
     images: Vec<ContainerImage>,
-    /// `None` until the runtime has answered.
+    /// `None` until the runtime has responded.
     handlers: Option<Vec<NodeRuntimeHandler>>,
     features: Option<NodeFeatures>,
 }
 
-/// The processor family as Go names it.
+/// The CPU architecture under Go's name.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -39,7 +39,7 @@ pub fn architecture() -> &'static str {
 }
 
 impl Identity {
-    /// Reads what the machine says of itself; what it does not say stays empty.
+    /// Reads the system information. Fields that are unavailable stay empty.
     pub fn read(context: &Context, port: u16) -> Identity {
         let system = linux::sysinfo::system().ok();
         let swap = linux::sysinfo::memory().ok().map(|memory| memory.swap_total).filter(|bytes| *bytes > 0);
@@ -59,7 +59,7 @@ impl Identity {
         Identity { port, info, ..Identity::default() }
     }
 
-    /// Asks the runtime for its version, what it can do, and its images.
+    /// Queries the runtime for its version, features and images.
     pub async fn refresh(&mut self, context: &Context) {
         let client = &context.runtime.client;
         if let Ok(v) = client.version().await {
@@ -81,13 +81,13 @@ impl Identity {
     }
 
     fn take_abilities(&mut self, mut answer: cri::v1::StatusResponse) {
-        // The runtime's order may differ from one answer to the next.
+        // The runtime's order may differ between responses.
         answer.runtime_handlers.sort_by(|a, b| a.name.cmp(&b.name));
         let handler = |h: cri::v1::RuntimeHandler| NodeRuntimeHandler {
             name: Some(h.name),
             features: Some(NodeRuntimeHandlerFeatures {
                 recursive_read_only_mounts: Some(h.features.is_some_and(|f| f.recursive_read_only_mounts)),
-                // Whatever the runtime can do, this kubelet does not ask it for any.
+                // This kubelet does not support user namespaces, even if the runtime does.
                 user_namespaces: Some(false),
             }),
         };
@@ -102,7 +102,7 @@ fn processors(milli: i64) -> Quantity {
     Quantity(apimachinery::quantity::Quantity::from_milli(milli).canonical())
 }
 
-/// The status now, over the one before.
+/// Computes the current status from the previous one.
 pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeStatus {
     let config = &context.config;
     let machine = &context.machine;
@@ -146,7 +146,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     }
 }
 
-/// Why the node is not ready, if it is not.
+/// The reasons why the node is not ready; empty if it is ready.
 fn ready(context: &Context) -> Vec<String> {
     let readiness = context.readiness.borrow().clone();
     let mut why: Vec<String> =
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(identity.handlers, Some(vec![handler("", true), handler("other", false)]));
         assert_eq!(identity.features, Some(NodeFeatures { supplemental_groups_policy: Some(true) }));
 
-        // As containerd before 2.0 answers.
+        // The response of containerd before 2.0.
         identity.take_abilities(StatusResponse::default());
         assert_eq!((identity.handlers, identity.features), (Some(Vec::new()), None));
     }

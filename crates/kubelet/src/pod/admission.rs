@@ -1,8 +1,9 @@
-//! Whether the node takes a pod that is bound to it. No scheduler has looked at one that names its node itself, and two
-//! schedulers do not know of each other.
+//! Pod admission: decides whether the node accepts a pod that is bound to it. This is needed because no
+//! scheduler has checked a pod that sets `nodeName` itself, and two schedulers do not coordinate.
 //!
-//! [`standing`] says whether a pod is judged at all, and [`decide`] judges it, once in its life. `allocations` keeps what
-//! the pods hold, and `worker/admit.rs` asks. What is asked again for each sandbox is in [`super::refusal`].
+//! [`standing`] says whether a pod needs admission at all, and [`decide`] admits or rejects it, once in its
+//! lifetime. `allocations` tracks the resources of admitted pods, and `worker/admit.rs` is the caller. The
+//! checks that are repeated for each sandbox are in [`super::refusal`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use super::spec;
 use super::status::Verdict;
 use crate::eviction::{self, Pressure};
 
-/// What is told first when several resources are short.
+/// The order in which insufficient resources are reported.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
 
-/// By resource: thousandths of processors, whole units of all else.
+/// Amounts by resource name: millicores for CPU, whole units for the rest.
 pub type Counts = BTreeMap<String, i64>;
 
-/// Protocol, address and number of a port of the node.
+/// A host port: protocol, host IP and port number.
 pub type HostPort = (String, String, i32);
 
 fn counts(amounts: Amounts) -> Counts {
@@ -34,13 +35,13 @@ fn counts(amounts: Amounts) -> Counts {
     out
 }
 
-/// What the node has.
+/// The properties of the node that admission checks.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
     pub name: String,
     pub labels: Labels,
     pub taints: Vec<Taint>,
-    /// A resource that is not named here is somebody else's to count.
+    /// Resources that are not listed here are not checked by the kubelet.
     pub allocatable: Counts,
 }
 
@@ -56,21 +57,22 @@ impl Node {
     }
 }
 
-/// What a pod holds of its node.
+/// The resources and host ports allocated to a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Holding {
-    /// With one of `pods`.
+    /// Includes one unit of `pods`.
     pub requests: Counts,
     pub ports: Vec<HostPort>,
 }
 
 impl Holding {
-    /// Of a pod that is seen for the first time: with a resize that waits, it holds what it was granted.
+    /// The allocation of a pod that the kubelet sees for the first time. With a pending resize, it is the
+    /// amount granted before.
     pub fn of(pod: &Arc<Pod>) -> Holding {
         let pod = &resize::with(pod, &Resizing::of(pod).allocated);
         let mut requests = counts(sums::requests(spec::spec(pod)));
         if spec::status(pod).extended_resource_claim_status.is_some() {
-            // The scheduler has found devices for them.
+            // The scheduler has allocated DRA devices for the extended resources.
             requests.retain(|name, _| !kinds::core::resources::is_extended(name));
         }
         requests.insert("pods".into(), 1);
@@ -86,18 +88,19 @@ impl Holding {
     }
 }
 
-/// Where a pod stands when a kubelet first sees it.
+/// A pod's admission state when the kubelet first sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It is to be judged.
+    /// The pod needs admission.
     New,
-    /// An earlier kubelet has taken it. It keeps what it has, whatever has become of the node.
+    /// An earlier kubelet admitted the pod. It keeps its resources, even if the node has changed.
     Taken,
-    /// It holds nothing: it has ended, or only stands for a static pod.
+    /// The pod needs no resources: it is terminal, or a mirror pod.
     Apart,
 }
 
-/// A pod gets its start time when it is taken. A static one has no status to tell that by, only its sandboxes.
+/// A pod gets its start time when it is admitted. A static pod has no stored status, so its sandboxes are the
+/// evidence.
 pub fn standing(pod: &Pod, has_had_sandbox: bool) -> Standing {
     let status = spec::status(pod);
     if spec::is_terminal(status.phase.as_deref()) || spec::is_mirror(pod) {
@@ -109,7 +112,8 @@ pub fn standing(pod: &Pod, has_had_sandbox: bool) -> Standing {
     }
 }
 
-/// Whether the Node has to be read to judge the pod. A static pod does not wait for the API without need.
+/// Whether admitting the pod requires the Node object. A static pod waits for the API server only if
+/// necessary.
 pub fn needs_node(pod: &Pod) -> bool {
     let pod_spec = spec::spec(pod);
     let affinity = pod_spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
@@ -122,12 +126,13 @@ pub fn needs_node(pod: &Pod) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Take,
-    /// It depends on what becomes of pods that came before it.
+    /// The result depends on the admission of older pods.
     Later,
     Reject(Verdict),
 }
 
-/// `taken` is what the node's pods hold, `ahead` what older ones want that have not been judged yet.
+/// Decides on admission. `taken` has the allocations of admitted pods, and `ahead` the requests of older pods
+/// that await admission.
 pub fn decide(
     pod: &Pod,
     wants: &Holding,
@@ -146,13 +151,13 @@ pub fn decide(
     }
 }
 
-/// The first reason against a pod, in upstream's order and words.
+/// Returns the first reason to reject a pod, in upstream's order and wording.
 fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result<(), Verdict> {
     let pod_spec = spec::spec(pod);
     let failed = |reason: &str, why: &str| -> Result<(), Verdict> {
         Err(Verdict { reason: reason.into(), message: format!("Predicate {reason} failed: node(s) {why}") })
     };
-    // Upstream ends other pods to make room for a critical one. Here it runs beside them.
+    // Upstream preempts other pods for a critical pod. Here it runs beside them.
     if !spec::is_critical(pod) {
         let rest = wants.requests.keys().map(String::as_str).filter(|name| !ORDER.contains(name));
         for name in ORDER.into_iter().chain(rest) {
@@ -176,7 +181,7 @@ fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result
     Ok(())
 }
 
-/// Whether `others` leave enough of a resource; else upstream's text says what is short.
+/// Checks that `others` leave enough of a resource. The error is upstream's message.
 pub fn room(name: &str, requested: i64, capacity: i64, others: &[&Holding]) -> Result<(), String> {
     let used =
         others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);

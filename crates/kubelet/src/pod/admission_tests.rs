@@ -38,7 +38,7 @@ fn held(pod_spec: Value) -> Holding {
     Holding::of(&pod(pod_spec))
 }
 
-/// The reason against a pod; empty when there is none.
+/// The reason for rejecting a pod; empty if it is admitted.
 fn reason(pod: &Arc<Pod>, node: &Node, others: &[&Holding]) -> String {
     judge(pod, &Holding::of(pod), node, others).err().map(|verdict| verdict.reason).unwrap_or_default()
 }
@@ -68,7 +68,7 @@ fn a_pod_needs_room() {
         assert_eq!(reason(&pod(pod_spec.clone()), &node, &[&other]), expect, "{pod_spec}");
     }
     assert_eq!(reason(&from_file(cpu("2")), &node, &[&other]), "");
-    // Who asks for nothing fits where others have too much, as long as there is a place.
+    // A pod without requests fits on an overcommitted node, as long as the pod limit is not reached.
     assert_eq!(reason(&pod(json!({})), &node, &[&other, &other]), "");
     assert_eq!(reason(&pod(json!({})), &node, &[&other, &other, &other]), "OutOfpods");
     assert_eq!(reason(&pod(cpu("9")), &Node::default(), &[]), "", "a Node that has no status yet");

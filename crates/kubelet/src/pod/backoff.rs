@@ -1,4 +1,5 @@
-//! Back-off by key, as client-go's `flowcontrol.Backoff`: doubling, and forgotten after twice the longest delay.
+//! Exponential back-off by key, like client-go's `flowcontrol.Backoff`. The delay doubles, and is reset after
+//! twice the maximum delay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use api::core::v1::{Container, Pod};
 use jiff::Timestamp;
 
-/// The key of a container that crashes. With another image or other resources it has a new chance.
+/// The back-off key of a container. Changing its image or resources resets the back-off.
 pub fn container_key(pod: &Pod, container: &Container) -> String {
     let whole = &super::spec::spec(pod).resources;
     format!("{}/{:?}/{:?}/{whole:?}", container.name, container.image, container.resources)
@@ -27,7 +28,8 @@ struct Entry {
 }
 
 impl Entry {
-    /// Not before it was noted: the clock has been set back then, and the wait would be so much longer.
+    /// Whether the back-off is active. It is not if `now` is before the last update: the clock was set back,
+    /// which would prolong the wait.
     fn holds(&self, now: Timestamp, until: Timestamp) -> bool {
         (self.updated..until).contains(&now)
     }
@@ -43,7 +45,7 @@ impl Backoff {
         Backoff::new(Duration::from_secs(10), Duration::from_secs(300))
     }
 
-    /// Until when to wait, when something happened at `event`: `None` means no waiting.
+    /// The end of the back-off and its delay, for a failure at `event`. `None` means no wait.
     pub fn until(&self, key: &str, event: Timestamp, now: Timestamp) -> Option<(Timestamp, Duration)> {
         let entry = self.entries.get(key)?;
         if self.expired(event, entry.updated) {
@@ -53,7 +55,7 @@ impl Backoff {
         entry.holds(now, until).then_some((until, entry.delay))
     }
 
-    /// Until when to wait after the last [`Backoff::next`].
+    /// The end of the back-off, counted from the last [`Backoff::next`].
     pub fn until_since_update(&self, key: &str, now: Timestamp) -> Option<Timestamp> {
         let entry = self.entries.get(key)?;
         if self.expired(now, entry.updated) {
@@ -63,7 +65,7 @@ impl Backoff {
         entry.holds(now, until).then_some(until)
     }
 
-    /// Lengthens the delay: it failed again, at `event`.
+    /// Increases the delay after another failure at `event`.
     pub fn next(&mut self, key: &str, event: Timestamp, now: Timestamp) {
         let delay = match self.entries.get(key) {
             Some(entry) if !self.expired(event, entry.updated) => (entry.delay * 2).min(self.longest),
@@ -72,7 +74,7 @@ impl Backoff {
         self.entries.insert(key.to_owned(), Entry { delay, updated: now });
     }
 
-    /// Forgets the keys that would begin anew anyway, and answers with them.
+    /// Removes and returns the keys whose back-off has expired.
     pub fn prune(&mut self, now: Timestamp) -> Vec<String> {
         let old = self.entries.iter().filter(|(_, entry)| self.expired(now, entry.updated));
         let keys: Vec<String> = old.map(|(key, _)| key.clone()).collect();

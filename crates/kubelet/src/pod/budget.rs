@@ -1,11 +1,12 @@
-//! How much a pod may make the kubelet copy. References multiply: forty variables that each name the last twice are terabytes.
+//! Limits how many bytes a pod can make the kubelet copy. References multiply: forty variables that each
+//! refer to the previous one twice expand to terabytes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// More bytes than a runtime takes in one request.
+/// The limit per container, which is more than a runtime accepts in one request.
 pub const OF_CONTAINER: usize = 16 << 20;
 
-/// Bytes for one purpose.
+/// A byte budget for one purpose.
 pub struct Budget {
     what: &'static str,
     most: usize,
@@ -13,7 +14,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// For a container's environment, or its words.
+    /// A budget for a container's environment or its command line.
     pub fn of_container(what: &'static str) -> Budget {
         Budget::new(what, OF_CONTAINER)
     }
@@ -23,7 +24,7 @@ impl Budget {
     }
 
     /// # Errors
-    /// A text for the pod's status or events.
+    /// A message for the pod's status or events, if the budget is exceeded.
     pub fn spend(&self, bytes: usize) -> Result<(), String> {
         match self.spent.fetch_add(bytes, Ordering::Relaxed) + bytes > self.most {
             true => Err(format!("{} would take more than {} bytes", self.what, self.most)),

@@ -1,5 +1,5 @@
-//! The control groups of pods: `kubepods`, below it one group per class, below that one per pod. Guaranteed pods
-//! lie directly in `kubepods`. Names are upstream's, for either cgroup driver.
+//! The names and limits of pod cgroups. The hierarchy is `kubepods`, then one cgroup per QoS class, then one
+//! per pod. Guaranteed pods are directly below `kubepods`. Names are upstream's, for either cgroup driver.
 
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
@@ -11,10 +11,10 @@ use crate::config::CgroupDriver;
 const PREFIX: &str = "pod";
 const SLICE: &str = ".slice";
 
-/// Where the pods of one kubelet live. A group is a path below the cgroup root.
+/// The cgroup hierarchy of one kubelet's pods. A cgroup is named by its path below the hierarchy's root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
-    /// The components of `cgroupRoot`: none, or a group per cluster, e.g. `corten-a`.
+    /// The components of `cgroupRoot`: none, or one cgroup per cluster, such as `corten-a`.
     root: Vec<String>,
     driver: CgroupDriver,
 }
@@ -45,22 +45,22 @@ impl Tree {
         (1..=names.len()).map(|depth| format!("/{}{SLICE}", names[..depth].join("-"))).collect()
     }
 
-    /// The group of `cgroupRoot`; empty for the root of the hierarchy.
+    /// The cgroup of `cgroupRoot`; empty for the root of the hierarchy.
     pub fn root(&self) -> String {
         self.path(&[])
     }
 
-    /// The group of all pods.
+    /// The parent cgroup of all pods.
     pub fn kubepods(&self) -> String {
         self.class("Guaranteed")
     }
 
-    /// The group of a class.
+    /// The cgroup of a QoS class.
     pub fn class(&self, qos_class: &str) -> String {
         self.path(class_components(qos_class))
     }
 
-    /// The group of a pod, which its sandbox names as its parent.
+    /// The cgroup of a pod, which is its sandbox's cgroup parent.
     pub fn pod(&self, pod: &Pod) -> String {
         let name = format!("{PREFIX}{}", spec::uid(pod));
         let mut components: Vec<&str> = class_components(resources::qos_class(pod)).to_vec();
@@ -68,12 +68,12 @@ impl Tree {
         self.path(&components)
     }
 
-    /// Every group that has pods below it.
+    /// Every cgroup that has pod cgroups as children.
     pub fn classes(&self) -> [String; 3] {
         ["Guaranteed", "Burstable", "BestEffort"].map(|c| self.class(c))
     }
 
-    /// What containerd, CRI-O and cri-dockerd name a container's group.
+    /// The possible names of a container's cgroup under containerd, CRI-O and cri-dockerd.
     pub fn container_candidates(&self, pod_group: &str, id: &str) -> Vec<String> {
         match self.driver {
             CgroupDriver::Cgroupfs => ["", "crio-"].map(|prefix| format!("{pod_group}/{prefix}{id}")).into(),
@@ -83,12 +83,12 @@ impl Tree {
         }
     }
 
-    /// A pod's uid as the name of its group has it.
+    /// A pod's UID as it appears in the name of its cgroup.
     pub fn escaped_uid(&self, uid: &str) -> String {
         if self.driver == CgroupDriver::Systemd { escape(uid) } else { uid.to_owned() }
     }
 
-    /// The [`Tree::escaped_uid`] in the name of a pod's group; `None` for any other group.
+    /// Extracts the [`Tree::escaped_uid`] from the name of a pod cgroup; `None` for any other cgroup.
     pub fn escaped_uid_in<'a>(&self, name: &'a str) -> Option<&'a str> {
         let own = match self.driver {
             CgroupDriver::Cgroupfs => name,
@@ -111,7 +111,7 @@ fn escape(component: &str) -> String {
     component.replace('-', "_")
 }
 
-/// A pod's own limits (upstream's `ResourceConfigForPod`).
+/// The limits of a pod's cgroup (upstream's `ResourceConfigForPod`).
 pub fn pod_resources(pod: &Pod, enforce_cpu_limits: bool) -> Resources {
     let total = resources::total(pod);
     let mut out =
@@ -129,7 +129,8 @@ pub fn pod_resources(pod: &Pod, enforce_cpu_limits: bool) -> Resources {
     out
 }
 
-/// What a pod's group has while its containers go from one total to another: none of them may ever have more than it.
+/// The limits of a pod's cgroup during a resize: the larger of both totals, because no container may ever
+/// exceed its pod.
 pub fn widest(from: Total, to: Total) -> Total {
     let limit = |a: Option<i64>, b: Option<i64>| Some(a.filter(|a| *a > 0)?.max(b.filter(|b| *b > 0)?));
     Total {
@@ -140,7 +141,8 @@ pub fn widest(from: Total, to: Total) -> Total {
     }
 }
 
-/// The limits for a pod's group that has had others: where there is none, that has to be said.
+/// The limits of a pod's cgroup after a resize. Absent limits are set to unlimited explicitly, to clear
+/// earlier ones.
 pub fn resized(total: Total, enforce_cpu_limits: bool) -> Resources {
     let cpu_limit = total.cpu_limit.filter(|l| *l > 0 && enforce_cpu_limits);
     Resources {
@@ -152,8 +154,8 @@ pub fn resized(total: Total, enforce_cpu_limits: bool) -> Resources {
     }
 }
 
-/// Shares of a class's group, from the pods in it: what burstable pods ask for together, and the least for best
-/// effort.
+/// The CPU shares of a QoS class: the total requests of its pods for Burstable, and the minimum for
+/// BestEffort.
 pub fn class_shares<'a>(qos_class: &str, pods: impl Iterator<Item = &'a Pod>) -> u64 {
     let of_class = pods.filter(|p| resources::qos_class(p) == qos_class);
     match qos_class {

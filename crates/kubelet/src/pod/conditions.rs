@@ -1,4 +1,4 @@
-//! The conditions that the kubelet writes into a pod's status.
+//! Computes the pod conditions that the kubelet owns.
 
 use api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use api::meta::v1::Time;
@@ -43,7 +43,7 @@ pub fn conditions(
     all
 }
 
-/// Sets `Ready` and `ContainersReady` anew, unless they tell of the pod's end.
+/// Recomputes `Ready` and `ContainersReady`, unless they report that the pod has terminated.
 pub fn renew_readiness(pod: &Pod, all: &mut [PodCondition], statuses: &[ContainerStatus], now: &Time) {
     let containers = containers_ready(pod, statuses, "Running");
     let gates = spec::status(pod).conditions.as_deref().unwrap_or_default();
@@ -152,7 +152,7 @@ fn initialized(pod: &Pod, old: &PodStatus, statuses: &[ContainerStatus], phase: 
     if phase == "Succeeded" && unknown.is_empty() {
         return condition("Initialized", true, "PodCompleted", String::new());
     }
-    // Init containers that begin anew do not take it back.
+    // `Initialized` stays true when init containers run again.
     let was = old.conditions.iter().flatten().any(|c| c.type_ == "Initialized" && c.status == "True");
     if was || any_started(pod, statuses) {
         return condition("Initialized", true, "", String::new());
@@ -171,7 +171,7 @@ fn initialized(pod: &Pod, old: &PodStatus, statuses: &[ContainerStatus], phase: 
     }
 }
 
-/// Whether any of the pod's own containers has been started, now or before.
+/// Whether any of the pod's regular containers has ever been started.
 fn any_started(pod: &Pod, statuses: &[ContainerStatus]) -> bool {
     spec::spec(pod).containers.iter().any(|c| {
         find(statuses, &c.name).is_some_and(|s| {

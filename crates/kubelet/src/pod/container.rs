@@ -1,4 +1,4 @@
-//! The configuration of a container.
+//! Builds the CRI configuration of a container.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use cri::v1;
 use super::security::{self, ImageUser};
 use super::{env, labels, resources};
 
-/// What was found out for this start of a container.
+/// The values resolved for one start of a container.
 #[derive(Debug, Clone, Default)]
 pub struct Input {
-    /// How often it has been started before.
+    /// How many times the container has been started before.
     pub restart_count: i32,
-    /// The runtime's name of the image.
+    /// The runtime's reference to the image.
     pub image_ref: String,
     pub image_user: ImageUser,
     pub env: BTreeMap<String, String>,
@@ -22,14 +22,14 @@ pub struct Input {
     pub memory_capacity: i64,
     /// Whether CPU limits are enforced (upstream's `--cpu-cfs-quota`).
     pub cpu_quota: bool,
-    /// Whether the kernel can kill all its processes when it kills one for want of memory.
+    /// Whether an OOM kill terminates all of the container's processes (`memory.oom.group`).
     pub oom_group: bool,
     pub node: security::Node,
-    /// The id of the container whose processes an ephemeral container joins.
+    /// The ID of the container whose PID namespace an ephemeral container joins.
     pub target: Option<String>,
 }
 
-/// Errors are texts for the container's status.
+/// Builds the configuration. Errors are messages for the container's status.
 pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::ContainerConfig, String> {
     security::verify_non_root(pod, container, &input.image_user)?;
     let mut context = security::container(pod, container, &input.image_user, &input.node)?;
@@ -81,7 +81,7 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
     })
 }
 
-/// What the kernel holds a container to. `cpu_limits`: whether those of the processor are enforced.
+/// A container's cgroup settings and OOM score. `cpu_limits` says whether CPU limits are enforced.
 pub fn linux_resources(
     pod: &Pod,
     container: &Container,

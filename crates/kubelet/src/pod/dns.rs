@@ -1,4 +1,4 @@
-//! What a pod's resolv.conf says.
+//! Computes a pod's DNS configuration (its resolv.conf).
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARS: usize = 2048;
 const MAX_SEARCH_CHARS_EACH: usize = 253;
 
-/// The cluster's part.
+/// The cluster's DNS settings.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     /// Addresses of the cluster's DNS servers.
     pub servers: Vec<String>,
-    /// `cluster.local`; empty for none.
+    /// The cluster domain, such as `cluster.local`; empty for none.
     pub domain: String,
 }
 
-/// Reads a resolv.conf; the last `search` line counts.
+/// Parses a resolv.conf. The last `search` line wins.
 pub fn parse(text: &str) -> DnsConfig {
     let mut out = DnsConfig::default();
     for line in text.lines() {
@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> DnsConfig {
     out
 }
 
-/// An option that is there already keeps its place, and takes the new value.
+/// Merges options. An existing option keeps its position and takes the new value.
 fn set_options(options: &mut Vec<String>, more: impl Iterator<Item = String>) {
     let mut places = BTreeMap::new();
     for option in std::mem::take(options).into_iter().chain(more) {
@@ -52,8 +52,8 @@ fn set_options(options: &mut Vec<String>, more: impl Iterator<Item = String>) {
     }
 }
 
-/// The configuration of a pod, and warnings for its events. `host` is the node's own; `None` when the node has
-/// been told to use none.
+/// Returns a pod's DNS configuration, and warnings for its events. `host` is the node's resolv.conf, or
+/// `None` if the kubelet is configured to use none.
 pub fn pod_dns(pod: &Pod, host: Option<&DnsConfig>, cluster: &Cluster) -> (DnsConfig, Vec<String>) {
     let mut warnings = Vec::new();
     let policy = spec::spec(pod).dns_policy.as_deref().unwrap_or("ClusterFirst");
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(warnings.len(), 1);
     }
 
-    /// Comparing each with all before it takes longer than a test may.
+    /// A quadratic merge would make this test time out.
     #[test]
     fn many_options() {
         let option = |name: String| api::core::v1::PodDNSConfigOption { name: Some(name), value: None };

@@ -1,4 +1,4 @@
-//! The environment of a container, from all of its sources.
+//! Builds a container's environment variables from all of their sources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,27 +10,28 @@ use super::env_file::EnvFiles;
 use super::fields::{self, Facts};
 use super::spec;
 
-/// A referenced object, or why there is none.
+/// The result of looking up a referenced object.
 #[derive(Debug, Clone)]
 pub enum Found<T> {
     Yes(Arc<T>),
     No,
-    /// It could not be asked for.
+    /// The lookup failed.
     Unknown(String),
 }
 
-/// What references were resolved to, by name.
+/// The objects that a pod refers to, by name.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     pub config_maps: BTreeMap<String, Found<ConfigMap>>,
     pub secrets: BTreeMap<String, Found<Secret>>,
-    /// Variables for the services of the namespace, see [`service_variables`].
+    /// The Service variables of the namespace; see [`service_variables`].
     pub services: BTreeMap<String, String>,
 }
 
 type Variables = BTreeMap<String, String>;
 
-/// Names and values. Errors are upstream's texts, which the container's status shows.
+/// Resolves the environment variables. Errors are upstream's messages, which appear in the container's
+/// status.
 pub fn environment(
     pod: &Pod,
     container: &Container,
@@ -160,7 +161,7 @@ fn secret(
     }
 }
 
-/// Names of the config maps and secrets that a pod refers to, in any way.
+/// The names of all ConfigMaps and Secrets that a pod refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct References {
     pub config_maps: std::collections::BTreeSet<String>,
@@ -195,7 +196,7 @@ pub fn references(pod: &Pod) -> References {
     out
 }
 
-/// The variables that tell a pod about services: those of its namespace, and the API's own from `default`.
+/// The environment variables for the Services in a pod's namespace, and for `kubernetes` in `default`.
 pub fn service_variables(services: &[Arc<Service>], namespace: &str, links: bool) -> Variables {
     let mut chosen: BTreeMap<&str, &Service> = BTreeMap::new();
     for service in services {
@@ -245,10 +246,10 @@ fn variable_name(name: &str) -> String {
     name.replace('-', "_").to_ascii_uppercase()
 }
 
-/// Replaces `$(NAME)` by its value; `$$` is a dollar sign, and an unknown reference stays as it is.
+/// Replaces `$(NAME)` with its value. `$$` is a dollar sign, and an unknown reference is left unchanged.
 ///
 /// # Errors
-/// When the values are more than the budget has left.
+/// If the values exceed the remaining budget.
 pub fn expand(text: &str, budget: &Budget, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let (mut rest, never_closed) = (text, text.rsplit(')').next().map_or(0, str::len));

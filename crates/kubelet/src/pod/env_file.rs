@@ -1,20 +1,20 @@
-//! A file of variables that an init container has left in an `emptyDir` (`fileKeyRef`, KEP-3721).
+//! Parses an env file that an init container wrote to an `emptyDir` (`fileKeyRef`, KEP-3721).
 //!
-//! It is the little of a shell's syntax that needs no expansion: `NAME='value'`, blank lines and comments. A value may
-//! have several lines, and no quote.
+//! The format is the subset of shell syntax that needs no expansion: `NAME='value'`, blank lines and
+//! comments. A value may span several lines, but cannot contain a single quote.
 
 use std::collections::BTreeMap;
 
-/// By the name of the volume and the path in it.
+/// Env files by volume name and path in the volume.
 pub type EnvFiles = BTreeMap<(String, String), EnvFile>;
 
 const BLANK: [char; 2] = [' ', '\t'];
 
-/// What a file says before its first fault.
+/// The variables of a file, up to its first syntax error.
 #[derive(Debug, Default)]
 pub struct EnvFile {
     values: BTreeMap<String, String>,
-    /// The line. Its text is not told: it may be a secret.
+    /// The line number of the error. The line's text is not reported, because it may hold a secret.
     fault: Option<usize>,
 }
 
@@ -36,10 +36,10 @@ impl EnvFile {
         file
     }
 
-    /// The first value of a name. As upstream, an empty one is none.
+    /// The first value of a variable. As upstream, an empty value counts as missing.
     ///
     /// # Errors
-    /// The line of a fault that comes before the name.
+    /// The line number of a syntax error that precedes the variable.
     pub fn get(&self, name: &str) -> Result<Option<&str>, usize> {
         match (self.values.get(name), self.fault) {
             (None, Some(line)) => Err(line),
@@ -52,11 +52,11 @@ fn is_comment(text: &str) -> bool {
     text.is_empty() || text.starts_with('#')
 }
 
-/// Takes as many `further` lines as the value has.
+/// Parses one assignment, and consumes the `further` lines of a multi-line value.
 fn assignment<'a>(line: &'a str, mut further: impl Iterator<Item = &'a str>) -> Option<(&'a str, String)> {
     let (name, rest) = line.split_once('=').filter(|(name, _)| !name.is_empty() && !name.ends_with(BLANK))?;
     let mut value = String::new();
-    // To a shell, what follows a blank is a command.
+    // In a shell, the text after a space would be a command, and the value empty.
     if rest.starts_with(BLANK) {
         return Some((name, value));
     }

@@ -5,17 +5,17 @@ use apimachinery::quantity::Quantity as Number;
 
 use super::spec;
 
-/// What is known of a pod beside its object.
+/// The downward API values that are not in the Pod object.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
     pub pod_ips: Vec<String>,
     pub host_ips: Vec<String>,
-    /// Allocatable of the node: thousandths of processors, bytes of memory, bytes of disk. A container without a
-    /// limit is told these.
+    /// Node allocatable: CPU in millicores, then memory and ephemeral storage in bytes. These are reported
+    /// for a container without a limit.
     pub allocatable: [i64; 3],
 }
 
-/// A pod's field, as `fieldRef` names it.
+/// Resolves a `fieldRef`.
 pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
     let meta = &pod.metadata;
     let pod_spec = spec::spec(pod);
@@ -43,13 +43,13 @@ pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
     })
 }
 
-/// `key="value"` lines by key.
+/// Formats a map as `key="value"` lines, sorted by key.
 fn format_map(map: Option<&std::collections::BTreeMap<String, String>>) -> String {
     let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={v:?}")).collect();
     lines.join("\n")
 }
 
-/// A container's resource, as `resourceFieldRef` names it; `own` is the container that asks.
+/// Resolves a `resourceFieldRef`. `own` is the container that has the reference.
 pub fn resource(
     pod: &Pod,
     own: Option<&Container>,

@@ -1,4 +1,4 @@
-//! A pod's host name and its /etc/hosts.
+//! Computes a pod's hostname and its `/etc/hosts`.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ fn shorten(name: &str) -> String {
     cut.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// The name that the kernel is told: the full one if the pod wants that and it fits.
+/// The hostname to set in the kernel: the FQDN with `setHostnameAsFQDN`, which fails if that is too long.
 pub fn kernel_name(pod: &Pod, cluster_domain: &str) -> Result<String, String> {
     let (name, domain) = names(pod, cluster_domain);
     if spec::spec(pod).set_hostname_as_fqdn != Some(true) || domain.is_empty() {
@@ -43,7 +43,7 @@ pub fn kernel_name(pod: &Pod, cluster_domain: &str) -> Result<String, String> {
     Ok(full)
 }
 
-/// The file's text. `node_hosts` is the node's own /etc/hosts, for pods on its network.
+/// The content of `/etc/hosts`. `node_hosts` is the node's own file, which host-network pods get.
 pub fn file(pod: &Pod, ips: &[String], cluster_domain: &str, node_hosts: &str) -> String {
     let mut out = String::new();
     if spec::host_network(pod) {

@@ -1,5 +1,5 @@
-//! Labels and annotations on sandboxes and containers: the kubelet's memory, in the runtime. The names are
-//! upstream's, so that either kubelet can go on with the other's pods.
+//! The labels and annotations of sandboxes and containers, in which the kubelet stores its state in the
+//! runtime. The names are upstream's, so that either kubelet can take over the other's pods.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,10 +23,10 @@ const PORTS: &str = "io.kubernetes.container.ports";
 const DELETION_GRACE: &str = "io.kubernetes.pod.deletionGracePeriod";
 pub const TERMINATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 
-/// Which kubelet made a sandbox: its root directory. Several kubelets may share one runtime, and each collects
-/// only what is its own.
+/// The root directory of the kubelet that created a sandbox. Several kubelets may share one runtime, and each
+/// garbage-collects only its own sandboxes.
 pub const OWNER: &str = "corten.dev/kubelet-root";
-/// Of a sidecar: its index among the init containers.
+/// A sidecar's index among the init containers.
 const SIDECAR_INDEX: &str = "corten.dev/sidecar-index";
 
 type Map = BTreeMap<String, String>;
@@ -106,8 +106,8 @@ pub fn stop_rank(annotations: &Map) -> Option<std::cmp::Reverse<usize>> {
     annotations.get(SIDECAR_INDEX)?.parse().ok().map(std::cmp::Reverse)
 }
 
-/// The hash by which a container is compared with its specification: upstream's 32 bit FNV-1a over a printed
-/// byte slice of the JSON of name and image, since nothing else of a running container may change.
+/// The hash that detects changes to a container's spec. As upstream, it is 32-bit FNV-1a over the printed
+/// byte slice of the JSON of name and image, because no other field of a running container may change.
 pub fn hash(container: &Container) -> u64 {
     let fields =
         tree::json!({"image": container.image.as_deref().unwrap_or_default(), "name": container.name});

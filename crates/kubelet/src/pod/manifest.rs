@@ -1,4 +1,4 @@
-//! What the API server would do to a pod, for one that comes from a file: defaults and validation.
+//! Defaults and validates a static pod, as the API server would.
 
 use api::Read;
 use api::core::v1::Pod;
@@ -7,19 +7,19 @@ use apimachinery::field::{self, ErrorList, Path};
 use kinds::pod::references::references;
 use tree::{Value, json};
 
-/// The pod of a manifest, named after the node, or all that is wrong with it.
+/// Converts a manifest to a pod, with the node's name as a suffix. The error lists all validation failures.
 pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
     let kind = pod.get("kind").and_then(Value::as_str).unwrap_or_default();
     if kind != "Pod" {
         return Err(format!("it is a {kind:?}, not a Pod"));
     }
-    // What a manifest has that was copied from the API.
+    // Drop the fields of a manifest that was exported from the API.
     for (parent, name) in [("", "status"), ("/metadata", "managedFields")] {
         if let Some(parent) = pod.pointer_mut(parent).and_then(Value::as_object_mut) {
             parent.remove(name);
         }
     }
-    let id = api::object_type("", "v1", "Pod").ok_or("pods are not known")?;
+    let id = api::object_type("", "v1", "Pod").ok_or("the Pod schema is missing")?;
     normalize(api::schema(), id, &mut pod).map_err(|e| e.to_string())?;
     let name = match text(&pod, "/metadata/name") {
         "" => return Err("it has no name".into()),
@@ -37,9 +37,9 @@ pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
     if let Some(faults) = field::aggregate(&errors) {
         return Err(format!("it is invalid: {faults}"));
     }
-    // A node may not make the mirror of such a pod, which would run where nobody sees it.
+    // A node may not create a mirror pod for such a pod, so it would run invisibly.
     if let Some(what) = api_reference(&pod) {
-        return Err(format!("a static pod may not refer to objects of the API, and it has {what}"));
+        return Err(format!("a static pod may not refer to API objects, but it has {what}"));
     }
     Pod::read(&pod.to_string()).map_err(|e| e.to_string())
 }
@@ -52,7 +52,7 @@ fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map(|list| &list[..]).unwrap_or_default()
 }
 
-/// The first thing for which the pod needs an object of the API (upstream's `PreventStaticPodAPIReferences`).
+/// The pod's first reference to an API object (upstream's `PreventStaticPodAPIReferences`).
 fn api_reference(pod: &Value) -> Option<String> {
     if let Some((kind, name)) = references(pod, text(pod, "/metadata/name")).pop_first() {
         return Some(format!("the {kind:?} {name:?}"));

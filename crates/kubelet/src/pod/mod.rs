@@ -1,7 +1,8 @@
-//! Everything about one pod: what it asks for, what the runtime shows of it, what to do about the difference,
-//! and what to say about it.
+//! The logic for one pod: its spec, its state in the runtime, the actions that reconcile the two, and its
+//! status.
 //!
-//! Read [`plan`] and [`status`] first: both are pure. [`observed`] is their input; `worker` does the deeds.
+//! Read [`plan`] and [`status`] first: both are pure. [`observed`] is their input, and `worker` executes the
+//! actions.
 
 pub mod admission;
 pub mod backoff;

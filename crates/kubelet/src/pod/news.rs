@@ -1,5 +1,6 @@
-//! Which changes of a pod are news to its worker. What it has written itself is not: else an error whose text
-//! differs every time would make a new status, and that the next attempt, without end.
+//! Decides which pod updates wake the pod's worker. Its own status writes do not. Otherwise an error whose
+//! text differs every time would cause a new status, which would trigger the next attempt, in an endless
+//! loop.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use api::core::v1::{Pod, PodCondition, PodStatus};
 use super::conditions::OWNED;
 use super::spec;
 
-/// Whether the worker has to look again, now that `old` has become `new`. `said` is the status that it gave last.
+/// Whether the update from `old` to `new` requires a sync. `said` is the status that the worker last
+/// reported.
 pub fn is_news(old: &Pod, new: &Pod, said: &PodStatus) -> bool {
     let (was, is) = (&old.metadata, &new.metadata);
     let (before, after) = (spec::status(old), spec::status(new));
@@ -25,13 +27,14 @@ pub fn is_news(old: &Pod, new: &Pod, said: &PodStatus) -> bool {
         || contradicts(after, said)
 }
 
-/// Conditions that others write: those of readiness gates, for one.
+/// The conditions that other components write, such as those of readiness gates.
 fn foreign(status: &PodStatus) -> impl Iterator<Item = &PodCondition> {
     status.conditions.iter().flatten().filter(|c| !OWNED.contains(&c.type_.as_str()))
 }
 
-/// Controllers write some of what is the kubelet's: they fail a pod, or take its readiness when its node was silent.
-/// None of this follows the text of an error, so an own write that comes back late costs one look and no more.
+/// Whether a controller changed fields that the kubelet owns, by failing the pod or marking it not ready
+/// after missed node heartbeats. None of these fields depends on an error's text, so a delayed echo of the
+/// kubelet's own write costs only one sync.
 fn contradicts(status: &PodStatus, said: &PodStatus) -> bool {
     status.phase != said.phase
         || status.reason != said.reason
@@ -39,7 +42,7 @@ fn contradicts(status: &PodStatus, said: &PodStatus) -> bool {
         || holding(status) != holding(said)
 }
 
-/// Whether each of the kubelet's conditions holds.
+/// The status of each condition that the kubelet owns.
 fn holding(status: &PodStatus) -> BTreeMap<&str, &str> {
     let own = status.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
     own.map(|c| (c.type_.as_str(), c.status.as_str())).collect()

@@ -1,4 +1,4 @@
-//! What the runtime shows of one pod.
+//! The state of one pod in the container runtime, like upstream's `kubecontainer.PodStatus`.
 
 use cri::v1;
 
@@ -17,7 +17,7 @@ pub struct Sandbox {
     pub attempt: u32,
     pub ready: bool,
     pub created_at: i64,
-    /// In the runtime's order; empty for a sandbox on the host's network.
+    /// The IPs in the runtime's order; empty for a host-network sandbox.
     pub ips: Vec<String>,
     pub host_network: bool,
 }
@@ -31,7 +31,7 @@ pub enum State {
     Unknown,
 }
 
-/// One container. Times are nanoseconds since 1970.
+/// One container instance. Times are nanoseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Container {
     pub id: String,
@@ -46,28 +46,29 @@ pub struct Container {
     pub message: String,
     pub image: String,
     pub image_ref: String,
-    /// `None` when it does not bear one: not made by a kubelet of today.
+    /// The spec hash; `None` if the container has none because a current kubelet did not create it.
     pub hash: Option<u64>,
     pub restart_count: i32,
     pub user: Option<v1::LinuxContainerUser>,
-    /// Where it has mounts that are read-only with all below them.
+    /// The paths of its recursively read-only mounts.
     pub recursive_read_only: Vec<String>,
 }
 
 impl Sandbox {
-    /// Dead, and still on the network. After a reboot none is, though its address is still taken.
+    /// Whether the sandbox is dead but still has IPs. After a reboot none has, though its IP is still
+    /// allocated.
     pub fn lingers(&self) -> bool {
         !self.ready && !self.ips.is_empty()
     }
 }
 
 impl Observed {
-    /// The newest container of a name.
+    /// The newest container with this name.
     pub fn container(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|c| c.name == name)
     }
 
-    /// Whether a life of a container has begun and ended since the look `before`.
+    /// Whether a new instance of a container has started and exited since the observation `before`.
     pub fn has_died_since(&self, before: &Observed, name: &str) -> bool {
         let is_new = |c: &Container| before.container(name).is_none_or(|old| old.id != c.id);
         self.container(name).is_some_and(|c| c.state == State::Exited && is_new(c))
@@ -77,12 +78,12 @@ impl Observed {
         self.containers.iter().filter(|c| c.state == State::Running)
     }
 
-    /// The newest sandbox, if it is up.
+    /// The newest sandbox, if it is ready.
     pub fn ready_sandbox(&self) -> Option<&Sandbox> {
         self.sandboxes.first().filter(|s| s.ready)
     }
 
-    /// The addresses of the newest sandbox. One that is down has given them back.
+    /// The IPs of the newest sandbox. A sandbox that is not ready has released them.
     pub fn ips(&self) -> &[String] {
         self.ready_sandbox().map(|s| s.ips.as_slice()).unwrap_or_default()
     }
@@ -91,8 +92,8 @@ impl Observed {
         self.running().next().is_some()
     }
 
-    /// Puts everything into order: newest first, of the containers among those of a name. The clock may have been
-    /// set back between two, so their numbers come first.
+    /// Sorts sandboxes, and the containers of each name, newest first. Attempt numbers take precedence over
+    /// timestamps, because the clock may have been set back.
     pub fn sort(&mut self) {
         self.sandboxes.sort_by(|a, b| {
             (b.attempt, b.created_at).cmp(&(a.attempt, a.created_at)).then_with(|| a.id.cmp(&b.id))
@@ -105,7 +106,7 @@ impl Observed {
     }
 }
 
-/// From the runtime's status of a sandbox.
+/// Converts a CRI sandbox status.
 pub fn sandbox(status: &v1::PodSandboxStatus) -> Sandbox {
     let network = status.linux.as_ref().and_then(|l| l.namespaces.as_ref()?.options.as_ref());
     let host_network = network.is_some_and(|o| o.network == v1::NamespaceMode::Node as i32);
@@ -133,7 +134,7 @@ pub fn state(state: i32) -> State {
     }
 }
 
-/// From the runtime's status of a container.
+/// Converts a CRI container status.
 pub fn container(status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
     let state = state(status.state);
     let exited = state == State::Exited;

@@ -1,5 +1,5 @@
-//! What to do with a pod's sandbox and containers: a pure function of the specification and of what the runtime
-//! shows. It follows the order of upstream's `computePodActions`.
+//! Computes the actions for a pod's sandbox and containers, as a pure function of the spec and the runtime's
+//! state. It follows the order of upstream's `computePodActions`.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::observed::{Observed, State};
 use super::resize::Update;
 use super::{restart_all, spec};
 
-/// What the probes say of a container, by container id.
+/// The probe results of a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Health {
     pub liveness_failed: bool,
@@ -21,7 +21,7 @@ pub struct Health {
 
 pub type Healths = BTreeMap<String, Health>;
 
-/// A container to stop because it must not go on as it is.
+/// A container to kill, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kill {
     pub id: String,
@@ -38,20 +38,20 @@ pub enum Why {
     Unknown,
 }
 
-/// The deeds, in this order: stop the whole pod, stop single containers, resize others, make a sandbox, start
-/// containers.
+/// The actions, in this order: stop the whole pod, stop single containers, resize others, create a sandbox,
+/// start containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Stop everything, the sandbox included.
     pub kill_pod: bool,
-    /// Then make a new sandbox, with this attempt number.
+    /// Then create a new sandbox, with this attempt number.
     pub create_sandbox: Option<u32>,
     /// The sandbox that is used or replaced.
     pub sandbox_id: Option<String>,
     pub kill: Vec<Kill>,
-    /// Running containers that are to have other resources.
+    /// The running containers to resize.
     pub resize: Vec<Update>,
-    /// The pod's own group is to have other resources.
+    /// Whether to resize the pod's cgroup.
     pub resize_pod: bool,
     /// Indexes into the ephemeral containers.
     pub start_ephemeral: Vec<usize>,
@@ -72,8 +72,9 @@ impl Plan {
         is_down && self.kill_pod && self.create_sandbox.is_none()
     }
 
-    /// Whether what is killed may be left to the next plan. That one knows only the exit code, and would take a
-    /// container for one that has ended by itself: for good, or so that all are restarted.
+    /// Whether restarting the killed containers can be left to the next plan. That plan sees only the exit
+    /// code and assumes that a container exited by itself, so it might never restart it, or restart all
+    /// containers.
     pub fn starts_can_wait(&self, pod: &Pod) -> bool {
         let comes_back = |c: Container| policy(pod, &c) == "Always" && !restart_all::has_rule(&c);
         let always = |name: &str| spec::container(pod, name).is_none_or(comes_back);
@@ -103,7 +104,7 @@ pub fn sandbox_changed(pod: &Pod, observed: &Observed) -> (bool, u32, Option<Str
     }
 }
 
-/// Whether a container that does not run is to be started.
+/// Whether a container that is not running should be started.
 pub fn should_start(pod: &Pod, container: &Container, observed: &Observed) -> bool {
     if pod.metadata.deletion_timestamp.is_some() {
         return false;
@@ -118,7 +119,7 @@ pub fn should_start(pod: &Pod, container: &Container, observed: &Observed) -> bo
     }
 }
 
-/// The plan for a pod that is to run.
+/// Computes the plan for a pod that should be running.
 pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
     let pod_spec = spec::spec(pod);
     let (create, attempt, sandbox_id) = sandbox_changed(pod, observed);
@@ -127,7 +128,7 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
         && pod_spec.containers.iter().all(|c| !spec::should_restart(pod, c, 1));
 
     if create {
-        // A pod whose containers have run and are not to run again needs no new sandbox.
+        // A pod whose containers have run and will not be restarted needs no new sandbox.
         if never_restarts && attempt != 0 && !observed.containers.is_empty() {
             return plan;
         }
@@ -182,7 +183,7 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
             kept += 1;
             continue;
         };
-        // Probes do not tell an exit code: any policy but Never restarts.
+        // A probe failure has no exit code, so any policy but Never restarts.
         let restart = why == Why::Changed || policy(pod, container) != "Never";
         let message = if restart { format!("{message}, will be restarted") } else { message };
         if restart {
@@ -212,14 +213,14 @@ fn why_kill(container: &Container, hash: Option<u64>, health: Option<&Health>) -
     }
 }
 
-/// Plans the init containers; answers whether the pod's own containers may be started.
+/// Plans the init containers, and returns whether the regular containers may be started.
 fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) -> bool {
     let sandbox_id = plan.sandbox_id.clone();
     let find =
         |c: &Container| observed.container(&c.name).filter(|o| Some(&o.sandbox_id) == sandbox_id.as_ref());
     let inits = spec::init_containers(pod);
-    // Whatever comes before the last container that was begun has had its turn: of those only sidecars are kept
-    // running, and none holds up the others.
+    // Init containers before the last container that was created are done. Of those, only sidecars are kept
+    // running, and none blocks the others.
     let reached = if spec::spec(pod).containers.iter().any(|c| find(c).is_some()) {
         inits.len()
     } else {
@@ -257,7 +258,7 @@ fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) 
             Some((State::Exited, _)) if sidecar => plan.start_init.push(index),
             Some((State::Exited, c)) if c.exit_code == 0 && c.reason != "OOMKilled" => continue,
             Some((State::Exited, c)) => {
-                // "Always" means for an init container: until it succeeds.
+                // For an init container, "Always" means until it succeeds.
                 if spec::should_restart(pod, container, c.exit_code.max(1)) {
                     plan.start_init.push(index);
                 } else {
@@ -297,7 +298,8 @@ mod tests {
         pod
     }
 
-    /// `a` running, `a:0` ended with 0, `a?` unknown, `a!` of another specification; in sandbox s0.
+    /// A container in sandbox s0: `a` is running, `a:0` exited with 0, `a?` is in an unknown state, and `a!`
+    /// has another spec.
     fn seen(text: &str) -> Seen {
         let name: String = text.chars().take_while(|c| c.is_alphanumeric()).collect();
         let mut c = Seen {
@@ -422,10 +424,10 @@ mod tests {
             (&["s:1", "i"], "init0"),
             (&["s:1", "i:0"], "init0 init2"),
             (&["s:1", "i:0", "j:0"], "init0 start0"),
-            // Started anew, and not past its startup probe.
+            // Restarted, and not past its startup probe.
             (&["s", "i:0"], "init2"),
             (&["s:1", "i:1"], "kill-pod"),
-            // What has been removed from the runtime does not run again, unless it is a sidecar.
+            // A container that was removed from the runtime does not run again, unless it is a sidecar.
             (&["j"], "init0"),
         ];
         for (containers, expect) in cases {

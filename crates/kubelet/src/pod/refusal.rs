@@ -1,43 +1,44 @@
-//! What a pod may ask for that this node does not give. Such a pod does not run: without what it has asked for it
-//! would be less confined than its author, and admission, believe.
+//! Checks whether a pod requests isolation or features that this node cannot provide. Such a pod does not
+//! run, because it would be less confined than its author and admission control assume.
 
 use api::core::v1::Pod;
 use apimachinery::wildcard;
 
 use super::{security, spec};
 
-/// What the node gives.
+/// The features that the node supports.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Node<'a> {
-    /// Whether the runtime can leave out the groups that an image names.
+    /// Whether the runtime supports `supplementalGroupsPolicy: Strict`.
     pub strict_groups: bool,
-    /// Sysctls beside the safe ones: names, or their beginnings with a `*`.
+    /// The sysctls allowed in addition to the safe ones: names, or prefixes that end in `*`.
     pub unsafe_sysctls: &'a [String],
 }
 
-/// Why a pod does not run. What becomes of it, and under which reason, is as upstream has it.
+/// Why a pod cannot run. The outcome and the reason are upstream's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub reason: &'static str,
     pub outcome: Outcome,
-    /// Why, and what to do.
+    /// The cause and a remedy.
     pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It gets no sandbox, and events say why.
+    /// The pod gets no sandbox, and events say why.
     Waits,
     Fails,
 }
 
-/// The first thing that a pod asks for in vain.
+/// The first unsupported feature that a pod requests.
 pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     let pod_spec = spec::spec(pod);
     let refusal = |outcome, reason, message: &str| Some(Refusal { reason, outcome, message: message.into() });
-    // The Pod Security Standards ask less of a pod that says it is for Windows.
+    // The Pod Security Standards are less strict for a pod that declares Windows as its OS.
     if pod_spec.os.as_ref().is_some_and(|os| os.name != "linux") {
-        let message = "spec.os.name is not linux, which this node runs: select a node by kubernetes.io/os";
+        let message =
+            "spec.os.name is not linux, but this node runs Linux: select a node by kubernetes.io/os";
         return refusal(Outcome::Fails, "PodOSNotSupported", message);
     }
     if security::has_strict_groups(pod) && !node.strict_groups {
@@ -50,20 +51,20 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     }
     let claims = pod_spec.resource_claims.iter().flatten().next().is_some();
     if claims || spec::status(pod).extended_resource_claim_status.is_some() {
-        let message = "the pod has resource claims, but this kubelet prepares no devices: remove the claims, or \
-                       select a node with another kubelet";
+        let message = "the pod has resource claims, but this kubelet does not support dynamic resource allocation: \
+         remove the claims, or select a node with another kubelet";
         return refusal(Outcome::Waits, "FailedPrepareDynamicResources", message);
     }
     if pod_spec.host_users == Some(false) {
-        let message = "spec.hostUsers is false, but this kubelet makes no user namespaces, and root in the pod \
-                       would be root on the node: remove the field if that will do, or select a node with \
-                       another kubelet";
+        let message = "spec.hostUsers is false, but this kubelet does not support user namespaces, so root in the \
+         pod would be root on the node: remove the field if that is acceptable, or select a node with \
+         another kubelet";
         return refusal(Outcome::Waits, "FailedCreatePodSandBox", message);
     }
     None
 }
 
-/// Why the pod may not set a sysctl: others on the node would feel it.
+/// Why the pod may not set a sysctl, if it would affect the node or other pods.
 fn forbidden(pod: &Pod, name: &str, node: &Node) -> Option<String> {
     let allows = |pattern: &String| wildcard::covers(&pattern.replace('/', "."), name);
     if !kinds::pod_security::SYSCTLS.contains(&name) && !node.unsafe_sysctls.iter().any(allows) {

@@ -1,11 +1,12 @@
-//! In-place resize (KEP-1287): how a pod's running containers get from what they have to what they are to have.
+//! In-place pod resize (KEP-1287): brings running containers from their current resources to the desired
+//! ones.
 //!
-//! The specification says what is *desired*. What the node has granted is *allocated*: until there is room the pod
-//! goes on with what it was granted before. What the runtime was told last is *actuated*. A pod's status shows all
-//! three, so a kubelet that starts anew reads there what it had granted.
+//! The spec has the *desired* resources. The *allocated* resources are those that the node has granted: until
+//! the desired ones fit, the pod keeps its previous allocation. The *actuated* resources are those last sent
+//! to the runtime. The pod's status shows all three, so a restarted kubelet recovers its allocations from it.
 //!
-//! The resources of a pod as a whole (KEP-5419) go the same way, to its group and to the containers that have no
-//! limits of their own.
+//! Pod-level resources (KEP-5419) are handled in the same way, and apply to the pod's cgroup and to
+//! containers without limits of their own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,43 +21,43 @@ use super::plan::{Kill, Plan, Why};
 use super::resources::{self, Total};
 use super::spec;
 
-/// Among a node's declared features: the API server lets nobody ask for these resizes without them.
+/// Node declared features. The API server rejects these resizes on nodes that lack them.
 pub const POD_FEATURE: &str = "InPlacePodLevelResourcesVerticalScaling";
 pub const INIT_FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
 
-/// No container has this name.
+/// The key for pod-level resources. No container has this name.
 const POD: &str = "";
 
-/// Resources by container name, and under the empty one those of the pod as a whole.
+/// Resources by container name. The empty name holds the pod-level resources.
 pub type Named = BTreeMap<String, ResourceRequirements>;
 
-/// What a kubelet remembers of one pod.
+/// The resize state of one pod.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Resizing {
     pub allocated: Named,
     pub actuated: Named,
-    /// By container, the resources of the pod as a whole when the runtime was told last.
+    /// For each container, the pod-level resources at the time of its last update in the runtime.
     pub inherited: Named,
-    /// What the pod's own group has.
+    /// The current resources of the pod's cgroup.
     pub group: Option<Total>,
-    /// Why the node does not grant what is desired, and of which generation of the pod.
+    /// Why the resize is deferred, and for which generation of the pod.
     pub deferred: Option<(String, Option<i64>)>,
-    /// The generation that containers are being brought to, and what went wrong.
+    /// The generation that is being actuated, and the last error.
     pub in_progress: Option<(Option<i64>, Option<String>)>,
 }
 
-/// A running container that is to have other resources.
+/// A resize of one running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
     pub id: String,
     pub name: String,
-    /// Whether it gets less of something: those come first, to make room for the others.
+    /// Whether any resource decreases. These updates come first, to free resources for the others.
     shrinks: bool,
-    /// Its limit of memory, if that falls.
+    /// The new memory limit, if it decreases.
     pub less_memory: Option<i64>,
 }
 
-/// Thousandths of processors and bytes: requests, then limits.
+/// CPU in millicores and memory in bytes: requests, then limits.
 type Amounts = [i64; 4];
 
 fn amounts(resources: &ResourceRequirements) -> Amounts {
@@ -66,7 +67,7 @@ fn amounts(resources: &ResourceRequirements) -> Amounts {
     [request("cpu"), request("memory"), limit("cpu"), limit("memory")]
 }
 
-/// The same with the limits of the pod, `whole`, where the container has none.
+/// Like `amounts`, but with the pod-level limits of `whole` where the container has none.
 fn amounts_in(own: &ResourceRequirements, whole: Option<&ResourceRequirements>) -> Amounts {
     let [cpu, memory, cpu_limit, memory_limit] = amounts(own);
     let limits = whole.and_then(|whole| whole.limits.as_ref());
@@ -78,12 +79,13 @@ fn wanted(pod: &Pod, container: &Container) -> Amounts {
     amounts_in(&of(container), spec::spec(pod).resources.as_ref())
 }
 
-/// The limit `to` if it is narrower than `from`. 0 is none.
+/// Returns the limit `to` if it is lower than `from`. 0 means unlimited.
 pub fn lowered(from: i64, to: i64) -> Option<i64> {
     (to > 0 && (from == 0 || to < from)).then_some(to)
 }
 
-/// A limit of memory below what is in use would have the kernel kill for it. Clients look for these words.
+/// Rejects a memory limit below the current usage, which would cause an OOM kill. Clients match on this
+/// message.
 pub fn check_memory(whose: &str, limit: i64, usage: u64) -> Result<(), String> {
     if u64::try_from(limit).is_ok_and(|limit| usage < limit) {
         return Ok(());
@@ -91,7 +93,7 @@ pub fn check_memory(whose: &str, limit: i64, usage: u64) -> Result<(), String> {
     Err(format!("cannot set {whose} memory limit ({limit}) below current usage ({usage})"))
 }
 
-/// Whether two errors differ in more than the usage of the moment.
+/// Whether two errors differ in more than the current usage.
 pub fn is_other_error(a: &str, b: &str) -> bool {
     a.split("current usage").next() != b.split("current usage").next()
 }
@@ -108,7 +110,7 @@ fn of_pod(pod: &Pod) -> ResourceRequirements {
     spec::spec(pod).resources.clone().unwrap_or_default()
 }
 
-/// The resources of the pod as a whole as its status has them, which counts the overhead in.
+/// The pod-level resources according to the pod's status, minus the overhead that the status includes.
 fn shown_of_pod(pod: &Pod) -> ResourceRequirements {
     let mut own = of_pod(pod);
     let Some(shown) = &spec::status(pod).resources else { return own };
@@ -135,17 +137,17 @@ fn texts(amounts: sums::Amounts) -> Option<BTreeMap<String, Quantity>> {
         .then(|| amounts.into_iter().map(|(name, amount)| (name, Quantity(amount.canonical()))).collect())
 }
 
-/// What is granted to the pod `pod`, as allocated, as a whole.
+/// The total requests allocated to `pod`, which must have its allocated resources in its spec.
 pub fn allocated_to_pod(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
     texts(sums::requests(spec::spec(pod)))
 }
 
-/// What the specification desires.
+/// The desired resources, from the spec.
 pub fn desired(pod: &Pod) -> Named {
     containers(pod).map(|c| (c.name.clone(), of(c))).chain([(POD.to_owned(), of_pod(pod))]).collect()
 }
 
-/// The pod with these resources instead of its specification's; the same pod when they are the same.
+/// The pod with these resources in place of those in its spec. It is not copied if they are equal.
 pub fn with(pod: &Arc<Pod>, named: &Named) -> Arc<Pod> {
     let other = |c: &Container| named.get(&c.name).is_some_and(|r| *r != of(c));
     let whole = named.get(POD).filter(|whole| **whole != of_pod(pod));
@@ -167,7 +169,8 @@ pub fn with(pod: &Arc<Pod>, named: &Named) -> Arc<Pod> {
 }
 
 impl Resizing {
-    /// For a pod that is seen for the first time: running containers have what their status says.
+    /// The state of a pod that the kubelet sees for the first time. Running containers have the resources in
+    /// their status.
     pub fn of(pod: &Pod) -> Resizing {
         let status = spec::status(pod);
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
@@ -183,13 +186,13 @@ impl Resizing {
         Resizing { allocated, actuated, inherited, group, deferred: None, in_progress: None }
     }
 
-    /// The runtime has been told what `container` has in `pod`.
+    /// Records that the runtime has applied the resources of `container` in `pod`.
     pub fn note(&mut self, pod: &Pod, container: &Container) {
         self.actuated.insert(container.name.clone(), of(container));
         self.inherited.insert(container.name.clone(), of_pod(pod));
     }
 
-    /// The pod's own group has what `pod` says.
+    /// Records that the pod's cgroup has the resources of `pod`.
     pub fn note_pod(&mut self, pod: &Pod) {
         self.actuated.insert(POD.to_owned(), of_pod(pod));
         self.group = Some(resources::total(pod));
@@ -208,14 +211,15 @@ impl Resizing {
     pub fn actual(&self, container: &Container) -> ResourceRequirements {
         let allocated = of(container);
         match self.actuated.get(&container.name) {
-            // The same amount keeps the words of the specification.
+            // If the amounts are equal, keep the spec's formatting.
             Some(actuated) if amounts(actuated) != amounts(&allocated) => actuated.clone(),
             _ => allocated,
         }
     }
 
-    /// What the pod's own group has. It has no limit unless the pod, or each of its containers, names one.
-    /// `allocated` is [`allocated_to_pod`]: unless a resize is under way, that is what it has.
+    /// The actual resources of the pod's cgroup. It has no limit unless the pod, or each of its containers,
+    /// sets one. `allocated` is [`allocated_to_pod`], which is also the actual value unless a resize is in
+    /// progress.
     pub fn actual_of_pod(
         &self,
         pod: &Pod,
@@ -236,7 +240,7 @@ impl Resizing {
         ResourceRequirements { requests, limits: texts(limits), claims: None }
     }
 
-    /// `PodResizePending` and `PodResizeInProgress`, as far as they hold.
+    /// The conditions `PodResizePending` and `PodResizeInProgress`, if they apply.
     pub fn conditions(&self) -> Vec<PodCondition> {
         let condition =
             |type_: &str, reason: Option<&str>, message: Option<&String>, generation| PodCondition {
@@ -257,10 +261,10 @@ impl Resizing {
         pending.chain(in_progress).collect()
     }
 
-    /// Adds to the plan for the pod `pod`, as allocated, what its running containers need to get there: a word to
-    /// the runtime, or a restart where the container's policy asks for one.
+    /// Adds the actions that bring running containers to the allocated resources in `pod`: an update in the
+    /// runtime, or a restart if the container's resize policy requires one.
     pub fn plan(&self, pod: &Pod, observed: &Observed, plan: &mut Plan) {
-        // Also for containers that are yet to start: the kernel may refuse them more than their pod has.
+        // Containers that have yet to start need this too: the kernel may reject limits above their pod's.
         let ends = plan.kill_pod && plan.create_sandbox.is_none();
         plan.resize_pod = !ends && self.pod_differs(pod);
         if plan.kill_pod || plan.create_sandbox.is_some() {
@@ -289,7 +293,7 @@ impl Resizing {
                 differs && policy.restart_policy == "RestartContainer"
             });
             let (id, name) = (seen.id.clone(), container.name.clone());
-            // An init container that is to end is not made to begin its work again.
+            // A regular init container is not restarted, because it would repeat its work.
             if restarts && (!init || spec::is_sidecar(container)) {
                 let message = format!("Container {name} resize requires restart");
                 plan.kill.push(Kill { id, name, message, why: Why::Changed });
@@ -302,7 +306,7 @@ impl Resizing {
         plan.resize.sort_by_key(|update| !update.shrinks);
     }
 
-    /// Containers that were started before anybody could note what they got have what is allocated.
+    /// Assumes that running containers without a record have their allocated resources.
     pub fn adopt(&mut self, pod: &Pod, observed: &Observed) {
         for container in containers(pod).filter(|c| observed.running().any(|seen| seen.name == c.name)) {
             if !self.actuated.contains_key(&container.name) {
@@ -311,7 +315,8 @@ impl Resizing {
         }
     }
 
-    /// Whether a running container, or the group of a pod that is up, has not got what is allocated yet.
+    /// Whether a running container, or the cgroup of a running pod, does not have its allocated resources
+    /// yet.
     pub fn differs(&self, pod: &Pod, observed: &Observed) -> bool {
         let mut running = observed.running().filter_map(|seen| containers(pod).find(|c| c.name == seen.name));
         let up = observed.has_running() || observed.ready_sandbox().is_some();
@@ -320,7 +325,7 @@ impl Resizing {
     }
 }
 
-/// The text of an event: upstream's summary of what each container is to have.
+/// The message of a resize event: upstream's summary of each container's resources.
 pub fn message(what: &str, pod: &Pod, generation: Option<i64>, error: Option<&str>) -> String {
     #[derive(Serialize)]
     struct Has<'a> {

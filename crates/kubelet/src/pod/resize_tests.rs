@@ -58,7 +58,7 @@ fn plans() {
     }
 }
 
-/// What gets less makes room for what gets more; containers that do not run are left to their start.
+/// Decreases come before increases. Containers that are not running get their resources when they start.
 #[test]
 fn the_order() {
     let pod = pod(&[("a", "2 -"), ("b", "1 -"), ("c", "2 -")], Value::Null);
@@ -84,7 +84,7 @@ fn what_a_status_shows() {
     assert_eq!(shown, [deferred, ("PodResizeInProgress".into(), None, None)]);
 }
 
-/// A kubelet that starts anew goes on with what the status says.
+/// A restarted kubelet recovers the state from the pod's status.
 #[test]
 fn remembered_in_the_status() {
     let mut wanted = (*pod(&[("a", "2 -"), ("b", "2 -")], Value::Null)).clone();
@@ -118,14 +118,15 @@ fn restart_for(name: &str) -> Value {
     json!([{"resourceName": name, "restartPolicy": "RestartContainer"}])
 }
 
-/// A pod with resources as a whole, and the container `a`.
+/// A pod with pod-level resources and the container `a`.
 fn whole(of_pod: &str, of_container: &str, policy: &Value) -> Arc<Pod> {
     let mut pod = (*pod(&[("a", of_container)], policy.clone())).clone();
     pod.spec.get_or_insert_default().resources = Some(resources(of_pod));
     Arc::new(pod)
 }
 
-/// What is done when `before`, whose `a` runs, becomes `after`; and that nothing is left to do then.
+/// Returns the actions when `before`, whose `a` is running, becomes `after`. Asserts that nothing is left to
+/// do afterwards.
 fn deeds(before: &Pod, after: &Pod) -> String {
     let (mut resizing, observed, mut plan) = (Resizing::of(before), running(&["a"]), Plan::default());
     resizing.adopt(before, &observed);
@@ -190,7 +191,7 @@ fn a_pod_goes_on_with_what_it_had_as_a_whole() {
     resizing.in_progress = Some((None, None));
     assert_eq!(resizing.actual_of_pod(&after, None), resources("1 -/1 -"));
 
-    // A kubelet that starts anew reads it in the status.
+    // A restarted kubelet reads it from the status.
     for (shown, expect) in [("2100m -/2100m -", "2 -/2 -"), ("1100m -", "1000m -")] {
         let mut found = (*after).clone();
         found.spec.get_or_insert_default().overhead = resources("100m -").requests;

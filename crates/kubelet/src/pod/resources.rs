@@ -1,4 +1,4 @@
-//! Requests and limits turned into what the kernel takes: quality of service, shares, quotas, OOM scores.
+//! Converts requests and limits to kernel settings: QoS class, CPU shares, CPU quotas and OOM scores.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ pub use kinds::core::pod::qos_class_of as qos_class;
 
 use super::spec;
 
-/// Microseconds of one scheduling period (upstream's `--cpu-cfs-quota-period`).
+/// The CFS period in microseconds (upstream's `--cpu-cfs-quota-period`).
 pub const CPU_PERIOD: u64 = 100_000;
 const MIN_SHARES: u64 = 2;
 const MAX_SHARES: u64 = 262_144;
@@ -21,12 +21,12 @@ fn number(list: Option<&List>, name: &str) -> Option<Number> {
     list.and_then(|l| l.get(name)).and_then(|q| Number::parse(&q.0).ok())
 }
 
-/// A container's limit, in thousandths for `cpu` and whole units for others; 0 when there is none.
+/// A container's limit, in millicores for `cpu` and whole units otherwise; 0 if it has none.
 pub fn limit(container: &Container, name: &str) -> i64 {
     amount(container.resources.as_ref().and_then(|r| r.limits.as_ref()), name)
 }
 
-/// A container's request; its limit when it states only that.
+/// A container's request, which defaults to its limit.
 pub fn request(container: &Container, name: &str) -> i64 {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     if requests.is_some_and(|r| r.contains_key(name)) {
@@ -36,8 +36,8 @@ pub fn request(container: &Container, name: &str) -> i64 {
     }
 }
 
-/// The limit that holds for a container: its own, or else that of the pod as a whole. An ephemeral container is left
-/// to the pod's group, since nobody resizes it.
+/// A container's effective limit: its own, or else the pod-level one. An ephemeral container is limited only
+/// by the pod's cgroup, because it is never resized.
 pub fn limit_in(pod: &Pod, container: &Container, name: &str) -> i64 {
     let pod_spec = spec::spec(pod);
     let ephemeral = pod_spec.ephemeral_containers.iter().flatten().any(|c| c.name == container.name);
@@ -47,7 +47,7 @@ pub fn limit_in(pod: &Pod, container: &Container, name: &str) -> i64 {
     }
 }
 
-/// The request that a container is weighed by: without one, its limit.
+/// A container's effective request, which defaults to its effective limit.
 pub fn request_in(pod: &Pod, container: &Container, name: &str) -> i64 {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     if requests.is_some_and(|r| r.contains_key(name)) {
@@ -57,24 +57,24 @@ pub fn request_in(pod: &Pod, container: &Container, name: &str) -> i64 {
     }
 }
 
-/// Thousandths for `cpu` and whole units for others; 0 when there is none.
+/// An amount in millicores for `cpu` and whole units otherwise; 0 if it is absent.
 pub fn amount(list: Option<&List>, name: &str) -> i64 {
     let number = number(list, name);
     number.map(|n| if name == "cpu" { n.milli_value() } else { n.value() }).unwrap_or_default()
 }
 
-/// Shares for thousandths of a processor.
+/// Converts millicores to CPU shares.
 pub fn shares(milli: i64) -> u64 {
     let shares = u64::try_from(milli).unwrap_or_default().saturating_mul(1024) / 1000;
     shares.clamp(MIN_SHARES, MAX_SHARES)
 }
 
-/// Microseconds per period for thousandths of a processor; 0 for no limit.
+/// Converts millicores to a CFS quota in microseconds per period; 0 means no limit.
 pub fn quota(milli: i64) -> i64 {
     if milli == 0 { 0 } else { (milli.saturating_mul(CPU_PERIOD as i64) / 1000).max(MIN_QUOTA) }
 }
 
-/// How readily the kernel kills a container's processes for want of memory: -997 to 1000.
+/// A container's `oom_score_adj`, from -997 to 1000.
 pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> i64 {
     if spec::spec(pod).priority_class_name.as_deref() == Some("system-node-critical") {
         return -997;
@@ -97,7 +97,7 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_capacity: i64) -> 
     score.clamp(3, 999)
 }
 
-/// Each container's equal part of the memory that the pod requests beyond its containers.
+/// Each container's equal share of the pod-level memory request that exceeds the containers' requests.
 fn spare_memory(pod: &Pod) -> i64 {
     let pod_spec = spec::spec(pod);
     let count = pod_spec.containers.len() + spec::init_containers(pod).len();
@@ -107,7 +107,8 @@ fn spare_memory(pod: &Pod) -> i64 {
     }
 }
 
-/// Containers add up; init containers count when one of them needs more; sidecars add to both.
+/// The pod's total. Regular containers are summed, an init container counts if it needs more, and sidecars
+/// add to both.
 fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
     let mut running = spec::spec(pod).containers.iter().map(of).fold(0, i64::saturating_add);
     let (mut sidecars, mut peak) = (0_i64, 0_i64);
@@ -123,7 +124,7 @@ fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
     running.max(peak)
 }
 
-/// What a pod as a whole asks for and is held to.
+/// A pod's total requests and limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Total {
     pub cpu_request: i64,
@@ -133,9 +134,10 @@ pub struct Total {
     pub memory_limit: Option<i64>,
 }
 
-/// The pod's own amounts, or else its containers' together; overhead last (upstream's `PodRequests` and `PodLimits`).
-/// Not the sums of `kinds`: there a container without a limit adds nothing, and here it leaves the pod without one. And
-/// each container counts with what the kernel is told: rounded, and with its limit where it has no request.
+/// The pod-level amounts, or else the sums over the containers, plus the overhead (upstream's `PodRequests`
+/// and `PodLimits`). This differs from the sums in `kinds`. There a container without a limit adds nothing,
+/// while here it leaves the pod unlimited. And here each container counts with its kernel values: rounded,
+/// and with its limit where it has no request.
 pub fn total(pod: &Pod) -> Total {
     let pod_spec = spec::spec(pod);
     let pod_level = |limits: bool, name: &str| {

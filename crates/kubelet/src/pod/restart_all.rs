@@ -1,26 +1,26 @@
-//! A container whose end restarts all of its pod (KEP-5532). The sandbox and the volumes stay; the containers are
-//! removed from the runtime, and the usual plan then finds a pod that has yet to begin. A condition says that the
-//! removal is under way.
+//! The restart rule `RestartAllContainers` (KEP-5532): one container's exit restarts all containers of its
+//! pod. The sandbox and the volumes are kept. The containers are removed from the runtime, so that the
+//! ordinary plan sees a pod that has not started. A condition shows that the removal is in progress.
 
 use api::core::v1::{Container, ContainerState, ContainerStateTerminated, Pod, PodCondition, PodStatus};
 
 use super::observed::{Container as Seen, Observed, State};
 use super::spec;
 
-/// What a node declares, so that such pods are scheduled to it.
+/// The feature that a node declares, so that such pods can be scheduled to it.
 pub const FEATURE: &str = "RestartAllContainersOnContainerExits";
-/// Why a container waits, and why its last life ended.
+/// The reason in a container's waiting state and in its last termination state.
 pub const REASON: &str = "RestartingAllContainers";
 pub const MESSAGE: &str = "The container was removed, to be restarted with all others of its pod";
 const ACTION: &str = "RestartAllContainers";
 const CONDITION: &str = "AllContainersRestarting";
 
-/// Ephemeral containers have no part in it.
+/// The affected containers. Ephemeral containers are excluded.
 fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     spec::init_containers(pod).iter().chain(&spec::spec(pod).containers)
 }
 
-/// Whether some end of this container restarts all.
+/// Whether this container has a rule that restarts all containers.
 pub fn has_rule(container: &Container) -> bool {
     container.restart_policy_rules.iter().flatten().any(|rule| rule.action == ACTION)
 }
@@ -33,7 +33,8 @@ pub fn is_under_way(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == CONDITION && c.status == "True")
 }
 
-/// What has to go, the causes last: a kubelet that is cut short finds them again.
+/// The containers to remove. Those that triggered the restart come last, so that an interrupted kubelet finds
+/// them again.
 pub fn to_remove<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Seen> {
     let mut all = Vec::new();
     for container in containers(pod) {
@@ -78,7 +79,7 @@ pub fn removed() -> ContainerState {
     ContainerState { terminated: Some(ended), ..ContainerState::default() }
 }
 
-/// Such a container runs again whatever its policy says.
+/// Whether the container was removed for such a restart. It then runs again regardless of its restart policy.
 pub fn was_removed(ended: &ContainerStateTerminated) -> bool {
     ended.reason.as_deref() == Some(REASON)
 }

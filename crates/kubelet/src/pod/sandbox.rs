@@ -1,18 +1,18 @@
-//! The configuration of a pod's sandbox.
+//! Builds the CRI configuration of a pod's sandbox.
 
 use api::core::v1::Pod;
 use cri::v1;
 
 use super::{hosts, labels, security, spec};
 
-/// What the node adds.
+/// The values that come from the node.
 #[derive(Debug, Clone, Default)]
 pub struct Input {
     pub attempt: u32,
     pub cgroup_parent: String,
     pub dns: v1::DnsConfig,
     pub cluster_domain: String,
-    /// Where the pod's logs go, see [`log_directory`].
+    /// The pod's log directory; see [`log_directory`].
     pub log_directory: String,
     /// The kubelet's root directory, see [`labels::OWNER`].
     pub owner: String,

@@ -1,4 +1,4 @@
-//! The security context of a container: its own settings over the pod's.
+//! Builds a container's security context. Its own settings override the pod's.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +8,8 @@ use cri::v1;
 
 use super::spec;
 
-/// The paths that are hidden in, and made read-only in, an ordinary container's /proc and /sys. They are moby's.
+/// The paths in /proc and /sys that are masked in an ordinary container. This list and the read-only one are
+/// moby's.
 const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
@@ -25,18 +26,18 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// How the node is set up.
+/// The node's security settings.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
-    /// Where Localhost seccomp profiles lie.
+    /// The directory of Localhost seccomp profiles.
     pub seccomp_root: std::path::PathBuf,
     /// Upstream's `--seccomp-default`.
     pub seccomp_default: bool,
-    /// What is hidden on this machine beside the usual: the counters of its processors' heat.
+    /// Additional masked paths on this machine: the CPUs' thermal throttle counters.
     pub masked: Vec<String>,
 }
 
-/// The user that an image asks for: a number or a name.
+/// The user that an image specifies: a UID or a name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageUser {
     pub uid: Option<i64>,
@@ -56,7 +57,7 @@ pub fn effective(pod: &Pod, container: &Container) -> SecurityContext {
     out
 }
 
-/// Refuses root where the pod forbids it.
+/// Enforces `runAsNonRoot`.
 pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), String> {
     let context = effective(pod, container);
     if context.run_as_non_root != Some(true) {
@@ -67,7 +68,7 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> R
         (Some(0), ..) => Err(format!("container's runAsUser breaks non-root policy {whom}")),
         (Some(_), ..) => Ok(()),
         (None, Some(0), _) => Err(format!("container has runAsNonRoot and image will run as root {whom}")),
-        // Runtimes have cut it to 32 bits, which makes root of 4294967296.
+        // Some runtimes have truncated the UID to 32 bits, which turns 4294967296 into root.
         (None, Some(uid), _) if !(1..=i64::from(i32::MAX)).contains(&uid) => {
             Err(format!("container has runAsNonRoot and image has an invalid user id ({uid}) {whom}"))
         }
@@ -78,7 +79,7 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> R
     }
 }
 
-/// The pod's namespaces. Each container has processes of its own unless the pod shares them.
+/// The pod's namespaces. Each container has its own PID namespace unless the pod shares one.
 pub fn namespaces(pod: &Pod) -> v1::NamespaceOption {
     let pod_spec = spec::spec(pod);
     let mode = |host: bool, otherwise: v1::NamespaceMode| if host { v1::NamespaceMode::Node } else { otherwise } as i32;
@@ -95,13 +96,13 @@ pub fn namespaces(pod: &Pod) -> v1::NamespaceOption {
     }
 }
 
-/// The pod's sysctls as the runtime is told them: runc knows names with dots only.
+/// The pod's sysctls for the runtime. runc accepts only names with dots.
 pub fn sysctls(pod: &Pod) -> BTreeMap<String, String> {
     let all = spec::spec(pod).security_context.iter().flat_map(|c| c.sysctls.iter().flatten());
     all.map(|s| (s.name.replace('/', "."), s.value.clone())).collect()
 }
 
-/// Whether the groups that an image names are to be left out.
+/// Whether the pod has `supplementalGroupsPolicy: Strict`, which ignores the groups defined in the image.
 pub fn has_strict_groups(pod: &Pod) -> bool {
     let context = spec::spec(pod).security_context.as_ref();
     context.is_some_and(|c| c.supplemental_groups_policy.as_deref() == Some("Strict"))
@@ -148,7 +149,8 @@ pub fn selinux(options: &SELinuxOptions) -> v1::SeLinuxOption {
     }
 }
 
-/// The container's own profile, else that of its annotation, else the pod's. The runtime refuses one that the node lacks.
+/// The AppArmor profile: the container's own, else that of its annotation, else the pod's. The runtime
+/// rejects a profile that the node lacks.
 fn apparmor(pod: &Pod, container: &Container) -> Result<Option<v1::SecurityProfile>, String> {
     use v1::security_profile::ProfileType;
     let annotated = || {
@@ -173,7 +175,7 @@ fn apparmor(pod: &Pod, container: &Container) -> Result<Option<v1::SecurityProfi
     Ok(Some(v1::SecurityProfile { profile_type: type_ as i32, localhost_ref }))
 }
 
-/// What the runtime is told.
+/// Builds the CRI security context of a container.
 pub fn container(
     pod: &Pod,
     container: &Container,

@@ -1,4 +1,4 @@
-//! Questions to a pod's specification, with upstream's defaults for what is not set.
+//! Accessors for a pod's spec and status, with upstream's defaults for unset fields.
 
 use std::sync::{Arc, LazyLock};
 
@@ -7,11 +7,11 @@ use api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 static NO_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 static NO_STATUS: LazyLock<PodStatus> = LazyLock::new(PodStatus::default);
 
-/// Set on a pod that comes from a file; the value is its hash, and its uid unless the file names one.
+/// The annotation with a static pod's hash, which is also its UID unless the manifest sets one.
 pub const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// Where a pod comes from: `file`, or `api` when absent.
+/// The annotation with a pod's source: `file`, or `api` if absent.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// Set on the API's image of a pod that comes from a file.
+/// The annotation that marks a mirror pod.
 pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 pub fn name(pod: &Pod) -> &str {
@@ -34,7 +34,7 @@ pub fn status(pod: &Pod) -> &PodStatus {
     pod.status.as_ref().unwrap_or(&NO_STATUS)
 }
 
-/// `name_namespace(uid)`, as upstream's messages call a pod.
+/// `name_namespace(uid)`, the form in which upstream's messages name a pod.
 pub fn full(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
 }
@@ -43,12 +43,13 @@ pub fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
     pod.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// Whether the pod comes from a file on this node.
+/// Whether this is a static pod, which comes from a file on this node.
 pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, CONFIG_SOURCE).is_some_and(|source| source != "api")
 }
 
-/// A pod of the API's does not come from a file, whatever its author says: it would run without a status, and never go.
+/// Resets the source annotation of a pod from the API server. A pod that falsely claimed to be static would
+/// run without a status and never be deleted.
 pub fn from_api(mut pod: Arc<Pod>) -> Arc<Pod> {
     if is_static(&pod) && !is_mirror(&pod) {
         let annotations = Arc::make_mut(&mut pod).metadata.annotations.get_or_insert_default();
@@ -61,7 +62,7 @@ pub fn is_mirror(pod: &Pod) -> bool {
     annotation(pod, CONFIG_MIRROR).is_some()
 }
 
-/// The containers of every sort that a status shows as running, each with the runtime's id for it.
+/// The running containers of all types in a status, each with its runtime ID.
 pub fn running(status: &PodStatus) -> impl Iterator<Item = (&ContainerStatus, &str)> {
     let all = status.init_container_statuses.iter().chain(&status.container_statuses);
     let all = all.chain(&status.ephemeral_container_statuses).flatten();
@@ -72,7 +73,7 @@ pub fn running(status: &PodStatus) -> impl Iterator<Item = (&ContainerStatus, &s
 /// The priority of `system-cluster-critical`; `system-node-critical` is above it.
 pub const CRITICAL: i32 = 2_000_000_000;
 
-/// Such a pod is never evicted, and never rejected for want of room.
+/// Whether the pod is critical. Such a pod is never evicted, and never rejected for insufficient resources.
 pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || is_mirror(pod) || spec(pod).priority.is_some_and(|priority| priority >= CRITICAL)
 }
@@ -89,17 +90,17 @@ pub fn init_containers(pod: &Pod) -> &[Container] {
     spec(pod).init_containers.as_deref().unwrap_or_default()
 }
 
-/// An init container that keeps running beside the pod's containers (KEP 753).
+/// Whether an init container is a sidecar, which keeps running beside the regular containers (KEP-753).
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Whether this names an init container that is no sidecar. Those have no probes.
+/// Whether `name` is an init container that is not a sidecar. Those have no probes.
 pub fn is_plain_init(pod: &Pod, name: &str) -> bool {
     init_containers(pod).iter().any(|c| c.name == name && !is_sidecar(c))
 }
 
-/// The ephemeral containers as ordinary ones.
+/// The ephemeral containers, converted to `Container`.
 pub fn ephemeral_containers(pod: &Pod) -> Vec<Container> {
     let convert = |c: &api::core::v1::EphemeralContainer| Container {
         args: c.args.clone(),
@@ -123,14 +124,14 @@ pub fn ephemeral_containers(pod: &Pod) -> Vec<Container> {
     spec(pod).ephemeral_containers.iter().flatten().map(convert).collect()
 }
 
-/// A container of any sort by name.
+/// Finds a regular, init or ephemeral container by name.
 pub fn container(pod: &Pod, name: &str) -> Option<Container> {
     let spec = spec(pod);
     let ordinary = spec.containers.iter().chain(init_containers(pod)).find(|c| c.name == name).cloned();
     ordinary.or_else(|| ephemeral_containers(pod).into_iter().find(|c| c.name == name))
 }
 
-/// Where messages and events locate a container: `spec.containers{name}`.
+/// A container's field path for messages and events: `spec.containers{name}`.
 pub fn field_path(pod: &Pod, name: &str) -> String {
     let list = if init_containers(pod).iter().any(|c| c.name == name) {
         "initContainers"
@@ -142,7 +143,7 @@ pub fn field_path(pod: &Pod, name: &str) -> String {
     format!("spec.{list}{{{name}}}")
 }
 
-/// The action of the first of a container's rules that is about `exit_code`.
+/// The action of the container's first restart rule that matches `exit_code`.
 pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
     let rule = container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|on| {
@@ -153,8 +154,8 @@ pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
     rule.map(|rule| rule.action.as_str())
 }
 
-/// Whether a container that ended with `exit_code` is to be started again: its own rules first, then its own
-/// policy, then the pod's (KEP 5307).
+/// Whether a container that exited with `exit_code` is restarted. Its own rules come first, then its own
+/// policy, then the pod's (KEP-5307).
 pub fn should_restart(pod: &Pod, container: &Container, exit_code: i32) -> bool {
     if let Some(action) = restart_action(container, exit_code) {
         return matches!(action, "Restart" | "RestartAllContainers");
@@ -166,7 +167,7 @@ pub fn should_restart(pod: &Pod, container: &Container, exit_code: i32) -> bool 
     }
 }
 
-/// Seconds that a pod is given to end: what the deletion says, else the specification, else 30.
+/// The pod's grace period in seconds: that of the deletion, else that of the spec, else 30.
 pub fn grace_seconds(pod: &Pod) -> i64 {
     pod.metadata
         .deletion_grace_period_seconds

@@ -1,11 +1,11 @@
-//! Why a container does not start, and what follows from that.
+//! The errors of starting a container, and when the start is retried.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// A start that failed is tried again after this time, or when something that the pod refers to changes.
+/// A failed start is retried after this delay, or when an object that the pod refers to changes.
 const AGAIN: SignedDuration = SignedDuration::from_secs(10);
 
-/// Under upstream's names.
+/// The waiting reasons, with upstream's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     InvalidImageName,
@@ -21,7 +21,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As a status shows it.
+    /// The reason as it appears in a status.
     pub fn as_str(self) -> &'static str {
         match self {
             Reason::InvalidImageName => "InvalidImageName",
@@ -37,18 +37,18 @@ impl Reason {
         }
     }
 
-    /// Whether the container had been made when its start failed.
+    /// Whether the container had been created when its start failed.
     pub fn leaves_container(self) -> bool {
         matches!(self, Reason::RunContainerError | Reason::PostStartHookError)
     }
 }
 
-/// What the container's status shows.
+/// A failed start, as shown in the container's status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartError {
     pub reason: Reason,
     pub message: String,
-    /// When trying again makes sense; `None` for soon.
+    /// The end of the back-off; `None` for the default delay.
     pub again: Option<Timestamp>,
 }
 
@@ -57,9 +57,9 @@ impl StartError {
         StartError { reason, message: message.into(), again: None }
     }
 
-    /// When to try again.
+    /// When to retry.
     pub fn next_try(&self, now: Timestamp) -> Timestamp {
-        // A pull that has just failed waits out its back-off; the look after it says so.
+        // After a failed pull, sync again soon, so that the status shows `ImagePullBackOff`.
         let pause = if self.reason == Reason::ErrImagePull { SignedDuration::from_secs(1) } else { AGAIN };
         self.again.unwrap_or_else(|| now.checked_add(pause).unwrap_or(now))
     }

@@ -1,4 +1,4 @@
-//! The status of a pod as the API shows it: a pure function. It follows upstream's `generateAPIPodStatus`.
+//! Computes a pod's API status, as a pure function. It follows upstream's `generateAPIPodStatus`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use super::plan::should_start;
 use super::resize::{self, Resizing};
 use super::{resources, restart_all, spec};
 
-/// Bytes of termination messages that a pod's containers share, so that its status can always be stored.
+/// The total size in bytes of a pod's termination messages, limited so that its status can always be stored.
 const MESSAGES: usize = 12 * 1024;
 
-/// Why a container is not started, by container name: reason and message.
+/// The reason and message of each container that failed to start, by container name.
 pub type Reasons = BTreeMap<String, (String, String)>;
 
-/// What probes say about running containers, by container id.
+/// The probe results of running containers, as sets of container IDs.
 #[derive(Debug, Clone, Default)]
 pub struct Probed {
     /// Past their startup probe, if they have one.
@@ -38,34 +38,35 @@ impl Probed {
     }
 }
 
-/// Everything that goes into a status.
+/// All inputs for computing a status.
 pub struct Input<'a> {
     pub pod: &'a Pod,
-    /// The status written last, or the API's when none was written since the start.
+    /// The last status written, or the API's status if none was written since the kubelet started.
     pub old: &'a PodStatus,
     pub observed: &'a Observed,
     pub reasons: &'a Reasons,
     pub probed: &'a Probed,
-    /// The node's addresses, the primary one first.
+    /// The node IPs, the primary one first.
     pub host_ips: &'a [String],
-    /// The runtime's name, the scheme of container ids: `containerd`.
+    /// The runtime's name, which is the scheme of container IDs: `containerd`.
     pub runtime: &'a str,
     /// No container will be started any more.
     pub terminal: bool,
-    /// A phase that was decided elsewhere, with reason and message: eviction, deadline, rejection.
+    /// A failure that was decided elsewhere: an eviction, an exceeded deadline or a rejection.
     pub verdict: Option<&'a Verdict>,
     pub resizing: &'a Resizing,
     pub now: Timestamp,
 }
 
-/// Why the kubelet ended a pod by itself.
+/// The reason and message with which the kubelet failed a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     pub reason: String,
     pub message: String,
 }
 
-/// The condition of a pod that ends through no fault of its own. Others write it too, with other reasons.
+/// The condition of a pod that is terminated by a disruption. Other components set it too, with other
+/// reasons.
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
 const BY_KUBELET: &str = "TerminationByKubelet";
 
@@ -82,7 +83,7 @@ pub fn disruption(pod: &Pod, message: &str, now: Timestamp) -> PodCondition {
     }
 }
 
-/// The API's times have whole seconds.
+/// Truncates to whole seconds, the precision of API timestamps.
 pub fn seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
@@ -133,7 +134,7 @@ pub fn status(input: &Input) -> PodStatus {
         .collect();
     let mut phase = phase(pod, &all, input.terminal).to_owned();
     if restart_all::is_under_way(old) && !input.terminal && spec::is_terminal(Some(&phase)) {
-        // Containers that were stopped for the restart are not the pod's end.
+        // Containers that were stopped for the restart do not make the pod terminal.
         phase = old.phase.clone().unwrap_or_else(|| "Pending".into());
     }
     for earlier in [old.phase.as_deref(), spec::status(pod).phase.as_deref()] {
@@ -157,7 +158,7 @@ pub fn status(input: &Input) -> PodStatus {
     }
     if let Some(settled) = spec::status(pod).phase.as_deref().filter(|p| spec::is_terminal(Some(p))) {
         phase = settled.to_owned();
-        // Whatever the exit codes of its containers say, it is known why it ended.
+        // Keep the recorded reason for the termination, regardless of the containers' exit codes.
         out.reason = out.reason.or_else(|| spec::status(pod).reason.clone());
         out.message = out.message.or_else(|| spec::status(pod).message.clone());
     }
@@ -194,8 +195,8 @@ pub fn status(input: &Input) -> PodStatus {
     out
 }
 
-/// What others are shown of `new`. Who sees a pod end takes its name and its volumes for free: not before all of its
-/// containers have stopped.
+/// The status to publish for `new`. A terminal phase is held back until all containers have stopped, because
+/// controllers then consider the pod's name and volumes free.
 pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -> PodStatus {
     let ended = |status: &PodStatus| spec::is_terminal(status.phase.as_deref());
     let mut out = new.clone();
@@ -207,7 +208,7 @@ pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -
     out
 }
 
-/// Brings a status up to date in what probes decide, without a look at the runtime. Answers whether that has changed it.
+/// Applies probe results to a status, without querying the runtime. Returns whether the status changed.
 pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Timestamp) -> bool {
     let (mut all, mut changed) = (Vec::new(), false);
     for c in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
@@ -232,14 +233,16 @@ pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Time
     changed
 }
 
-/// The restart count for the next life of a container that the runtime has forgotten. `by_log` is what its logs tell,
-/// but a life that was never started has left none: the count does not fall below the one that is shown.
+/// The restart count for the next instance of a container that the runtime no longer has. `by_log` is derived
+/// from its log files. An instance that never started left no log, so the count is kept at or above the
+/// published one.
 pub fn count_of_forgotten(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
     let all = shown.init_container_statuses.iter().chain(&shown.container_statuses).flatten();
     all.filter(|s| s.name == name).map(|s| s.restart_count).fold(by_log, i32::max)
 }
 
-/// The pod's addresses. One that has ended still shows those that it had, and so does one whose containers outlive their sandbox.
+/// The pod's IPs. A terminal pod keeps its last IPs, and so does a pod whose containers outlive their
+/// sandbox.
 fn addresses(input: &Input, phase: &str) -> Vec<String> {
     let before: Vec<String> = input.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
     if spec::host_network(input.pod) {
@@ -251,8 +254,9 @@ fn addresses(input: &Input, phase: &str) -> Vec<String> {
     if now.is_empty() && keeps { before } else { now }
 }
 
-/// What was never seen to end counts as failed, once no container will be started any more. Containers that the
-/// pod's init containers never let start stay waiting, and so do init containers whose turn never came.
+/// Marks containers whose exit was never observed as failed, once no container will be started any more.
+/// Regular containers that were blocked by init containers stay waiting, and so do init containers that were
+/// never reached.
 fn settle(pod: &Pod, status: &mut PodStatus) {
     let inits = spec::init_containers(pod);
     let ended = |s: &ContainerStatus| s.state.as_ref().is_some_and(|s| s.terminated.is_some());
@@ -264,7 +268,7 @@ fn settle(pod: &Pod, status: &mut PodStatus) {
     let last_init = status.init_container_statuses.iter().flatten().next_back();
     let initialized = inits.is_empty() || statuses.iter().any(moved) || last_init.is_some_and(|s| s.ready);
     let init_statuses = status.init_container_statuses.as_deref().unwrap_or_default();
-    // The first one's turn has always come.
+    // The first init container always counts as reached.
     let begun = init_statuses.iter().rposition(moved).unwrap_or_default() + 1;
     let first = status.init_container_statuses.iter_mut().flatten().take(begun);
     let regular = status.container_statuses.iter_mut().flatten().filter(|_| initialized);
@@ -278,7 +282,7 @@ fn settle(pod: &Pod, status: &mut PodStatus) {
     }
 }
 
-/// Leaves each container an equal part of [`MESSAGES`].
+/// Truncates termination messages, giving each container an equal share of [`MESSAGES`].
 fn shorten_messages(status: &mut PodStatus) {
     let lists = [
         &mut status.init_container_statuses,
@@ -293,7 +297,7 @@ fn shorten_messages(status: &mut PodStatus) {
     }
 }
 
-/// At most one address per family, the node's primary family first.
+/// At most one IP per family, the node's primary family first.
 pub fn sorted_ips(ips: &[String], host_ips: &[String]) -> Vec<String> {
     let is_v6 = |ip: &str| ip.contains(':');
     let v6_first = host_ips.first().is_some_and(|ip| is_v6(ip));
@@ -315,7 +319,7 @@ fn terminated(state: ContainerStateTerminated) -> ContainerState {
     ContainerState { terminated: Some(state), ..ContainerState::default() }
 }
 
-/// The state of one life of a container.
+/// The state of one container instance.
 fn state_of(seen: &Seen, runtime: &str, old: Option<&ContainerStatus>) -> ContainerState {
     let id = Some(format!("{runtime}://{}", seen.id));
     let text = |s: &String| (!s.is_empty()).then(|| s.clone());
@@ -418,7 +422,7 @@ fn container_status(
                 out.last_state = Some(state_of(before, input.runtime, None));
             } else if let Some(before) = old.filter(|o| o.container_id == out.container_id || was_removed(o))
             {
-                // The former life has been collected, and is still remembered.
+                // The previous instance has been garbage-collected, so keep its recorded state.
                 out.last_state = before.last_state.clone().or(Some(ContainerState::default()));
             }
         }
@@ -478,7 +482,7 @@ fn any_regular_created(input: &Input) -> bool {
     spec::spec(input.pod).containers.iter().any(|c| input.observed.container(&c.name).is_some())
 }
 
-/// No mount is said to be recursively read-only before the runtime has made it so.
+/// A mount is reported as recursively read-only only once the runtime has confirmed it.
 fn volume_mounts(container: &Container, seen: Option<&Seen>) -> Option<Vec<VolumeMountStatus>> {
     let mode = |path: &str| {
         let mut made = seen.iter().flat_map(|seen| &seen.recursive_read_only);
@@ -500,7 +504,8 @@ fn volume_mounts(container: &Container, seen: Option<&Seen>) -> Option<Vec<Volum
     (!list.is_empty()).then_some(list)
 }
 
-/// The pod's phase from its containers' states, as upstream's `getPhase`. Public for its table of tests.
+/// Computes the pod's phase from its containers' states, like upstream's `getPhase`. Public for its
+/// table-driven test.
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'static str {
     let find = |name: &str| statuses.iter().find(|s| s.name == name);
     let restarts = |c: &Container, ended: &ContainerStateTerminated| {
@@ -597,7 +602,8 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> &'stati
     "Pending"
 }
 
-/// `new` with what others write as `old` has it: they may have written since `new` was worked out.
+/// `new` with the fields that other components own taken from `old`, because they may have changed since
+/// `new` was computed.
 fn with_foreign(old: &PodStatus, new: &PodStatus) -> PodStatus {
     let foreign = old.conditions.iter().flatten().filter(|c| !OWNED.contains(&c.type_.as_str()));
     let own = new.conditions.iter().flatten().filter(|c| OWNED.contains(&c.type_.as_str()));
@@ -614,7 +620,7 @@ fn with_foreign(old: &PodStatus, new: &PodStatus) -> PodStatus {
     }
 }
 
-/// A patch merges objects: what `new` lacks of `old` has to be taken away by name.
+/// Sets the fields of `old` that `new` lacks to null, because a patch merges objects.
 fn take_away(old: &tree::Value, new: &mut tree::Value) {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object_mut()) else { return };
     for (key, was) in old {
@@ -626,8 +632,8 @@ fn take_away(old: &tree::Value, new: &mut tree::Value) {
     }
 }
 
-/// The strategic merge patch that brings the API's status from `old` to `new`; `None` when they agree. The uid
-/// makes it fail for another pod of the same name.
+/// The strategic merge patch from status `old` to `new`; `None` if they are equal. It includes the UID, so
+/// that it fails for another pod with the same name.
 pub fn patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<tree::Value> {
     use tree::{Map, Value, json};
     let new = &with_foreign(old, new);

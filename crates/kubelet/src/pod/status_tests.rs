@@ -14,7 +14,7 @@ fn pod(policy: &str, inits: &[&str], names: &[&str]) -> Pod {
     pod
 }
 
-/// `a` running, `a:3` ended with 3, `a+` created.
+/// `a` is running, `a:3` exited with 3, and `a+` is created.
 fn seen(text: &str) -> Seen {
     let name: String = text.chars().take_while(|c| c.is_alphanumeric()).collect();
     let mut c =
@@ -99,7 +99,7 @@ fn phases() {
     }
 }
 
-/// The kubelet was restarted after an eviction had removed the containers, and before the API had heard of it.
+/// The kubelet restarted after an eviction had removed the containers, and before the status was written.
 #[test]
 fn a_pod_that_runs_once_has_failed_when_the_runtime_has_nothing_of_it() {
     let pod = pod("Never", &[], &["a", "b"]);
@@ -390,7 +390,8 @@ fn a_restart_of_all_containers_is_not_the_pods_end() {
     let order: Vec<&str> = restart_all::to_remove(&pod, &caused).iter().map(|c| c.name.as_str()).collect();
     assert_eq!(order, ["i", "a", "s"]);
 
-    // What the runtime shows, whether the removal is under way, and whether `a` is known to have been removed.
+    // Columns: the runtime's containers, whether the removal is in progress, and whether `a` is reported as
+    // removed.
     let looks: &[(&[&str], bool, bool)] = &[
         (&["i:0", "s:1", "a"], false, false),
         (&["i:0", "s:42", "a"], true, false),
@@ -450,7 +451,7 @@ fn a_pod_shows_what_it_has_as_a_whole() {
     assert_eq!(got.allocated_resources, expect.requests);
     assert_eq!(got.resources, Some(expect));
 
-    // Until the runtime has been told, it has what it had.
+    // Until the runtime is updated, the container keeps its old resources.
     let actuated = [("b".to_owned(), of(json!({"requests": {"cpu": "100m"}})))].into();
     let resizing = Resizing { actuated, in_progress: Some((None, None)), ..Resizing::default() };
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Counts the outcomes of probes, for `/metrics/probes`. They outlast a container's restart, and go with the pod.
+//! Counts probe results for `/metrics/probes`. The counters survive container restarts, and are removed with
+//! the pod.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,7 +9,7 @@ use exposition::Samples;
 use super::{Outcome, Task, lock};
 use crate::pod::spec;
 
-/// By the pod's uid, then by the labels of their series.
+/// Counters by pod UID, then by the labels of their series.
 #[derive(Default)]
 pub struct Counts(Mutex<BTreeMap<String, BTreeMap<String, u64>>>);
 
@@ -35,7 +36,7 @@ impl Counts {
             ("probe_type", task.kind.name()),
             ("result", result),
         ]);
-        // A probe may end after its pod.
+        // A probe may finish after its pod was removed.
         if let Some(counts) = lock(&self.0).get_mut(spec::uid(&task.pod)) {
             *counts.entry(of).or_default() += 1;
         }
@@ -43,7 +44,11 @@ impl Counts {
 
     pub fn page(&self) -> String {
         let mut page = String::new();
-        let mut family = Samples::counter(&mut page, "prober_probe_total", "[BETA] Probes by their result.");
+        let mut family = Samples::counter(
+            &mut page,
+            "prober_probe_total",
+            "[BETA] Cumulative number of probes, by result.",
+        );
         lock(&self.0).values().flatten().for_each(|(of, count)| family.series(of, count));
         page
     }

@@ -1,7 +1,7 @@
-//! Probes of containers.
+//! Startup, liveness and readiness probes, like upstream's prober.
 //!
-//! [`state`] decides what a series of outcomes means (pure), [`run`] carries out one probe, and [`Probes`] has a
-//! task per probe and holds the results.
+//! [`state`] applies the thresholds to a series of results (pure), [`run`] executes one probe, and [`Probes`]
+//! runs one task per probe and holds the results.
 
 mod counts;
 pub mod run;
@@ -24,7 +24,7 @@ use crate::pod::spec;
 use crate::pod::status::Probed;
 use state::{Outcome, Series};
 
-/// How often one probe is tried when it could not be carried out.
+/// The number of attempts for a probe that cannot be executed.
 const TRIES: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +43,7 @@ impl Kind {
         }
     }
 
-    /// As events name it.
+    /// The name used in events.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Startup => "Startup",
@@ -53,7 +53,7 @@ impl Kind {
     }
 }
 
-/// What is known of a running container.
+/// The probe results of a running container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Results {
     startup: Option<bool>,
@@ -78,7 +78,7 @@ struct Entry {
     _stop: Vec<DropGuard>,
 }
 
-/// What one probing task needs.
+/// The state of one probe task.
 struct Task {
     kind: Kind,
     pod: Arc<Pod>,
@@ -88,7 +88,7 @@ struct Task {
     started_at: Timestamp,
     results: Arc<Mutex<Results>>,
     started: Arc<Notify>,
-    /// The pod's worker.
+    /// Notifies the pod's worker.
     wake: Arc<Notify>,
 }
 
@@ -96,8 +96,8 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Where a pod on the node's network is reached. Behind NAT, or after a move, the node goes by an address that the
-/// machine does not have: a probe sent there would leave the machine, and fail a healthy container.
+/// The address at which a host-network pod is probed. Behind NAT, or after a move, the node IP is not a local
+/// address. A probe sent there would leave the machine, and fail a healthy container.
 fn on_this_machine(node_ip: &str) -> &str {
     if node_ip.parse().is_ok_and(linux::tcp::is_foreign) { "127.0.0.1" } else { node_ip }
 }
@@ -107,8 +107,8 @@ impl Probes {
         Probes { client, clock, events, containers: Mutex::default(), counts: Default::default() }
     }
 
-    /// Starts probing what runs, and stops probing what no longer does. What was `shown` outlasts a restart of the kubelet:
-    /// a container stays started, and ready until a probe fails.
+    /// Starts probes for running containers, and stops those of other containers. The published status
+    /// `shown` survives a kubelet restart: a container stays started, and stays ready until a probe fails.
     pub fn sync(
         self: &Arc<Self>,
         pod: &Arc<Pod>,
@@ -191,7 +191,7 @@ impl Probes {
     async fn probe(&self, task: Task, probe: Probe) {
         let mut series =
             if task.kind == Kind::Readiness { Series::new(&probe) } else { Series::sparing(&probe) };
-        // Others wait until the container has started up.
+        // Liveness and readiness probes wait for the startup probe.
         if task.kind != Kind::Startup {
             loop {
                 let notified = task.started.notified();
@@ -229,7 +229,7 @@ impl Probes {
                 task.wake.notify_one();
             }
             match task.kind {
-                // It has done its work; or the container is going to be killed.
+                // The startup probe has succeeded, or the container is about to be killed.
                 Kind::Startup => return,
                 Kind::Liveness if !result => return,
                 _ => {}
@@ -237,10 +237,10 @@ impl Probes {
         }
     }
 
-    /// One probe with its tries, and an event when it did not succeed.
+    /// Runs one probe with retries, and records an event unless it succeeded.
     async fn once(&self, task: &Task, probe: &Probe) -> Outcome {
         let name = task.kind.name();
-        // Each time, since addresses come and go.
+        // Checked each time, because local addresses can change.
         let ip = if spec::host_network(&task.pod) { on_this_machine(&task.ip) } else { task.ip.as_str() };
         let mut error = String::new();
         for _ in 0..TRIES {
@@ -264,7 +264,7 @@ impl Probes {
         Outcome::Unknown
     }
 
-    /// What the plan needs to know.
+    /// The probe results that the plan needs.
     pub fn healths(&self, uid: &str) -> Healths {
         let containers = lock(&self.containers);
         let of_pod = containers.iter().filter(|(_, e)| e.uid == uid);
@@ -276,7 +276,7 @@ impl Probes {
         of_pod.map(|(id, e)| (id.clone(), health(*lock(&e.results)))).collect()
     }
 
-    /// What the status needs to know.
+    /// The probe results that the status needs.
     pub fn probed(&self, uid: &str) -> Probed {
         let mut out = Probed::default();
         for (id, entry) in lock(&self.containers).iter().filter(|(_, e)| e.uid == uid) {
@@ -297,7 +297,7 @@ impl Probes {
         self.counts.remove_pod(uid);
     }
 
-    /// Liveness and startup must not end a container that is ending already.
+    /// Keeps liveness and startup probes from killing a container that is already terminating.
     pub fn quiet(&self, uid: &str) {
         for entry in lock(&self.containers).values().filter(|e| e.uid == uid) {
             entry.started.notify_waiters();
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn an_address_that_the_machine_does_not_have_is_not_probed() {
         assert_eq!(on_this_machine("127.0.0.2"), "127.0.0.2");
-        // Some machines let any address be bound.
+        // Some machines allow binding to non-local addresses.
         if !linux::sysctl::read("net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value == "1") {
             assert_eq!(on_this_machine("203.0.113.77"), "127.0.0.1");
         }

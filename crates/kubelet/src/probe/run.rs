@@ -1,4 +1,4 @@
-//! One probe, carried out.
+//! Executes one exec, HTTP, TCP or gRPC probe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use crate::http_get;
 use crate::pod::budget::Budget;
 use crate::pod::env;
 
-/// More of a command's output is not shown.
+/// The maximum number of output bytes that are kept.
 const MAX_OUTPUT: usize = 10 << 10;
 
-/// How it went.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
     Success,
-    /// It succeeded, with something to say.
+    /// The probe succeeded with a warning.
     Warning(String),
     Failure(String),
 }
 
-/// Runs a probe; an error means that it could not be carried out.
+/// Runs a probe. An error means that it could not be executed.
 pub async fn run(
     client: &cri::Client,
     id: &str,
@@ -37,7 +37,7 @@ pub async fn run(
     let seconds = probe.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0).unwrap_or(1);
     let timeout = Duration::from_secs(seconds);
     if let Some(action) = &probe.exec {
-        // Only values that stand in the specification are known here.
+        // Only literal values from the spec are expanded here.
         let own: BTreeMap<&str, _> = container.env.iter().flatten().map(|e| (&*e.name, &e.value)).collect();
         let value = |name: &str| own.get(name).map(|value| value.as_deref().unwrap_or_default().to_owned());
         let budget = Budget::of_container("the probe's command");
@@ -90,7 +90,7 @@ async fn http(target: http_get::Target, timeout: Duration) -> Done {
     match tokio::time::timeout(timeout, http_get::get(target)).await {
         Ok(Ok(answer)) => match answer.status {
             200..=299 => Done::Success,
-            // Elsewhere: this server at least answers.
+            // A redirect to another host counts as success, because this server did respond.
             300..=399 => Done::Warning(format!("Probe terminated redirects, Response body: {}", answer.body)),
             status => Done::Failure(format!("HTTP probe failed with statuscode: {status}")),
         },
@@ -119,7 +119,7 @@ fn health_request(service: &str) -> Vec<u8> {
     message
 }
 
-/// The gRPC health protocol: a request with the service's name, an answer with one number.
+/// Runs the gRPC health check. The request has the service's name, and the response a status number.
 async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
     let failed = |what: String| Done::Failure(what);
     let exchange = async {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// A server that gives each path its own answer.
+    /// A server with a different response for each path.
     async fn server() -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();
@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    /// A gRPC server for one connection, which says that it serves in an answer of so many bytes.
+    /// A gRPC server for one connection, which reports `SERVING` in a response of `length` bytes.
     async fn serving(length: usize) -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();

@@ -1,4 +1,4 @@
-//! What a series of outcomes means.
+//! Applies a probe's success and failure thresholds to its results.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use api::core::v1::Probe;
 pub enum Outcome {
     Success,
     Failure,
-    /// It could not be carried out; that says nothing of the container, and does not count.
+    /// The probe could not be executed. That says nothing about the container, and is not counted.
     Unknown,
 }
 
-/// Counts equal outcomes until they reach a threshold.
+/// Counts consecutive equal results until they reach a threshold.
 #[derive(Debug, Clone)]
 pub struct Series {
     delay: Duration,
@@ -25,7 +25,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// Thresholds of a probe: 1 success or 3 failures, every 10 s, unless it says otherwise.
+    /// Reads a probe's settings. The defaults are 1 success, 3 failures and a period of 10 s.
     pub fn new(probe: &Probe) -> Series {
         let positive = |value: Option<i32>, default: u32| {
             value.and_then(|v| u32::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default)
@@ -41,8 +41,8 @@ impl Series {
         }
     }
 
-    /// For a probe that kills: a failure of the first does not count. Ours comes at once, upstream's mostly a period later,
-    /// and manifests rely on that time.
+    /// For liveness and startup probes: ignores a failure of the very first probe. This kubelet probes at
+    /// once, upstream usually one period later, and manifests rely on that delay.
     pub fn sparing(probe: &Probe) -> Series {
         Series { spares_next: true, ..Series::new(probe) }
     }
@@ -55,7 +55,7 @@ impl Series {
         self.period
     }
 
-    /// Adds an outcome; answers with the result once the series is long enough.
+    /// Adds a result, and returns the probe's state once a threshold is reached.
     pub fn push(&mut self, outcome: Outcome) -> Option<bool> {
         let is_spared = std::mem::take(&mut self.spares_next) && outcome == Outcome::Failure;
         if is_spared || outcome == Outcome::Unknown {

@@ -1,5 +1,6 @@
-//! Who asks, and may they: a client certificate, or a token that the API server knows; and the API server's word
-//! on `nodes/<subresource>` (upstream's webhook mode).
+//! Authentication and authorization for the kubelet's server (upstream's webhook mode). A client is
+//! authenticated by its certificate or by a TokenReview, and authorized by a SubjectAccessReview on
+//! `nodes/<subresource>`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use kinds::certificates::attribute_text;
 use super::tls::Certificate;
 use crate::config::{Authorization, Config};
 
-/// How long answers are believed: upstream's `cacheTTL`s.
+/// How long review results are cached: upstream's `cacheTTL` settings.
 const LIFETIMES: Lifetimes = Lifetimes {
     somebody: Duration::from_secs(120),
-    // Strangers do not push out the tokens that are good.
+    // Invalid tokens are not cached, so that they cannot evict valid ones.
     nobody: Duration::ZERO,
     allowed: Duration::from_secs(300),
     denied: Duration::from_secs(30),
@@ -36,7 +37,7 @@ struct User {
     extra: BTreeMap<String, Vec<String>>,
 }
 
-/// A request that is not answered.
+/// The error response for a rejected request.
 pub struct Refusal {
     pub status: StatusCode,
     pub text: String,
@@ -51,7 +52,7 @@ impl Auth {
         }
     }
 
-    /// Lets a request pass or says why not.
+    /// Authenticates and authorizes a request.
     pub async fn check<B>(
         &self,
         request: &Request<B>,
@@ -64,7 +65,7 @@ impl Auth {
                 return Err(Refusal { status: StatusCode::UNAUTHORIZED, text: "Unauthorized".into() });
             }
             Err(error) => {
-                tracing::warn!("asking who a token belongs to: {error}");
+                tracing::warn!("TokenReview failed: {error}");
                 return Err(Refusal { status: StatusCode::UNAUTHORIZED, text: "Unauthorized".into() });
             }
         };
@@ -109,7 +110,7 @@ impl Auth {
         if let Some(token) = http_plumbing::server::bearer_token(request.headers()) {
             return self.user_of_token(token).await;
         }
-        // Who has shown a credential that is no good is not just anybody.
+        // A client with an invalid credential is rejected, not treated as anonymous.
         Ok((self.anonymous && certificate != Certificate::Refused).then(|| User {
             name: "system:anonymous".into(),
             groups: vec!["system:unauthenticated".into()],
@@ -168,7 +169,7 @@ fn verb(method: &http::Method) -> &'static str {
     }
 }
 
-/// The subresources of `nodes` that allow a path; one of them is enough (KEP 2862).
+/// The subresources of `nodes` that authorize a path. Permission for any one of them is enough (KEP-2862).
 fn subresources(path: &str) -> Vec<&'static str> {
     let below =
         |prefix: &str| path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -200,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    /// An API server to which every token is that of `u`.
+    /// An API server that authenticates every token as the user `u`.
     struct Trusting;
 
     impl client::Transport for Trusting {

@@ -1,4 +1,5 @@
-//! `/metrics/cadvisor`: processor, memory and network under cAdvisor's names and labels, by which dashboards and alerts ask.
+//! The `/metrics/cadvisor` endpoint: CPU, memory and network metrics with cAdvisor's names and labels, which
+//! dashboards and alerts query.
 
 use exposition::Samples;
 use linux::cgroup::Stats;
@@ -8,35 +9,44 @@ use super::Shared;
 use super::usage::{self, ContainerUsage, PodUsage, Usage};
 use crate::pod::spec;
 
-/// The name behind `container_`, its help, and its value. That of a name with `seconds` is in nanoseconds.
+/// A metric's name without `container_`, its help text, and its value. If the name contains `seconds`, the
+/// value is in nanoseconds.
 type Family<T> = (&'static str, &'static str, fn(&T) -> u64);
 
 const OF_GROUPS: &[Family<Stats>] = &[
-    ("cpu_usage_seconds_total", "Processor time so far.", |s| s.cpu_ns),
-    ("memory_cache", "Bytes of the page cache.", |s| s.memory_cache),
-    ("memory_rss", "Bytes of anonymous memory.", |s| s.memory_rss),
-    ("memory_usage_bytes", "All memory.", |s| s.memory_usage),
-    ("memory_working_set_bytes", "Memory without idle pages of files.", |s| s.memory_working_set),
-    ("oom_events_total", "Processes killed for want of memory.", |s| s.oom_kills),
-    ("spec_memory_limit_bytes", "The limit, or 0.", |s| s.memory_limit.unwrap_or_default()),
-    ("threads", "Threads.", |s| s.pids),
+    ("cpu_usage_seconds_total", "Cumulative CPU time consumed, in seconds.", |s| s.cpu_ns),
+    ("memory_cache", "Page cache memory in bytes.", |s| s.memory_cache),
+    ("memory_rss", "Anonymous memory (RSS) in bytes.", |s| s.memory_rss),
+    ("memory_usage_bytes", "Memory usage in bytes, including the page cache.", |s| s.memory_usage),
+    ("memory_working_set_bytes", "Working set in bytes: memory usage without inactive file pages.", |s| {
+        s.memory_working_set
+    }),
+    ("oom_events_total", "Cumulative number of OOM kills.", |s| s.oom_kills),
+    ("spec_memory_limit_bytes", "Memory limit in bytes, or 0 if there is none.", |s| {
+        s.memory_limit.unwrap_or_default()
+    }),
+    ("threads", "Number of threads.", |s| s.pids),
 ];
 
 const OF_QUOTAS: &[Family<Stats>] = &[
-    ("cpu_cfs_periods_total", "Periods in which it ran.", |s| s.cpu_periods),
-    ("cpu_cfs_throttled_periods_total", "Periods in which it met its limit.", |s| s.cpu_throttled_periods),
-    ("cpu_cfs_throttled_seconds_total", "Time that it waited then.", |s| s.cpu_throttled_ns),
+    ("cpu_cfs_periods_total", "Number of elapsed CFS enforcement periods.", |s| s.cpu_periods),
+    ("cpu_cfs_throttled_periods_total", "Number of throttled CFS periods.", |s| s.cpu_throttled_periods),
+    ("cpu_cfs_throttled_seconds_total", "Total throttled time in seconds.", |s| s.cpu_throttled_ns),
 ];
 
 const OF_INTERFACES: &[Family<Traffic>] = &[
-    ("network_receive_bytes_total", "Bytes in.", |t| t.received.bytes),
-    ("network_receive_errors_total", "Errors on the way in.", |t| t.received.errors),
-    ("network_receive_packets_dropped_total", "Packets lost on the way in.", |t| t.received.dropped),
-    ("network_receive_packets_total", "Packets in.", |t| t.received.packets),
-    ("network_transmit_bytes_total", "Bytes out.", |t| t.sent.bytes),
-    ("network_transmit_errors_total", "Errors on the way out.", |t| t.sent.errors),
-    ("network_transmit_packets_dropped_total", "Packets lost on the way out.", |t| t.sent.dropped),
-    ("network_transmit_packets_total", "Packets out.", |t| t.sent.packets),
+    ("network_receive_bytes_total", "Cumulative bytes received.", |t| t.received.bytes),
+    ("network_receive_errors_total", "Cumulative receive errors.", |t| t.received.errors),
+    ("network_receive_packets_dropped_total", "Cumulative packets dropped while receiving.", |t| {
+        t.received.dropped
+    }),
+    ("network_receive_packets_total", "Cumulative packets received.", |t| t.received.packets),
+    ("network_transmit_bytes_total", "Cumulative bytes transmitted.", |t| t.sent.bytes),
+    ("network_transmit_errors_total", "Cumulative transmit errors.", |t| t.sent.errors),
+    ("network_transmit_packets_dropped_total", "Cumulative packets dropped while transmitting.", |t| {
+        t.sent.dropped
+    }),
+    ("network_transmit_packets_total", "Cumulative packets transmitted.", |t| t.sent.packets),
 ];
 
 pub fn page(shared: &Shared) -> String {
@@ -49,7 +59,8 @@ pub fn page(shared: &Shared) -> String {
         groups.extend(
             pod.containers.iter().map(|c| (labels(&c.usage, Some(pod), Some(c), &c.name), c.usage.stats)),
         );
-        // Upstream counts it for the sandbox, which has an image and no name in the pod. Queries select by both.
+        // Upstream reports network traffic for the sandbox, which has an image but no container name. Queries
+        // select on both labels.
         if let Some((first, cgroups)) = pod.containers.first().zip(context.cgroups.files())
             && let Some(pid) = cgroups.pids(&pod.usage.group).unwrap_or_default().first()
         {
@@ -57,7 +68,7 @@ pub fn page(shared: &Shared) -> String {
                 .extend(interfaces_of(pid.unsigned_abs(), &labels(&pod.usage, Some(pod), Some(first), "")));
         }
     }
-    // Such a group has just gone, and a zero would be taken for a counter that begins anew.
+    // These cgroups have just been removed, and a zero would look like a counter reset.
     groups.retain(|(_, stats)| *stats != Stats::default());
     let mut page = String::new();
     write(&mut page, OF_GROUPS, &groups);
@@ -65,9 +76,13 @@ pub fn page(shared: &Shared) -> String {
     write(&mut page, OF_QUOTAS, &groups);
     write(&mut page, OF_INTERFACES, &interfaces);
     for (name, help, value) in [
-        ("container_scrape_error", "Whether something could not be read.", i64::from(seen.incomplete)),
-        ("machine_cpu_cores", "Logical processors.", context.machine.milli_cpu / 1000),
-        ("machine_memory_bytes", "The machine's memory.", context.machine.memory),
+        (
+            "container_scrape_error",
+            "1 if some container metrics could not be read, 0 otherwise.",
+            i64::from(seen.incomplete),
+        ),
+        ("machine_cpu_cores", "Number of logical CPU cores.", context.machine.milli_cpu / 1000),
+        ("machine_memory_bytes", "Memory of the machine in bytes.", context.machine.memory),
     ] {
         Samples::gauge(&mut page, name, help).sample(&[], value);
     }

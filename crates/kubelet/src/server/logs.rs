@@ -1,4 +1,4 @@
-//! `/containerLogs/NAMESPACE/POD/CONTAINER`.
+//! The `/containerLogs/NAMESPACE/POD/CONTAINER` endpoint.
 
 use std::io::{Read, Take};
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::logs::{Formatter, Options, part};
 use crate::pod::observed::{State, state};
 use crate::pod::spec;
 
-/// How often a log that is followed is looked at.
+/// The poll interval for a followed log.
 const LOOK: Duration = Duration::from_millis(100);
 const BLOCK: usize = 64 << 10;
 
@@ -59,7 +59,7 @@ pub async fn answer(
         }
     };
     let mut opened = std::fs::File::open(&path);
-    // For a moment of its rotation there is none.
+    // The file is briefly missing during a rotation.
     if opened.is_err() {
         tokio::time::sleep(LOOK).await;
         opened = std::fs::File::open(&path);
@@ -94,7 +94,7 @@ pub async fn answer(
     response
 }
 
-/// Reads a log file piece by piece.
+/// Reads a log file in chunks.
 struct Reader {
     file: Take<std::fs::File>,
     path: PathBuf,
@@ -102,9 +102,9 @@ struct Reader {
     client: cri::Client,
     follow: bool,
     formatter: Formatter,
-    /// The container has ended: what is there now is all.
+    /// The container has exited, so the log will not grow any more.
     last: bool,
-    /// The log has been rotated, and goes on here once `file` is read to its end.
+    /// After a rotation, the file in which the log continues once `file` is read to its end.
     successor: Option<std::fs::File>,
 }
 
@@ -128,7 +128,8 @@ impl Reader {
                     }
                     self.successor = successor(&self.path, self.file.get_ref());
                     if self.successor.is_some() {
-                        // The runtime makes the new file first, and then writes its last lines to the old one.
+                        // The runtime creates the new file first, and then writes its last lines to the old
+                        // one.
                         tokio::time::sleep(LOOK).await;
                         continue;
                     }
@@ -160,8 +161,8 @@ impl Reader {
     }
 }
 
-/// What a query asks of a log, and whether of the container's life before; the refusal is the answer itself.
-#[allow(clippy::result_large_err, reason = "the error is the answer itself")]
+/// Parses the query into log options and the `previous` flag. The error is the HTTP response to send.
+#[allow(clippy::result_large_err, reason = "the error is the HTTP response")]
 pub fn options(pairs: &[(String, String)], now: Timestamp) -> Result<(Options, bool), Response<Body>> {
     let bad = || text(StatusCode::BAD_REQUEST, "{\"message\": \"Unable to decode query.\"}");
     let invalid = || text(StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}");
@@ -208,7 +209,7 @@ pub fn options(pairs: &[(String, String)], now: Timestamp) -> Result<(Options, b
     Ok((options, flag("previous")?))
 }
 
-/// Which life of a container is meant; the texts are upstream's.
+/// The ID of the requested container instance. The error messages are upstream's.
 fn container_id(status: &PodStatus, pod: &str, name: &str, previous: bool) -> Result<String, String> {
     let lists =
         [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];

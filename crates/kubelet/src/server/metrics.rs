@@ -1,4 +1,4 @@
-//! `/metrics`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
+//! The endpoints `/metrics`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
         let states = status.container_statuses.iter().flatten().filter_map(|s| s.state.as_ref());
         running += states.filter(|s| s.running.is_some()).count();
     }
-    Samples::gauge(&mut out, "kubelet_running_pods", "Pods that this kubelet looks after.")
+    Samples::gauge(&mut out, "kubelet_running_pods", "Number of pods that this kubelet manages.")
         .sample(&[], handles.len());
-    Samples::gauge(&mut out, "kubelet_running_containers", "Containers that run.")
+    Samples::gauge(&mut out, "kubelet_running_containers", "Number of running containers.")
         .sample(&[("container_state", "running")], running);
     Samples::gauge(&mut out, "kubelet_node_name", "1, with the node's name as a label.")
         .sample(&[("node", &shared.context.config.node_name)], 1);
@@ -36,7 +36,7 @@ pub fn probes(shared: &Shared) -> Response<Body> {
     full(StatusCode::OK, TEXT, shared.context.probes.counts.page())
 }
 
-/// What metrics-server reads.
+/// `/metrics/resource`, which metrics-server scrapes.
 pub fn resource(shared: &Shared) -> Response<Body> {
     full(StatusCode::OK, TEXT, resources(&usage::read(shared)))
 }
@@ -44,7 +44,8 @@ pub fn resource(shared: &Shared) -> Response<Body> {
 /// Values by their labels.
 type Values = Vec<(String, f64)>;
 
-/// Upstream's names (`pkg/kubelet/metrics/collectors/resource_metrics.go`), each value with its time.
+/// Renders upstream's metrics (`pkg/kubelet/metrics/collectors/resource_metrics.go`), each sample with a
+/// timestamp.
 fn resources(seen: &Snapshot) -> String {
     const NANO: f64 = 1e9;
     let cpu = |usage: &Usage| usage.stats.cpu_ns as f64 / NANO;
@@ -64,12 +65,16 @@ fn resources(seen: &Snapshot) -> String {
         pod[1].push((of, memory(&one.usage)));
     }
     let ([container_cpu, container_memory, container_start], [pod_cpu, pod_memory]) = (container, pod);
-    const CPU: &str = "[STABLE] Processor time so far.";
-    const MEMORY: &str = "[STABLE] Memory that is in use, without idle pages of files.";
+    const CPU: &str = "[STABLE] Cumulative CPU time consumed, in core-seconds.";
+    const MEMORY: &str = "[STABLE] Current memory working set in bytes.";
     let families = [
         ("container_cpu_usage_seconds_total", CPU, container_cpu),
         ("container_memory_working_set_bytes", MEMORY, container_memory),
-        ("container_start_time_seconds", "[STABLE] When it started, in Unix time.", container_start),
+        (
+            "container_start_time_seconds",
+            "[STABLE] Start time of the container, in seconds since the Unix epoch.",
+            container_start,
+        ),
         ("node_cpu_usage_seconds_total", CPU, vec![(String::new(), cpu(&seen.node))]),
         ("node_memory_working_set_bytes", MEMORY, vec![(String::new(), memory(&seen.node))]),
         ("pod_cpu_usage_seconds_total", CPU, pod_cpu),
@@ -81,13 +86,13 @@ fn resources(seen: &Snapshot) -> String {
         let mut family = Samples::by_name(&mut out, name, help);
         values.iter().for_each(|(of, value)| family.series(of, format_args!("{value} {at}")));
     }
-    // Of this one upstream says no time.
-    let help = "[STABLE] Whether the containers' figures could not be read.";
+    // Upstream gives this metric no timestamp.
+    let help = "[STABLE] 1 if some container metrics could not be read, 0 otherwise.";
     Samples::gauge(&mut out, "resource_scrape_error", help).sample(&[], u8::from(seen.incomplete));
     out
 }
 
-/// `/stats/summary`; with `?only_cpu_and_memory=true` no more than that.
+/// `/stats/summary`. With `?only_cpu_and_memory=true` it reports only CPU and memory.
 pub async fn summary(shared: &Shared, brief: bool) -> Response<Body> {
     let context = &shared.context;
     let seen = usage::measure(shared).await;
@@ -139,7 +144,7 @@ pub async fn summary(shared: &Shared, brief: bool) -> Response<Body> {
     json_of(&json!({"node": node, "pods": pods}))
 }
 
-/// Processor and memory as the summary has them. Without a limit there is no saying what is available.
+/// CPU and memory in the summary's format. Without a limit, the available memory is omitted.
 fn figures(usage: &Usage, at: Timestamp, total: Option<u64>) -> Value {
     let (s, at) = (&usage.stats, at.to_string());
     let mut cpu = json!({"time": at, "usageCoreNanoSeconds": s.cpu_ns});
@@ -154,12 +159,12 @@ fn figures(usage: &Usage, at: Timestamp, total: Option<u64>) -> Value {
     json!({"cpu": cpu, "memory": memory})
 }
 
-/// What containers have written, by pod and name, as the runtime knows it.
+/// The usage of writable layers as the runtime reports it, by pod UID and container name.
 async fn layers(shared: &Shared) -> BTreeMap<(String, String), Value> {
     let all = match shared.context.runtime.client.list_container_stats().await {
         Ok(all) => all,
         Err(error) => {
-            tracing::warn!(%error, "asking the runtime what containers have written");
+            tracing::warn!(%error, "cannot get the size of writable layers from the container runtime");
             return BTreeMap::new();
         }
     };

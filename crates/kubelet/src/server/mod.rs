@@ -1,7 +1,6 @@
-//! The kubelet's HTTPS server: logs, exec, attach, port-forward, and what the node knows of its pods.
+//! The kubelet's HTTPS server: logs, exec, attach, port-forward, pod lists and metrics.
 //!
-//! A request is authenticated, then authorized, then answered; nothing is answered before. The paths are
-//! upstream's.
+//! Every request is authenticated and authorized before it is handled. The paths are upstream's.
 
 mod auth;
 mod cadvisor;
@@ -42,10 +41,11 @@ pub use tls::TlsError;
 
 pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// How long a connection of HTTP/1 may idle (upstream's `IdleTimeout`), and how long any lasts over which nothing was allowed.
+/// The idle timeout of an HTTP/1 connection (upstream's `IdleTimeout`), and the maximum lifetime of a
+/// connection without an authorized request.
 const SILENCE: Duration = Duration::from_secs(90);
 
-/// The server about to run.
+/// A server that is ready to run.
 pub struct Server {
     listener: TcpListener,
     tls: tls::Tls,
@@ -68,7 +68,7 @@ fn full(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) 
     response
 }
 
-/// A text for humans.
+/// A plain text response.
 fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
     full(status, "text/plain; charset=utf-8", body.into())
 }
@@ -103,7 +103,7 @@ impl Server {
     }
 }
 
-/// The next connection; `None` once `shutdown` has come.
+/// Accepts the next connection. Returns `None` after `shutdown`.
 async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<TcpStream> {
     loop {
         let accepted = tokio::select! {
@@ -142,7 +142,7 @@ async fn connection(stream: TcpStream, shared: Arc<Shared>) {
     };
     tokio::select! {
         biased;
-        ended = served => drop(ended.inspect_err(|error| tracing::debug!("a connection ended: {error}"))),
+        ended = served => drop(ended.inspect_err(|error| tracing::debug!("connection closed: {error}"))),
         () = is_stranger => {}
     }
 }
@@ -181,7 +181,7 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
-        // Upstream does not look at the uid of this one.
+        // Upstream ignores the UID for exec.
         ("exec", [namespace, pod, container] | [namespace, pod, _, container]) => {
             stream::exec(request, shared, namespace, pod, container).await
         }
@@ -216,7 +216,7 @@ fn list(pods: Vec<Pod>) -> Response<Body> {
     let item = |pod: Pod| {
         let mut value = tree::to_value(pod).unwrap_or_default();
         if let Some(object) = value.as_object_mut() {
-            // Items of a list do not repeat what they are.
+            // List items have no `kind` and `apiVersion`.
             object.remove("apiVersion");
             object.remove("kind");
         }
@@ -226,7 +226,7 @@ fn list(pods: Vec<Pod>) -> Response<Body> {
     json_of(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
 }
 
-/// The pods that are to run here, as the kubelet sees them.
+/// `/pods`: the pods bound to this node, with the kubelet's current status.
 fn pods(shared: &Shared) -> Response<Body> {
     let with_status = |handle: crate::worker::Handle| {
         let mut pod = (*handle.pod()).clone();
@@ -236,7 +236,7 @@ fn pods(shared: &Shared) -> Response<Body> {
     list(shared.pods.list().into_iter().map(with_status).collect())
 }
 
-/// The pods that the runtime has, wanted or not.
+/// `/runningpods`: the pods that run in the runtime, desired or not.
 async fn running_pods(shared: &Shared) -> Response<Body> {
     let overview = match shared.context.runtime.overview().await {
         Ok(overview) => overview,
@@ -254,7 +254,7 @@ async fn running_pods(shared: &Shared) -> Response<Body> {
     list(running.map(pod).collect())
 }
 
-/// The part of the configuration that clients look at.
+/// `/configz`: the part of the configuration that clients read.
 fn configz(shared: &Shared) -> Response<Body> {
     let c = &shared.context.config;
     json_of(&json!({"kubeletconfig": {
@@ -280,7 +280,7 @@ fn configz(shared: &Shared) -> Response<Body> {
     }}))
 }
 
-/// Answers `ok` to everybody on `/healthz`, without TLS; it is bound to the loopback address.
+/// Serves `/healthz` without TLS or authentication. It is bound to the loopback address.
 pub async fn health(listener: TcpListener, shutdown: CancellationToken) {
     let handle = |request: Request<Incoming>| async move {
         Ok::<_, Infallible>(match request.uri().path() {

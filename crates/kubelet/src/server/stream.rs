@@ -1,6 +1,7 @@
-//! exec, attach and port-forward: the runtime gives an address, and the upgraded connection is joined with one to
-//! that address, byte by byte. So SPDY and older WebSockets pass as they are; what runtimes do not speak,
-//! `v5.channel.k8s.io` and tunnelled port-forward, is turned into SPDY here (KEP-4006).
+//! The exec, attach and port-forward endpoints. The runtime returns a streaming URL, and the client's
+//! upgraded connection is proxied to it byte by byte, so SPDY and older WebSocket protocols pass through
+//! unchanged. `v5.channel.k8s.io` and tunnelled port-forward, which runtimes do not support, are translated
+//! to SPDY here (KEP-4006).
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use super::{Body, Shared, full, query, text};
 use crate::pod::observed::{Observed, State};
 use crate::pod::spec;
 
-/// Which streams a client wants.
+/// Parses the streams that the client requests.
 fn wants(pairs: &[(String, String)]) -> Result<Streams, &'static str> {
     let flag = |names: [&str; 2]| {
         pairs.iter().any(|(k, v)| names.contains(&k.as_str()) && matches!(v.as_str(), "1" | "true"))
@@ -39,7 +40,7 @@ fn wants(pairs: &[(String, String)]) -> Result<Streams, &'static str> {
     }
 }
 
-/// The pod of this name, and what the runtime has of it.
+/// Finds a pod by name, with its state in the runtime.
 async fn observed(
     shared: &Shared,
     namespace: &str,
@@ -58,7 +59,8 @@ fn running(observed: &Observed, name: &str) -> Option<String> {
     observed.container(name).filter(|c| c.state == State::Running).map(|c| c.id.clone())
 }
 
-/// The container to attach to, and whether it has a terminal: that was settled when it started, whatever the client says.
+/// The container to attach to, and whether it has a TTY. That was fixed when it started, regardless of the
+/// client's request.
 fn attachment(
     pod: &Pod,
     uid: Option<&str>,
@@ -155,7 +157,7 @@ pub async fn port_forward(
     join(request, address).await
 }
 
-/// exec or attach at an address of the runtime's.
+/// Proxies exec or attach to the runtime's streaming URL.
 async fn command(
     mut request: Request<Incoming>,
     address: Result<String, cri::Error>,
@@ -228,7 +230,7 @@ fn has_switched<B>(answer: &Response<B>) -> bool {
         && upgrade.eq_ignore_ascii_case(streaming::SPDY.as_bytes())
 }
 
-/// The runtime has given no address.
+/// The response if the runtime returned no streaming URL.
 fn unavailable(error: &cri::Error) -> Response<Body> {
     let status = if error.is_not_found() { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR };
     text(status, crate::images::describe(error))
@@ -260,10 +262,10 @@ fn passed_on(headers: &HeaderMap) -> HeaderMap {
     headers.iter().filter(|(name, _)| wanted(name.as_str())).map(|(n, v)| (n.clone(), v.clone())).collect()
 }
 
-/// One request to the runtime, on a connection of its own.
+/// Sends one request to the runtime's streaming server, on a new connection.
 async fn ask(address: &str, method: Method, headers: HeaderMap) -> Result<Response<Incoming>, String> {
-    let uri: http::Uri = address.parse().map_err(|_| format!("{address:?} is no address"))?;
-    let host = uri.authority().ok_or_else(|| format!("{address:?} names no host"))?.to_string();
+    let uri: http::Uri = address.parse().map_err(|_| format!("{address:?} is not a valid URL"))?;
+    let host = uri.authority().ok_or_else(|| format!("{address:?} has no host"))?.to_string();
     let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
     let stream = TcpStream::connect(&host).await.map_err(|e| e.to_string())?;
     let _ = stream.set_nodelay(true);

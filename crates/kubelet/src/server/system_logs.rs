@@ -1,7 +1,7 @@
-//! `/logs/PATH`: the machine's `/var/log`, as files and lists of them.
+//! The `/logs/PATH` endpoint: serves the node's `/var/log` as files and directory listings.
 //!
-//! **Invariant.** Nothing outside that directory is read. Pods that collect logs can put links into it: upstream follows
-//! them anywhere, here they have to end within it.
+//! **Invariant.** Nothing outside that directory is read. Log collector pods can create symlinks in it.
+//! Upstream follows them anywhere, but here they must resolve within the directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -18,17 +18,17 @@ use crate::volumes::held::Held;
 
 const BLOCK: u64 = 64 << 10;
 
-/// `path` is that of the request, with `/logs` before it.
+/// Handles a request. `path` includes the `/logs` prefix.
 pub fn answer(root: Option<&Path>, path: &str) -> Response<Body> {
     let Some(root) = root else {
         return text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n");
     };
-    // What lies outside looks like what is not there.
+    // A path outside the directory gets the same response as a missing one.
     serve(root, path).unwrap_or_else(|_| text(StatusCode::NOT_FOUND, "404 page not found\n"))
 }
 
 fn serve(root: &Path, path: &str) -> io::Result<Response<Body>> {
-    // Only in a query does a plus stand for a blank.
+    // A plus sign means a space only in a query.
     let below = percent::decode(path.strip_prefix("/logs").unwrap_or(path), false);
     let held = hold(root, below.trim_start_matches('/'))?;
     if held.meta.is_file() {
@@ -40,14 +40,15 @@ fn serve(root: &Path, path: &str) -> io::Result<Response<Body>> {
     if path.ends_with('/') {
         return Ok(full(StatusCode::OK, "text/html; charset=utf-8", listing(&held.path)?));
     }
-    // The links of a list are relative.
+    // The links in a listing are relative, so the path needs a trailing slash.
     let to = format!("./{}/", path.rsplit('/').next().unwrap_or_default());
     let mut response = text(StatusCode::MOVED_PERMANENTLY, "");
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_str(&to).map_err(io::Error::other)?);
     Ok(response)
 }
 
-/// Finds out where `below` leads, and then goes there by no link: one that is put on the way meanwhile is an error.
+/// Resolves `below`, and then opens the result without following symlinks. A symlink that is inserted
+/// meanwhile causes an error.
 fn hold(root: &Path, below: &str) -> io::Result<Held> {
     let root = root.canonicalize()?;
     let real = root.join(below).canonicalize()?;
@@ -68,14 +69,14 @@ fn content(mut file: io::Take<File>) -> Response<Body> {
     });
     let mut response = text(StatusCode::OK, "");
     *response.body_mut() = StreamBody::new(futures::stream::iter(blocks)).boxed_unsync();
-    // Anybody writes to logs: no browser is to take one for a page.
+    // Log content is untrusted, so browsers must not interpret it as HTML.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
 fn listing(directory: &Path) -> io::Result<String> {
     let line = |entry: fs::DirEntry| {
-        // A name in which nothing means anything to a URL or a page.
+        // Percent-encoding makes the name safe in both a URL and HTML.
         let name =
             percent::encode(entry.file_name().as_encoded_bytes(), const { &percent::all_except(b"-._") });
         let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };

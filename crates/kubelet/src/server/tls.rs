@@ -1,7 +1,9 @@
-//! The server's certificate and the authority for clients, read again whenever the files change.
+//! The server's TLS configuration. The certificate and the client CA are reloaded whenever their files
+//! change.
 //!
-//! The handshake only proves that a client has the key of its certificate. What that is worth is asked at every
-//! request: a connection may outlast an authority, and who has a foreign certificate may have a good token.
+//! The handshake only proves that a client holds the key of its certificate. The certificate is verified at
+//! every request, because a connection may outlive a CA, and a client with an untrusted certificate may have
+//! a valid token.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +18,7 @@ use tls::{Agreement, AnyClient};
 
 use crate::config::Config;
 
-/// Why the server cannot speak TLS.
+/// An error in loading the TLS files.
 #[derive(Debug, thiserror::Error)]
 #[error("reading {path}: {reason}")]
 pub struct TlsError {
@@ -32,20 +34,20 @@ pub struct Tls {
     current: Mutex<(Vec<Option<SystemTime>>, Loaded)>,
 }
 
-/// What the files say.
+/// The configuration loaded from the files.
 #[derive(Clone)]
 struct Loaded {
     config: Arc<ServerConfig>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-/// What a client has shown in the handshake.
+/// The result of verifying a client certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certificate<'a> {
     Absent,
-    /// Of another authority, run out, or not for clients.
+    /// Signed by another CA, expired, or not valid for client authentication.
     Refused,
-    /// The client's own, in DER.
+    /// The valid leaf certificate, in DER.
     Good(&'a [u8]),
 }
 
@@ -58,12 +60,12 @@ impl Tls {
         Ok(Tls { cert, key, ca, agreement, current: Mutex::new(first) })
     }
 
-    /// For a new connection.
+    /// The TLS configuration for a new connection.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.loaded().config
     }
 
-    /// For a request: what a connection's chain is worth now. The client's own certificate is the first.
+    /// Verifies a connection's certificate chain for one request. The leaf certificate comes first.
     pub fn judge<'a>(&self, chain: &'a [CertificateDer<'static>], now: Timestamp) -> Certificate<'a> {
         let Some((own, intermediates)) = chain.split_first() else { return Certificate::Absent };
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().max(0).unsigned_abs()));
@@ -83,7 +85,7 @@ impl Tls {
         if current.0 != stamps {
             match load(&self.cert, &self.key, self.ca.as_deref(), &self.agreement) {
                 Ok(loaded) => *current = (stamps, loaded),
-                // Half written, perhaps: the old ones serve until the next look.
+                // The files may be partly written. Keep the old configuration until the next check.
                 Err(error) => tracing::warn!("{error}"),
             }
         }
@@ -116,7 +118,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     let shown = tls::showing(read(cert)?, &private).map_err(|e| fail(cert, e))?;
     let mut config = builder.with_cert_resolver(shown);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would go on with the client's first certificate, however long ago that ran out.
+    // A resumed session would keep the client's original certificate, even long after it expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Loaded { config: Arc::new(config), clients })
 }

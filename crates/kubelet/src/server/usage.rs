@@ -1,5 +1,5 @@
-//! What this node, its pods and their containers use, as far as the kernel counts it in control groups. Nothing is
-//! read unless somebody asks.
+//! Reads the resource usage of the node, its pods and their containers from cgroups. Usage is read only on
+//! request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,25 +13,25 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::pod::spec;
 
-/// A rate is taken over at least this long, and not over longer than that.
+/// The shortest interval over which a CPU rate is computed. The next constant is the longest.
 const SHORTEST: Duration = Duration::from_secs(5);
 const LONGEST: Duration = Duration::from_secs(60);
-/// Who is the first to ask for a long while waits this long for a rate.
+/// How long the first request after a long idle time waits to measure a rate.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What one group uses.
+/// The usage of one cgroup.
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
-    /// Where it is counted.
+    /// The cgroup's path.
     pub group: String,
     pub stats: Stats,
-    /// Billionths of a processor, lately; `None`: not known yet.
+    /// Recent CPU usage in nanocores; `None` if it is not known yet.
     pub rate: Option<u64>,
 }
 
 pub struct ContainerUsage {
     pub name: String,
-    /// The runtime's.
+    /// The container's ID in the runtime.
     pub id: String,
     pub image: String,
     pub started: Option<Timestamp>,
@@ -42,28 +42,28 @@ pub struct PodUsage {
     pub pod: Arc<Pod>,
     pub started: Option<Timestamp>,
     pub usage: Usage,
-    /// Those that run, by name.
+    /// The running containers, sorted by name.
     pub containers: Vec<ContainerUsage>,
 }
 
-/// Everything at one time.
+/// The usage of the node and all pods at one instant.
 pub struct Snapshot {
     pub at: Timestamp,
     taken: Instant,
     pub node: Usage,
     pub pods: Vec<PodUsage>,
-    /// Something that runs could not be read.
+    /// Whether some running cgroup could not be read.
     pub incomplete: bool,
 }
 
-/// How much processor time groups had used when somebody asked last, and the rates since the time before.
+/// The CPU time of each cgroup at the last request, and the rates since the request before it.
 #[derive(Default)]
 pub struct Rates {
     last: Option<(Instant, BTreeMap<String, u64>)>,
     known: BTreeMap<String, u64>,
 }
 
-/// Reads everything.
+/// Reads a snapshot without CPU rates.
 pub fn read(shared: &Shared) -> Snapshot {
     let context = &shared.context;
     let mut incomplete = false;
@@ -73,7 +73,7 @@ pub fn read(shared: &Shared) -> Snapshot {
         Usage { group, stats: stats.unwrap_or_default(), rate: None }
     };
     let mut node = usage("/".into());
-    // Older kernels do not count the memory of the root of version 2.
+    // Older kernels do not account memory for the cgroup v2 root.
     if node.stats.memory_usage == 0
         && let Ok(memory) = linux::sysinfo::memory()
     {
@@ -106,7 +106,7 @@ pub fn read(shared: &Shared) -> Snapshot {
     Snapshot { at: context.clock.now(), taken: Instant::now(), node, pods, incomplete }
 }
 
-/// Reads everything with rates. Takes a second when nobody has asked for some time.
+/// Reads a snapshot with CPU rates. This takes a second if there was no recent request.
 pub async fn measure(shared: &Shared) -> Snapshot {
     let mut rates = shared.rates.lock().await;
     let mut snapshot = read(shared);
@@ -134,7 +134,7 @@ fn counters(snapshot: &Snapshot) -> BTreeMap<String, u64> {
 }
 
 impl Rates {
-    /// Whether what is known is good enough to take rates from now.
+    /// Whether the last sample is recent enough to compute rates from.
     fn reach(&self, now: Instant) -> bool {
         self.last.as_ref().is_some_and(|(at, _)| now.duration_since(*at) <= LONGEST)
     }
@@ -144,7 +144,7 @@ impl Rates {
         self.known.clear();
     }
 
-    /// Takes the rates since the last time, unless that was just now: then those hold.
+    /// Computes the rates since the last sample. If that sample is very recent, the previous rates are kept.
     fn advance(&mut self, snapshot: &Snapshot) {
         let Some((at, before)) = &self.last else { return };
         let passed = snapshot.taken.duration_since(*at);
@@ -157,7 +157,7 @@ impl Rates {
     }
 }
 
-/// Billionths of a processor. What was not there before, or began anew, has no rate.
+/// Computes rates in nanocores. A cgroup that is new, or whose counter was reset, has no rate.
 fn rates(
     before: &BTreeMap<String, u64>,
     now: &BTreeMap<String, u64>,

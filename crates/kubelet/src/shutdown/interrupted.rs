@@ -1,5 +1,5 @@
-//! Marks on containers that were stopped for the node's sake. Many programs exit with 0 on SIGTERM; without the mark
-//! the next kubelet would count an interrupted Job as complete.
+//! Marks containers that were stopped because the node stopped. Many programs exit with 0 on SIGTERM, so
+//! without the mark the next kubelet would count an interrupted Job as complete.
 //!
 //! A mark is an empty file in the pod's directory, written before the signal is sent.
 
@@ -9,9 +9,9 @@ use std::path::Path;
 
 use crate::pod::observed::Container;
 
-/// The container's id follows.
+/// The prefix of a mark's file name. The container's ID follows.
 const PREFIX: &str = "interrupted.v1.";
-/// What a shell reports of a process that SIGTERM has killed.
+/// The exit code that a shell reports for a process killed by SIGTERM.
 const EXIT_CODE: i32 = 128 + 15;
 
 /// Marks the `running` containers of a pod, and removes the marks of containers that are not among `all` any more.
@@ -61,7 +61,7 @@ mod tests {
             correct_exit(dir.path(), &mut container);
             container.exit_code
         };
-        // The stored form.
+        // These names are the on-disk format.
         for name in ["interrupted.v1.old", "interrupted.v1.removed"] {
             fs::write(dir.path().join(name), "").expect("a mark");
         }

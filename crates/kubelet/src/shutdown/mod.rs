@@ -1,7 +1,8 @@
-//! Graceful node shutdown: a delay lock makes logind announce a shutdown and wait while the pods stop, in the order of
-//! their priorities. Meanwhile the node is not ready and admits no pod.
+//! Graceful node shutdown. An inhibitor lock makes logind announce a shutdown and wait while the pods stop,
+//! in order of priority. Meanwhile the node is NotReady and admits no pods.
 //!
-//! A pod's worker stops it on a [`ShutdownOrder`]. [`offline`] stops pods when no kubelet runs.
+//! A pod's worker stops the pod when it receives a [`ShutdownOrder`]. [`offline`] stops pods when no kubelet
+//! runs.
 
 pub mod interrupted;
 pub mod offline;
@@ -21,10 +22,10 @@ use crate::pods::Pods;
 use crate::worker::Handle;
 use settings::{CLEANUP_TIME, PriorityGroup, group_of};
 
-/// Of the status of a pod that a shutdown has stopped; upstream's.
+/// Upstream's reason in the status of a pod that a shutdown stopped.
 pub const REASON: &str = "Terminated";
 pub const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
-/// Of the node's events, and of pods that are rejected.
+/// The reason in node events, and in the status of rejected pods.
 pub const NODE_SHUTDOWN: &str = "NodeShutdown";
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
@@ -33,11 +34,12 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 /// Tells a worker to stop its pod, because the node shuts down.
 #[derive(Debug)]
 pub struct ShutdownOrder {
-    /// The most seconds that the pod has.
+    /// The maximum grace period in seconds.
     pub grace: i64,
-    /// For the last status of a pod that fails. `None`: the pod starts again once the order is withdrawn.
+    /// The condition for the final status of a pod that fails. With `None`, the pod starts again once the
+    /// order is withdrawn.
     pub disruption: Option<PodCondition>,
-    /// Cancelled by the worker when nothing of the pod runs.
+    /// Cancelled by the worker when all of the pod's containers have stopped.
     pub stopped: CancellationToken,
 }
 
@@ -54,7 +56,7 @@ async fn keep_watching(context: &Context, pods: &Pods) {
         match watch(context, pods).await {
             Ok(()) => pause = FIRST_RETRY,
             Err(error) if pause == FIRST_RETRY => {
-                tracing::warn!("a shutdown will not wait for pods; this is retried: {error}");
+                tracing::warn!("graceful node shutdown is unavailable, retrying: {error}");
             }
             Err(error) => tracing::debug!("watching for a shutdown: {error}"),
         }
@@ -63,7 +65,7 @@ async fn keep_watching(context: &Context, pods: &Pods) {
     }
 }
 
-/// Returns when the connection is lost.
+/// Handles shutdown signals until the D-Bus connection is lost.
 async fn watch(context: &Context, pods: &Pods) -> systemd::Result<()> {
     let settings = &context.config.shutdown;
     let logind = Logind::connect().await?;
@@ -75,7 +77,8 @@ async fn watch(context: &Context, pods: &Pods) -> systemd::Result<()> {
     let mut signals = logind.shutdown_signals().await?;
     loop {
         let lock = logind.delay_shutdown("kubelet", "Pods need time to stop").await?;
-        // logind grants no lock during a shutdown, so one whose cancellation was missed is over too.
+        // logind grants no lock during a shutdown, so any earlier shutdown is over, even if its cancellation
+        // was missed.
         resume(context, pods);
         if !wait_for_signal(&mut signals, true).await {
             return Ok(());
@@ -93,7 +96,7 @@ async fn watch(context: &Context, pods: &Pods) -> systemd::Result<()> {
     }
 }
 
-/// False if the connection is lost first.
+/// Returns false if the connection is lost first.
 async fn wait_for_signal(signals: &mut systemd::ShutdownSignals, wanted: bool) -> bool {
     while let Some(begins) = signals.next().await {
         if begins == wanted {
@@ -106,7 +109,7 @@ async fn wait_for_signal(signals: &mut systemd::ShutdownSignals, wanted: bool) -
 async fn stop_all(context: &Context, pods: &Pods) {
     tracing::info!("the node is shutting down; stopping its pods");
     context.events.node(false, NODE_SHUTDOWN, "Shutdown manager detected shutdown event");
-    // Before the pods are listed: a later one is not admitted.
+    // Set before the pods are listed, so that no later pod is admitted.
     context.shutting_down.send_replace(true);
     let (groups, all) = (context.config.shutdown.groups(), pods.list());
     for (index, group) in groups.iter().enumerate() {
@@ -120,7 +123,7 @@ async fn stop_all(context: &Context, pods: &Pods) {
 
 async fn stop_pod(context: &Context, handle: &Handle, group: &PriorityGroup) {
     let pod = handle.pod();
-    // Nothing would replace a static pod.
+    // A static pod is not failed, because no controller would replace it.
     let fails = !context.config.shutdown.resume_pods && !spec::is_static(&pod);
     let order = Arc::new(ShutdownOrder {
         grace: i64::try_from(group.period.as_secs()).unwrap_or(i64::MAX),

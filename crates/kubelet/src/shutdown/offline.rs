@@ -1,4 +1,4 @@
-//! Stops pods gracefully when no kubelet runs, from what the runtime's annotations say.
+//! Stops pods gracefully when no kubelet runs, using the annotations stored in the runtime.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::lifecycle;
 use crate::pod::labels;
 use crate::pod::observed::{self, State};
 
-/// What a container has after its hook has used up the grace period, as upstream.
+/// The time that a container still gets after its hook has used up the grace period, as upstream.
 const LEAST_GRACE: Duration = Duration::from_secs(2);
 
 /// Stops the selected pods in parallel: `preStop` hooks, the stop signal, SIGKILL after each pod's grace period or
@@ -73,11 +73,12 @@ async fn stop_pod(
         });
     }
     let containers_stopped: Result<(), _> = join_all(stops).await.into_iter().collect();
-    // It kills what could not be stopped.
+    // Stopping the sandbox kills any container that could not be stopped.
     unless_gone(client.stop_pod_sandbox(&sandbox.id).await).and(containers_stopped).map(|()| true)
 }
 
-/// The signal waits for `turn`, within the grace period. The hook does not: with it a sidecar begins to drain.
+/// Stops a container. The signal waits for `turn`, within the grace period. The hook runs at once, so that a
+/// sidecar can start draining.
 async fn stop_container(
     client: &cri::Client,
     container: &v1::Container,
@@ -109,7 +110,7 @@ async fn run_pre_stop(client: &cri::Client, running: &v1::Container) {
     let ip =
         if hook.http_get.is_some() { pod_ip(client, &running.pod_sandbox_id).await } else { String::new() };
     if lifecycle::run_handler(client, || (), &running.id, &ip, &pod, &container, &hook).await.is_err() {
-        // Not the error's text: it may hold secrets.
+        // The error is not logged, because it may hold secrets.
         tracing::warn!(
             pod = crate::pod::spec::full(&pod),
             container = container.name,

@@ -1,25 +1,27 @@
-//! How long pods have to stop when the node shuts down, and in which order (KEP-2000, KEP-2712).
+//! The settings of graceful node shutdown: how long pods have to stop, and in which order (KEP-2000,
+//! KEP-2712).
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::pod::spec;
 
-/// After a group's period: for SIGKILL to act, and for the network plugins.
+/// Extra time after a group's period, for SIGKILL to take effect and for the CNI plugins.
 pub const CLEANUP_TIME: Duration = Duration::from_secs(5);
 
 /// Graceful node shutdown. Off by default, as upstream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GracefulShutdown {
-    /// For all pods together (`shutdownGracePeriod`). `None` if it is not set; zero is off.
+    /// The total time for all pods (`shutdownGracePeriod`). `None` if it is not set; zero disables the
+    /// feature.
     pub period: Option<Duration>,
     /// The last part of `period`, for critical pods (`shutdownGracePeriodCriticalPods`).
     pub critical_period: Duration,
-    /// Instead of both (`shutdownGracePeriodByPodPriority`).
+    /// The alternative to the two periods above (`shutdownGracePeriodByPodPriority`).
     pub by_priority: Vec<PriorityGroup>,
     /// Whether pods start again after the reboot. Otherwise they fail, as upstream.
     pub resume_pods: bool,
-    /// Written if logind's `InhibitDelayMaxSec` is too low.
+    /// The drop-in file that is written if logind's `InhibitDelayMaxSec` is too low.
     pub logind_drop_in: PathBuf,
 }
 
@@ -43,7 +45,8 @@ impl Default for GracefulShutdown {
 }
 
 impl GracefulShutdown {
-    /// The last name wins. Upstream's `99-kubelet.conf` loses against the file of Debian's unattended-upgrades.
+    /// The path of a logind drop-in. The name that sorts last wins, and upstream's `99-kubelet.conf` loses to
+    /// the file of Debian's unattended-upgrades.
     pub fn drop_in(name: &str) -> PathBuf {
         format!("/run/systemd/logind.conf.d/zz-{name}.conf").into()
     }
@@ -67,7 +70,7 @@ impl GracefulShutdown {
         Ok(())
     }
 
-    /// In the order in which they stop. Empty if graceful shutdown is off.
+    /// The priority groups, in the order in which they stop. Empty if graceful shutdown is off.
     pub fn groups(&self) -> Vec<PriorityGroup> {
         let mut groups = self.by_priority.clone();
         if let Some(period) = self.period.filter(|period| !period.is_zero() && groups.is_empty()) {

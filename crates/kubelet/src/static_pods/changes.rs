@@ -1,4 +1,4 @@
-//! When to read which manifests.
+//! Watches the manifest path with inotify and polling, and decides which files to read again.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -9,30 +9,30 @@ use std::time::Duration;
 use linux::inotify::FileWatch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// From the word of a change to the reading: an editor moves the old file aside before it writes the new one.
+/// The debounce delay after a change, because an editor renames the old file before it writes the new one.
 const SETTLE: Duration = Duration::from_millis(200);
-/// How soon a path that has gone is looked for; then after twice as long each time, as upstream.
+/// The first retry delay for a missing path. It doubles each time, as upstream.
 const MISSING: Duration = Duration::from_secs(1);
 
-/// What is worth reading.
+/// The manifests that need to be read again.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Due {
     All,
-    /// By their names. Others may be half written.
+    /// Only the files with these names. Others may be partly written.
     Files(BTreeSet<OsString>),
 }
 
 pub struct Changes {
     path: PathBuf,
     watch: Option<FileWatch>,
-    /// All is read so often, whatever was heard.
+    /// All files are read at this interval, regardless of inotify events.
     period: Duration,
     next_poll: Instant,
     if_missing: Duration,
 }
 
 impl Changes {
-    /// From now on. Within a tokio runtime.
+    /// Starts watching. Must be called within a tokio runtime.
     pub fn of(path: PathBuf, period: Duration) -> Changes {
         let watch = FileWatch::open().inspect_err(unheard).ok();
         let mut changes = Changes { path, watch, period, next_poll: Instant::now(), if_missing: MISSING };
@@ -53,7 +53,8 @@ impl Changes {
         Due::All
     }
 
-    /// Before all is read, so that no change falls between the two. The path may be new, or another directory than before.
+    /// Renews the watch, because the path may be new or point to another directory. It runs before a full
+    /// read, so that no change is missed in between.
     fn listen(&mut self) {
         let refused = self.watch.as_ref().and_then(|watch| watch.add(&self.path).err());
         let is_missing = refused.as_ref().is_some_and(|error| error.kind() == ErrorKind::NotFound);
@@ -65,10 +66,10 @@ impl Changes {
 }
 
 fn unheard(error: &linux::Error) {
-    tracing::warn!("manifests are only polled: {}", error.chain());
+    tracing::warn!("cannot watch static pod manifests, falling back to polling: {}", error.chain());
 }
 
-/// The names in a burst of changes; `None` if anything may have changed.
+/// Collects the file names in a burst of changes. Returns `None` if any file may have changed.
 async fn settled(watch: &FileWatch) -> Option<BTreeSet<OsString>> {
     let mut names = BTreeSet::from_iter(watch.changed().await);
     while let Ok(more) = timeout(SETTLE, watch.changed()).await {

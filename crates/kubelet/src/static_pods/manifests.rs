@@ -1,4 +1,4 @@
-//! From files to pods.
+//! Reads static pod manifests, and converts them to pods.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -18,7 +18,8 @@ const SOURCE: &str = "file";
 pub struct Manifests {
     path: PathBuf,
     node_name: String,
-    /// What was read last. It holds while a file cannot be read: a lack of descriptors must not end the control plane.
+    /// The last content of each file. It is kept while a file is unreadable, so that running out of file
+    /// descriptors does not stop the control plane.
     files: BTreeMap<PathBuf, Vec<u8>>,
     is_listed: bool,
 }
@@ -28,13 +29,13 @@ impl Manifests {
         Manifests { path, node_name: node_name.into(), files: BTreeMap::new(), is_listed: false }
     }
 
-    /// Whether it was ever known which files there are.
+    /// Whether the path has been listed successfully at least once.
     pub fn is_listed(&self) -> bool {
         self.is_listed
     }
 
-    /// The pods by uid. A file that is no valid pod is said in the log and passed over, and so is one whose pod's name an
-    /// earlier file has: mostly a copy that was left there.
+    /// Returns the pods by UID. An invalid file is logged and skipped. So is a file whose pod has the same
+    /// name as that of an earlier file, which is usually a leftover copy.
     pub fn read(&mut self, due: &Due) -> BTreeMap<String, Arc<Pod>> {
         self.refresh(due);
         let mut out: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
@@ -42,7 +43,7 @@ impl Manifests {
             let text = str::from_utf8(bytes).map_err(|e| e.to_string());
             let why = match text.and_then(|text| parse(text, &self.node_name)) {
                 Ok(pod) if out.values().any(|other| is_namesake(other, &pod)) => {
-                    format!("another file has a pod {}", spec::name(&pod))
+                    format!("another file already defines the pod {}", spec::name(&pod))
                 }
                 Ok(pod) => {
                     out.insert(spec::uid(&pod).to_owned(), Arc::new(pod));
@@ -50,7 +51,7 @@ impl Manifests {
                 }
                 Err(why) => why,
             };
-            tracing::warn!(path = %path.display(), "the static pod of this file does not run: {why}");
+            tracing::warn!(path = %path.display(), "skipping the static pod manifest: {why}");
         }
         out
     }
@@ -74,11 +75,11 @@ impl Manifests {
     }
 }
 
-/// What is not there is empty. Of what cannot be read nothing is known.
+/// Treats a missing path as empty. Logs any other error and returns `None`.
 fn or_nothing<T: Default>(path: &Path, read: io::Result<T>) -> Option<T> {
     match read {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), "static pods stay as they are, since this cannot be read: {error}");
+            tracing::warn!(path = %path.display(), "cannot read static pod manifests, keeping the current pods: {error}");
             None
         }
         read => Some(read.unwrap_or_default()),
@@ -94,8 +95,8 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(shown.map(|entry| entry.path()).collect())
 }
 
-/// A pod from its manifest (YAML or JSON): named after the node, with upstream's annotations and the defaults
-/// that the API server would have set.
+/// Parses a manifest (YAML or JSON). The pod gets the node's name as a suffix, upstream's annotations, and
+/// the API server's defaults.
 fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     let (value, _) = apimachinery::codec::yaml::parse(text.as_bytes()).map_err(|e| e.to_string())?;
     let mut pod = manifest::checked(value, node_name)?;
@@ -110,7 +111,7 @@ fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     annotations.insert(spec::CONFIG_SOURCE.into(), SOURCE.into());
     if let Some(pod_spec) = &mut pod.spec {
         pod_spec.node_name = Some(node_name.into());
-        // They must not be evicted for a taint.
+        // Static pods must not be evicted because of a taint.
         let tolerations = pod_spec.tolerations.get_or_insert_default();
         tolerations.push(api::core::v1::Toleration {
             operator: Some("Exists".into()),
@@ -144,7 +145,7 @@ mod tests {
         }
     }
 
-    /// The four that kubeadm writes have this form.
+    /// The four manifests that kubeadm writes have this form.
     #[test]
     fn kubeadms_manifest_is_taken() {
         let text = "\

@@ -1,4 +1,4 @@
-//! What the API sees of static pods.
+//! Maintains mirror pods, which represent static pods in the API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use crate::context::Context;
 use crate::pod::{spec, status};
 use crate::pods::Pods;
 
-/// Before a mirror that was refused is offered again.
+/// The retry delay after the API server rejected a mirror pod.
 const AFTER_REFUSAL: Duration = Duration::from_secs(10);
 
-/// When that was, by the pod's uid.
+/// The time of the last rejection, by pod UID.
 pub type Refused = Arc<Mutex<BTreeMap<String, Instant>>>;
 
-/// Brings the API's mirrors in line, with their statuses.
+/// Creates and deletes mirror pods to match the static pods, and updates their statuses.
 pub async fn sync(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc<Pod>>, refused: Refused) {
     let mut refused = refused.lock().await;
     refused.retain(|_, at| at.elapsed() < AFTER_REFUSAL);
     let client = &context.client;
     for mirror in pods.mirrors() {
         let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
-        // No worker ends a mirror that somebody has deleted with grace. It goes here, and is made anew.
+        // No worker finishes the graceful deletion of a mirror pod. It is deleted here, and then recreated.
         let waits = mirror.metadata.deletion_grace_period_seconds.is_some_and(|grace| grace > 0);
         if !waits && known.values().any(|p| spec::annotation(p, spec::CONFIG_HASH) == Some(hash)) {
             continue;
@@ -40,12 +40,12 @@ pub async fn sync(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc
     }
     for pod in known.values() {
         let Some(mirror) = pods.mirror(pod) else {
-            // A node that cannot register says so itself.
+            // A missing Node is not logged here, because registration logs its own errors.
             if !refused.contains_key(spec::uid(pod))
                 && let Ok(node) = client.get("", &context.config.node_name).await
                 && let Err(error) = create(&context, node, pod).await
             {
-                tracing::warn!(pod = spec::full(pod), "the API does not show this static pod: {error}");
+                tracing::warn!(pod = spec::full(pod), "creating the mirror pod: {error}");
                 refused.insert(spec::uid(pod).to_owned(), Instant::now());
             }
             continue;

@@ -1,4 +1,5 @@
-//! Pods from files on the node. They run without the API server, which sees them as mirror pods.
+//! Static pods, which are defined by files on the node. They run without the API server, which sees them as
+//! mirror pods.
 
 mod changes;
 mod manifests;
@@ -17,11 +18,12 @@ use crate::pods::Pods;
 use changes::{Changes, Due};
 use manifests::Manifests;
 
-/// How soon a mirror shows a change of its pod.
+/// The interval at which mirror pods are synced.
 const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Starts the directory's pods before it returns. The answer is cancelled when all of them are known, which is later only if
-/// the directory cannot be read: to housekeeping, what runs without a worker is left over.
+/// Starts the directory's pods before it returns. The returned token is cancelled once all static pods are
+/// known, which is delayed only if the directory is unreadable. Housekeeping waits for it, because it treats
+/// pods without a worker as orphans.
 pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) -> CancellationToken {
     let listed = CancellationToken::new();
     let Some(dir) = context.config.static_pod_path.clone() else {
@@ -37,7 +39,7 @@ pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) 
     listed
 }
 
-/// Reads the directory again and again, and keeps mirrors in the API.
+/// Keeps reading the directory, and maintains the mirror pods.
 async fn run(
     context: Arc<Context>,
     pods: Pods,
@@ -57,8 +59,8 @@ async fn run(
         let keep = async {
             while !(known.is_empty() && pods.mirrors().is_empty()) {
                 start(&pods, &known);
-                // No pod waits for it, since it may be the one that the API needs. Nor is it broken off: behind a slow
-                // webhook no mirror would ever be made.
+                // Pods do not wait for the mirror sync, because the API server may depend on one of them. The
+                // sync is not cancelled either: behind a slow webhook, no mirror pod would ever be created.
                 if mirroring.as_ref().is_none_or(|round| round.is_finished()) {
                     let round = mirrors::sync(context.clone(), pods.clone(), known.clone(), refused.clone());
                     mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
@@ -83,9 +85,9 @@ async fn run(
     }
 }
 
-/// Starts the pods that have no worker. One whose file has changed waits for the end of the former, which has its ports
-/// and its files. So does one whose file has come back: a worker never goes back.
-/// A file that names its uid stays one pod, as upstream has it, and its worker is told of the change.
+/// Starts the pods that have no worker. A pod whose file changed waits until its predecessor, which holds its
+/// ports and files, is gone. So does a pod whose file reappeared, because a terminating worker never resumes.
+/// A file that sets a UID stays the same pod, as upstream, and its worker receives the update.
 fn start(pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
     for (uid, pod) in known {
         if let Some(handle) = pods.get(uid) {

@@ -1,6 +1,6 @@
-//! Files that change all at once: they lie in a directory with the time in its name, `..data` is a symbolic link
-//! to that directory, and the visible names are links through `..data`. A new set of files is made beside the
-//! old one, and one rename makes it the current one. The layout is upstream's.
+//! Updates a volume's files atomically, like upstream's `AtomicWriter` and with its layout. The files are
+//! stored in a timestamped directory, `..data` is a symlink to that directory, and the visible names are
+//! symlinks through `..data`. A new set of files is written beside the old one, and one rename activates it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,8 +13,8 @@ use super::payload::Files;
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 
-/// Brings `dir` to hold `files`, and answers whether anything changed. `stamp` names the new directory; it must
-/// be new each time. With `group` everything belongs to that group and it may read.
+/// Updates `dir` to hold `files`, and returns whether anything changed. `stamp` names the new directory, and
+/// must be unique. With `group`, all files belong to that group and are readable by it.
 pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::Result<bool> {
     for path in files.keys() {
         check(path)?;
@@ -23,7 +23,7 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
     if let Some(current) = &current
         && same(&dir.join(current), files, group)
     {
-        // A kubelet may have been killed before it had made the links.
+        // A kubelet may have been killed before it created the symlinks.
         return show(dir, files).map(|_| false);
     }
     let fresh = PathBuf::from(format!("..{stamp}"));
@@ -34,7 +34,7 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
         .and_then(|()| symlink(&fresh, dir.join(DATA_NEW)))
         .and_then(|()| fs::rename(dir.join(DATA_NEW), dir.join(DATA)));
     if let Err(error) = made {
-        // It is tried again and again, and most volumes lie in memory.
+        // Clean up, because the write is retried and most volumes are stored in memory.
         let _ = super::remove::tree(&base);
         return Err(error);
     }
@@ -46,7 +46,7 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
         if name == DATA || Path::new(&name) == fresh || visible.contains(&name) {
             continue;
         }
-        // Former files, and former directories with a time. On other directories containers have mounts.
+        // Remove old files and old timestamped directories. Other directories are mount points of containers.
         if !entry.file_type()?.is_dir() {
             fs::remove_file(entry.path())?;
         } else if name.starts_with("..") {
@@ -56,7 +56,7 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
     Ok(true)
 }
 
-/// Whether `dir` has a whole set of files, however old.
+/// Whether `dir` has a complete set of files, even an outdated one.
 pub fn is_written(dir: &Path) -> bool {
     dir.join(DATA).exists()
 }
@@ -81,7 +81,7 @@ fn fill(base: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the links that are missing, and answers with all visible names.
+/// Creates the missing symlinks, and returns all visible names.
 fn show(dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
     let first = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
     let visible: BTreeSet<String> = files.keys().map(first).collect();
@@ -117,7 +117,7 @@ fn set(path: &Path, mode: u32, uid: Option<u32>, group: Option<u32>) -> io::Resu
     if uid.is_some() || group.is_some() {
         chown(path, uid, group)?;
     }
-    // Last, since a change of owner clears bits.
+    // The mode is set last, because `chown` clears the setuid and setgid bits.
     fs::set_permissions(path, fs::Permissions::from_mode(mode_for(mode, path.is_dir(), group)))
 }
 

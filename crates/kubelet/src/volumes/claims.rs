@@ -1,7 +1,7 @@
-//! Persistent volumes: what lies behind a pod's claims, and how its containers get it.
+//! Resolves a pod's PersistentVolumeClaims to PersistentVolumes, and prepares them for its containers.
 //!
-//! Directories of this node (`local`, `hostPath`) are mounted from where they are, so that nothing which is removed
-//! with the pod leads into them.
+//! Directories of this node (`local`, `hostPath`) are mounted directly from their location, so that removing
+//! the pod's directory can never reach into them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,13 +17,13 @@ use super::{pod_dir, setup};
 use crate::local_path;
 use crate::pod::spec;
 
-/// In a [`mark`]: the volume was a mount of its own when the pod got it.
+/// An entry in a [`mark`] directory: the volume was a mount point when the pod got it.
 const WAS_MOUNTED: &str = "was-mounted";
 
-/// Finds the volume behind a claim of a pod.
+/// Finds the PersistentVolume of a pod's claim.
 ///
 /// # Errors
-/// Upstream's text for the event: it is not bound yet, or not for this pod.
+/// Upstream's event message, if the claim is not bound yet or does not belong to this pod.
 pub async fn find(
     client: &Client,
     pod: &Pod,
@@ -50,7 +50,7 @@ pub async fn find(
     Ok(found)
 }
 
-/// The name of the volume that a claim has, if the claim may be used.
+/// The name of the claim's volume, if the claim is usable.
 fn bound(claim: &PersistentVolumeClaim) -> Result<&str, &'static str> {
     let meta = &claim.metadata;
     let held = meta.finalizers.iter().flatten().any(|name| name == CLAIM_FINALIZER);
@@ -64,7 +64,7 @@ fn bound(claim: &PersistentVolumeClaim) -> Result<&str, &'static str> {
     if name.is_empty() { Err("PVC has empty pvc.Spec.VolumeName") } else { Ok(name) }
 }
 
-/// The volume must say that it is the claim's.
+/// Checks that the volume's `claimRef` points back to the claim.
 fn returns(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let Some(of) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
@@ -83,7 +83,7 @@ fn returns(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(
     ))
 }
 
-/// A device is for `volumeDevices`, a file system for `volumeMounts`.
+/// Checks the volume mode: `Block` for `volumeDevices`, and `Filesystem` for `volumeMounts`.
 fn fits(volume: &PersistentVolume, name: &str, used: &Used) -> Result<(), String> {
     let mode = if is_device(volume) { "Block" } else { "Filesystem" };
     let wrong = |list: &str| Err(format!("volume {name} has volumeMode {mode}, but is specified in {list}"));
@@ -98,10 +98,10 @@ fn is_device(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
 }
 
-/// Whether a volume is within this node's reach.
+/// Checks that this node matches a volume's node affinity.
 ///
 /// # Errors
-/// Upstream's text for the event.
+/// Upstream's event message.
 pub async fn reach(client: &Client, node: &str, volume: &PersistentVolume, name: &str) -> Result<(), String> {
     if volume.spec.as_ref().is_none_or(|spec| spec.node_affinity.is_none()) {
         return Ok(());
@@ -116,7 +116,7 @@ pub async fn reach(client: &Client, node: &str, volume: &PersistentVolume, name:
     }
 }
 
-/// Makes a volume ready and answers where it lies. `read_only` leaves its owner alone.
+/// Prepares a volume and returns its path. With `read_only`, its ownership is not changed.
 pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool) -> Result<PathBuf, String> {
     let Some(spec) = &volume.spec else { return Err("the volume has no source".into()) };
     if let Some(source) = &spec.host_path {
@@ -133,20 +133,21 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
     }
     if !found.is_dir() {
         return Err(
-            "only directories are mounted, not devices: mount the device on the node and name that directory"
+            "a Filesystem volume must be a directory, not a device: mount the device on the node and \
+             use that directory"
                 .into(),
         );
     }
     let done = mark(&pod_dir(root, spec::uid(pod)), volume);
     let note = |word: &str| {
-        fs::create_dir_all(done.join(word)).map_err(|e| format!("making {}: {e}", done.display()))
+        fs::create_dir_all(done.join(word)).map_err(|e| format!("creating {}: {e}", done.display()))
     };
-    // Marks outlast a reboot, and pods may not.
+    // Marker directories survive a reboot, but their pods may not.
     let boot = linux::sysinfo::boot_id().unwrap_or_default();
     if done.is_dir() {
         return note(&boot).map(|()| path);
     }
-    // As upstream, nothing is changed under another pod.
+    // As upstream, ownership is not changed while another pod uses the volume.
     let is_in_use = || {
         let mut pods = fs::read_dir(pod_dir(root, "")).into_iter().flatten().flatten();
         pods.any(|other| mark(&other.path(), volume).join(&boot).is_dir())
@@ -157,7 +158,7 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
         let right = found.gid() == group && found.mode() & 0o2770 == 0o2770;
         if policy != Some("OnRootMismatch") || !right {
             setup::own(&path, group)
-                .map_err(|e| format!("giving {} to group {group}: {e}", path.display()))?;
+                .map_err(|e| format!("changing the group of {} to {group}: {e}", path.display()))?;
         }
     }
     if is_mounted(&path)? {
@@ -166,14 +167,16 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
     note(&boot).map(|()| path)
 }
 
-/// Where upstream mounts a local volume. Here it says that the pod has it, and that its content has been given to the pod's group.
+/// The marker directory, at the path where upstream mounts a local volume. It records that the pod uses the
+/// volume, and that `fsGroup` has been applied.
 fn mark(pod_dir: &Path, volume: &PersistentVolume) -> PathBuf {
     pod_dir
         .join("volumes/kubernetes.io~local-volume")
         .join(volume.metadata.name.as_deref().unwrap_or_default())
 }
 
-/// Before each start of a container: without its disk it would get an empty directory.
+/// Checks before each container start that the volume's disk is still there. Otherwise the container would
+/// get an empty directory.
 pub fn check_disk(pod_dir: &Path, volume: &PersistentVolume) -> Result<(), String> {
     let Some(source) = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()) else { return Ok(()) };
     let root = pod_dir.ancestors().nth(2).unwrap_or(pod_dir);
@@ -182,7 +185,7 @@ pub fn check_disk(pod_dir: &Path, volume: &PersistentVolume) -> Result<(), Strin
         return Err(format!("path {path:?} does not exist"));
     }
     if mark(pod_dir, volume).join(WAS_MOUNTED).exists() && !is_mounted(path)? {
-        return Err(format!("the disk that this pod had at {} is mounted no more", path.display()));
+        return Err(format!("the disk that this pod used at {} is no longer mounted", path.display()));
     }
     Ok(())
 }
@@ -191,7 +194,7 @@ fn is_mounted(path: &Path) -> Result<bool, String> {
     linux::mount::is_mount_point(path).map_err(|e| e.chain())
 }
 
-/// A container's devices. `paths` says where the pod's volumes lie.
+/// A container's block devices. `paths` has the host paths of the pod's volumes.
 pub fn devices(
     pod: &Pod,
     container: &Container,
@@ -215,7 +218,7 @@ pub fn devices(
     container.volume_devices.iter().flatten().map(device).collect()
 }
 
-/// Whether a pod wants a claim for reading only.
+/// Whether a pod uses a claim read-only.
 pub fn is_read_only(volume: &Volume) -> bool {
     volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true))
 }

@@ -1,4 +1,4 @@
-//! Reads the files that a container's variables name, as they are when it starts.
+//! Reads the env files that a container refers to (`fileKeyRef`), when the container starts.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,14 +12,15 @@ use super::subpath;
 use crate::pod::budget::{Budget, OF_CONTAINER};
 use crate::pod::env_file::{EnvFile, EnvFiles};
 
-/// `volumes` are the pod's, by name. Errors do not tell what the node's file system looks like.
+/// Reads the files. `volumes` has the pod's volume paths by name. Errors reveal nothing about the node's file
+/// system.
 pub fn read(container: &Container, volumes: &BTreeMap<String, PathBuf>) -> Result<EnvFiles, String> {
-    let (mut files, budget) = (EnvFiles::new(), Budget::of_container("the files of the environment"));
+    let (mut files, budget) = (EnvFiles::new(), Budget::of_container("the env files"));
     for named in container.env.iter().flatten().filter_map(|e| e.value_from.as_ref()?.file_key_ref.as_ref()) {
         let (volume, path) = (&named.volume_name, &named.path);
         let Entry::Vacant(place) = files.entry((volume.clone(), path.clone())) else { continue };
         let bytes = volumes.get(volume).and_then(|root| content(root, path).ok()).ok_or_else(|| {
-            format!("couldn't parse env file: there is no plain file {path:?} within volume {volume:?}")
+            format!("couldn't parse env file: there is no regular file {path:?} within volume {volume:?}")
         })?;
         budget.spend(bytes.len())?;
         place.insert(EnvFile::parse(&String::from_utf8_lossy(&bytes)));
@@ -27,7 +28,7 @@ pub fn read(container: &Container, volumes: &BTreeMap<String, PathBuf>) -> Resul
     Ok(files)
 }
 
-/// A container has made it, so it may be a link to the node's files, a pipe, or without end.
+/// A container wrote the file, so it may be a symlink to the node's files, a pipe, or huge.
 fn content(volume: &Path, path: &str) -> io::Result<Vec<u8>> {
     let root = fs::canonicalize(volume)?;
     let held = subpath::resolve(&root, &root.join(path))?;

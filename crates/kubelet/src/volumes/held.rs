@@ -1,5 +1,6 @@
-//! Something in a volume, held on to. A container can put a link in its place between any two calls, so the kubelet
-//! changes and mounts what it holds, never what a name leads to.
+//! Pins a file or directory in a volume with an `O_PATH` descriptor. A container can replace anything in a
+//! volume with a symlink between any two calls. So the kubelet changes, reads and mounts only files that it
+//! holds open, never paths.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -11,19 +12,21 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
 pub struct Held {
-    /// Leads to it whatever becomes of its name.
+    /// A `/proc/self/fd` path, which refers to the same file even if its name is replaced.
     pub path: PathBuf,
     pub meta: Metadata,
     _file: File,
 }
 
 impl Held {
-    /// `ELOOP` for a link. Only the last part of `path` may be a container's to change. Pipes and devices are not opened.
+    /// Pins `path`, or fails with `ELOOP` if it is a symlink. Only the last component of `path` may be under
+    /// a container's control. Pipes and devices are not opened.
     pub fn new(path: &Path) -> io::Result<Held> {
         let file =
             File::from(open(path, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?);
         let meta = file.metadata()?;
-        // With these flags a link itself is opened, and the kernel would even mount it, for the runtime to follow.
+        // These flags open a symlink itself. The kernel would even mount it, and the runtime would then
+        // follow it.
         if meta.is_symlink() {
             return Err(Errno::ELOOP.into());
         }
@@ -31,7 +34,7 @@ impl Held {
     }
 }
 
-/// Does `work` again and again while another thread does `meddle`.
+/// Runs `work` repeatedly while another thread runs `meddle`.
 #[cfg(test)]
 pub fn race(meddle: impl Fn() + Send, work: impl Fn()) {
     std::thread::scope(|scope| {

@@ -1,8 +1,9 @@
-//! Volumes of pods: where they lie, what is in them, and how containers see them.
+//! Pod volumes: their paths, their content, and their mounts in containers.
 //!
-//! [`payload`] says what files a volume has (pure), [`atomic`] puts them in place so that a reader sees either
-//! the old or the new ones, [`setup`] makes the directories and mounts, [`claims`] finds persistent volumes, [`mounts`] is a container's view.
-//! The layout is upstream's: `<root>/pods/<uid>/volumes/kubernetes.io~<sort>/<name>`.
+//! [`payload`] computes a volume's files (pure), and [`atomic`] writes them so that a reader sees either the
+//! old or the new ones. [`setup`] creates the directories and mounts, [`claims`] resolves PersistentVolumes,
+//! and [`mounts`] builds a container's mounts. The layout is upstream's:
+//! `<root>/pods/<uid>/volumes/kubernetes.io~<plugin>/<name>`.
 
 pub mod atomic;
 pub mod claims;
@@ -28,7 +29,7 @@ pub fn pod_dir(root: &Path, uid: &str) -> PathBuf {
     root.join("pods").join(uid)
 }
 
-/// The sorts of volumes that this node makes itself.
+/// The volume types that the kubelet sets up itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sort {
     EmptyDir,
@@ -40,13 +41,13 @@ pub enum Sort {
 }
 
 impl Sort {
-    /// The kubelet writes its files, and keeps them up to date.
+    /// Whether the kubelet writes the volume's files and keeps them up to date.
     pub fn is_files(self) -> bool {
         !matches!(self, Sort::EmptyDir | Sort::HostPath)
     }
 }
 
-/// The sort of a volume; `None` for what this kubelet cannot mount.
+/// The type of a volume; `None` if the kubelet does not set it up itself.
 pub fn sort(volume: &Volume) -> Option<Sort> {
     if volume.empty_dir.is_some() {
         Some(Sort::EmptyDir)
@@ -65,7 +66,7 @@ pub fn sort(volume: &Volume) -> Option<Sort> {
     }
 }
 
-/// Where a volume lies on the node.
+/// A volume's path on the node.
 pub fn path(root: &Path, pod: &Pod, volume: &Volume) -> Option<PathBuf> {
     let plugin = match sort(volume)? {
         Sort::HostPath => return volume.host_path.as_ref().map(|h| PathBuf::from(&h.path)),

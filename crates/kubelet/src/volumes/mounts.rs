@@ -1,4 +1,4 @@
-//! A container's mounts.
+//! Builds a container's CRI mounts.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,9 @@ use super::{claims, subpath};
 use crate::pod::budget::Budget;
 use crate::pod::{env, spec};
 
-/// The mounts of a container's volumes, in their order. `paths` says where the pod's volumes lie, `images` which of them
-/// are images: those the runtime mounts by itself. `can_recurse` says whether it can make submounts read-only.
+/// The mounts for a container's `volumeMounts`, in order. `paths` has the host paths of the pod's volumes,
+/// and `images` the image volumes, which the runtime mounts itself. `can_recurse` says whether the runtime
+/// supports recursive read-only mounts.
 pub fn volume_mounts(
     pod: &Pod,
     container: &Container,
@@ -30,7 +31,7 @@ pub fn volume_mounts(
             part = expand(expression, variables)?;
         }
         if let Some(image) = images.get(name) {
-            // Validation has not seen what the variables bring.
+            // API validation has not seen the expanded value.
             subpath::check(&part)?;
             out.push(v1::Mount {
                 container_path: absolute(&mount.mount_path),
@@ -59,7 +60,8 @@ pub fn volume_mounts(
                 .map_err(|e| format!("{e} for volumeMount {name:?} of container {:?}", container.name))?
         };
         let source = spec::spec(pod).volumes.iter().flatten().find(|v| &v.name == name);
-        // What the kubelet writes is read-only for containers, as upstream has it; so is what the pod only reads.
+        // As upstream, volumes that the kubelet writes are read-only in containers, and so are read-only
+        // claims.
         let read_only = source.is_some_and(|v| {
             v.config_map.is_some()
                 || v.secret.is_some()
@@ -79,23 +81,24 @@ pub fn volume_mounts(
     Ok(out)
 }
 
-/// Whether a mount asks that what is mounted below it be read-only too.
+/// Whether a mount requests `recursiveReadOnly`.
 pub fn wants_recursive(mount: &VolumeMount) -> bool {
     matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
 }
 
-/// Whether it gets that. One that insists is refused rather than left writable.
+/// Whether the mount becomes recursively read-only. If `Enabled` is unsupported, this fails rather than
+/// leaving submounts writable.
 fn is_recursive(mount: &VolumeMount, possible: bool) -> Result<bool, String> {
     if !possible && mount.recursive_read_only.as_deref() == Some("Enabled") {
         let name = &mount.name;
         return Err(format!(
-            "volume {name:?} is to be recursively read-only, which is not supported by the runtime"
+            "volume {name:?} requests a recursive read-only mount, which is not supported by the runtime"
         ));
     }
     Ok(possible && wants_recursive(mount))
 }
 
-/// A file of the kubelet in a container.
+/// The mount for a file that the kubelet manages, such as `/etc/hosts`.
 pub fn file(host_path: &Path, container_path: &str) -> v1::Mount {
     v1::Mount {
         host_path: host_path.to_string_lossy().into_owned(),

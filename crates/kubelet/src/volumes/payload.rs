@@ -1,4 +1,5 @@
-//! The files of a volume: a pure function of the volume's sources.
+//! Computes the files of a ConfigMap, Secret, downward API or projected volume, as a pure function of its
+//! sources.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +19,19 @@ pub type Files = BTreeMap<String, File>;
 pub struct File {
     pub data: Vec<u8>,
     pub mode: u32,
-    /// Whose it is, when it is not root's.
+    /// The file's owner, if it is not root.
     pub uid: Option<u32>,
 }
 
-/// A service account token that a volume wants.
+/// The parameters of a projected service account token.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenKey {
-    /// Empty for the API server's own.
+    /// Empty for the API server's default audience.
     pub audience: String,
     pub seconds: i64,
 }
 
-/// The tokens that a volume wants.
+/// The tokens that a volume projects.
 pub fn token_keys(volume: &Volume) -> Vec<TokenKey> {
     let sources = volume.projected.iter().flat_map(|p| p.sources.iter().flatten());
     let key = |t: &api::core::v1::ServiceAccountTokenProjection| TokenKey {
@@ -40,31 +41,31 @@ pub fn token_keys(volume: &Volume) -> Vec<TokenKey> {
     sources.filter_map(|s| s.service_account_token.as_ref().map(key)).collect()
 }
 
-/// What the sources were resolved to.
+/// The resolved sources of a volume.
 pub struct Resolved<'a> {
     pub sources: &'a Sources,
     pub facts: &'a Facts,
     pub tokens: &'a BTreeMap<TokenKey, String>,
-    /// One for all volumes of the pod: see [`budget`].
+    /// Shared by all volumes of the pod: see [`budget`].
     pub budget: &'a Budget,
 }
 
-/// What the files of a pod's volumes may take. Most of them lie in memory.
+/// The total size limit for the files of a pod's volumes. Most of them are stored in memory.
 pub fn budget() -> Budget {
     Budget::new("the files of the pod's volumes", 256 << 20)
 }
 
-/// Validation lets `./a` and `a//b` pass.
+/// Normalizes a path, because validation accepts `./a` and `a//b`.
 fn plain(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
 }
 
-/// A file takes a page more than its data at most.
+/// A file uses at most one page more than its data.
 fn file(data: &[u8], mode: u32, budget: &Budget) -> Result<File, String> {
     budget.spend(data.len() + 4096).map(|()| File { data: data.to_vec(), mode, uid: None })
 }
 
-/// The files of a volume; `None` for a volume that is no such collection. Errors are for events.
+/// The files of a volume; `None` for volume types without generated files. Errors are event messages.
 pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option<Files>, String> {
     let namespace = spec::namespace(pod);
     let mode = |mode: Option<i32>| mode.unwrap_or(DEFAULT_MODE) as u32;
@@ -103,7 +104,10 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option
                 let mode = if uid.is_some() || fs_group.is_some() { 0o600 } else { default };
                 files.insert(plain(&s.path), File { uid, ..file(token.as_bytes(), mode, resolved.budget)? });
             } else {
-                return Err(format!("volume {:?} has a source that this kubelet does not know", volume.name));
+                return Err(format!(
+                    "volume {:?} has a source that this kubelet does not support",
+                    volume.name
+                ));
             }
         }
     } else {
@@ -112,7 +116,7 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option
     Ok(Some(files))
 }
 
-/// The user of all containers, if it is one and the same.
+/// The `runAsUser` of the containers, if all have the same one.
 fn common_user(pod: &Pod) -> Option<u32> {
     let pod_spec = spec::spec(pod);
     let of_pod = pod_spec.security_context.as_ref().and_then(|c| c.run_as_user);
@@ -122,7 +126,7 @@ fn common_user(pod: &Pod) -> Option<u32> {
     users.all(|u| u == Some(first)).then(|| u32::try_from(first).ok()).flatten()
 }
 
-/// What a volume wants of one config map or secret.
+/// The keys that a volume selects from one ConfigMap or Secret.
 struct Ask<'a> {
     name: &'a str,
     items: Option<&'a [KeyToPath]>,
@@ -131,8 +135,8 @@ struct Ask<'a> {
 }
 
 impl Ask<'_> {
-    /// The object; `None` when it is not there and need not be. `what` is how messages call it, first among
-    /// others.
+    /// Looks up the object. Returns `None` if it is missing and optional. `what` has the kind's spelling in
+    /// the "couldn't get" and the "not found" message.
     fn find<'a, T>(
         &self,
         found: &'a BTreeMap<String, Found<T>>,
@@ -148,7 +152,7 @@ impl Ask<'_> {
         }
     }
 
-    /// Takes the keys that are wanted.
+    /// Adds the selected keys to `files`.
     fn select(
         &self,
         files: &mut Files,

@@ -1,5 +1,5 @@
-//! Removing what a container has written. `std::fs::remove_dir_all` takes stack and a descriptor for each level, of which a
-//! container can make any number.
+//! Removes directory trees that a container wrote. `std::fs::remove_dir_all` uses stack space and a file
+//! descriptor per level, and a container can create any number of levels.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
-/// Directories below so many levels are moved to the top, and removed from there.
+/// Directories below this depth are moved to the top, and removed from there.
 const DEEPEST: usize = 32;
 
-/// Removes a directory with all that is in it. No link is followed.
+/// Removes a directory recursively, without following symlinks.
 pub fn tree(path: &Path) -> io::Result<()> {
     let top = Open::new(path)?;
     let mut removal = Removal { top: &top.path, moved: 0 };
@@ -25,7 +25,7 @@ pub fn tree(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A directory, and a short path that leads to it whatever becomes of its name.
+/// An open directory, with a short `/proc/self/fd` path that stays valid if its name is replaced.
 struct Open {
     path: PathBuf,
     _held: File,
@@ -48,7 +48,7 @@ impl Removal<'_> {
     fn empty(&mut self, directory: &Path, depth: usize) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             match self.remove(&entry?, depth) {
-                // A container that has not ended yet was quicker.
+                // A container that is still running removed the entry first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed?,
             }

@@ -1,4 +1,4 @@
-//! Making and removing volumes.
+//! Sets up and tears down volume directories and their mounts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,20 +19,21 @@ fn io(doing: &str, path: &Path) -> impl Fn(io::Error) -> String {
     move |e| format!("{text}: {e}")
 }
 
-/// The group that a pod's volumes belong to.
+/// The pod's `fsGroup`.
 pub fn fs_group(pod: &Pod) -> Option<u32> {
     let group = spec::spec(pod).security_context.as_ref().and_then(|c| c.fs_group)?;
     u32::try_from(group).ok()
 }
 
-/// Makes the directory of a volume that lives and ends with its pod. `memory` is what all pods may have, in bytes.
+/// Creates the directory of a volume that has the same lifetime as its pod. `memory` is the node's
+/// allocatable memory in bytes.
 pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i64) -> Result<(), String> {
     let group = fs_group(pod);
     let mut is_new = !path.is_dir();
-    fs::create_dir_all(path).map_err(io("making", path))?;
+    fs::create_dir_all(path).map_err(io("creating", path))?;
     let empty = volume.empty_dir.clone().unwrap_or_default();
     let in_memory = match empty.medium.as_deref().unwrap_or_default() {
-        // Secrets and tokens never reach a disk.
+        // Secrets and tokens are never written to disk.
         "" => matches!(sort, Sort::Secret | Sort::Projected | Sort::DownwardApi),
         "Memory" => true,
         other => return Err(format!("unknown storage medium {other:?}")),
@@ -41,10 +42,10 @@ pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i6
         let limit = empty.size_limit.as_ref().and_then(|q| Quantity::parse(&q.0).ok());
         let limits = [limit.map(|q| q.value()), resources::total(pod).memory_limit, Some(memory)];
         let size = limits.into_iter().flatten().filter(|bytes| *bytes > 0).min().map(i64::cast_unsigned);
-        // After a reboot the directory is there, and what was mounted on it is not.
+        // After a reboot the directory still exists, but its tmpfs does not.
         is_new |= mount_tmpfs(path, size).map_err(|e| e.chain())?;
     }
-    // The mode of an emptyDir is its containers' to change.
+    // Containers may change the mode of an emptyDir, so it is set only once.
     if is_new || (group.is_some() && sort != Sort::EmptyDir) {
         // As upstream, a tmpfs keeps its sticky bit: programs that want a /tmp look for it.
         let mode = 0o777 | if in_memory { 0o1000 } else { 0 } | if group.is_some() { 0o2000 } else { 0 };
@@ -55,25 +56,26 @@ pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i6
     Ok(())
 }
 
-/// Makes places in a volume of files for the mounts within it. Before the files: one that lay among them would go with their
-/// next change. Names that begin with two dots are [`super::atomic`]'s.
+/// Creates the mount points for mounts nested in a volume with generated files. This must precede writing the
+/// files, because a mount point among them would be removed at their next update. Names that begin with two
+/// dots are reserved for [`super::atomic`].
 pub fn mount_points(path: &Path, nested: &BTreeSet<PathBuf>) -> Result<(), String> {
     for within in nested.iter().filter(|within| !within.to_string_lossy().starts_with("..")) {
         let mut at = path.to_owned();
         for name in within {
             at.push(name);
             if !at.exists() {
-                // Whatever the umask is.
+                // Set the mode regardless of the umask.
                 let made = fs::create_dir(&at)
                     .and_then(|()| fs::set_permissions(&at, fs::Permissions::from_mode(0o755)));
-                made.map_err(io("making", &at))?;
+                made.map_err(io("creating", &at))?;
             }
         }
     }
     Ok(())
 }
 
-/// Answers whether it was not mounted before.
+/// Mounts a tmpfs, and returns false if `path` already was a mount point.
 fn mount_tmpfs(path: &Path, size: Option<u64>) -> linux::Result<bool> {
     if linux::mount::is_mount_point(path)? {
         return Ok(false);
@@ -81,7 +83,7 @@ fn mount_tmpfs(path: &Path, size: Option<u64>) -> linux::Result<bool> {
     linux::mount::tmpfs_noswap(path, size, 0o1777).map(|()| true)
 }
 
-/// Checks what a hostPath volume says it is, and makes it where it says so.
+/// Checks a hostPath volume's type, and creates the path for `DirectoryOrCreate` and `FileOrCreate`.
 pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
     let path = Path::new(&source.path);
     let shown = path.display();
@@ -89,13 +91,16 @@ pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
     let found = fs::metadata(path).ok().map(|m| m.file_type());
     let fail = |what: &str| Err(format!("hostPath type check failed: {shown} is not {what}"));
     match kind {
-        "DirectoryOrCreate" if found.is_none() => fs::create_dir_all(path).map_err(io("making", path)),
+        "DirectoryOrCreate" if found.is_none() => fs::create_dir_all(path).map_err(io("creating", path)),
         "DirectoryOrCreate" | "Directory" => {
             found.filter(|f| f.is_dir()).map_or_else(|| fail("a directory"), |_| Ok(()))
         }
-        "FileOrCreate" if found.is_none() => {
-            fs::OpenOptions::new().create(true).append(true).open(path).map(drop).map_err(io("making", path))
-        }
+        "FileOrCreate" if found.is_none() => fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map(drop)
+            .map_err(io("creating", path)),
         "FileOrCreate" | "File" => found.filter(|f| f.is_file()).map_or_else(|| fail("a file"), |_| Ok(())),
         "Socket" => found.filter(|f| f.is_socket()).map_or_else(|| fail("a socket file"), |_| Ok(())),
         "CharDevice" => {
@@ -108,12 +113,13 @@ pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
     }
 }
 
-/// Gives a volume's content to its pod's group again, recursively; for content that others have written.
+/// Applies `fsGroup` recursively to a volume's existing content.
 pub fn own(path: &Path, group: u32) -> io::Result<()> {
     unless_fixed(own_levels(path, group, 256))
 }
 
-/// What nobody can change keeps no pod from its volume: snapshots, immutable files, a server that does not trust root.
+/// Ignores errors for files that cannot be changed, so that they do not block the pod: snapshots, immutable
+/// files, or a server that squashes root.
 fn unless_fixed(owned: io::Result<()>) -> io::Result<()> {
     match owned {
         Err(e) if matches!(e.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied) => {
@@ -123,7 +129,8 @@ fn unless_fixed(owned: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Another pod may be writing there. Each level takes stack and descriptors, so there is an end to them.
+/// Another pod may be writing to the volume. Each level uses stack space and descriptors, so the depth is
+/// limited.
 fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
     let held = match Held::new(path) {
         Err(e) if e.raw_os_error() == Some(Errno::ELOOP as i32) => return lchown(path, None, Some(group)),
@@ -139,13 +146,15 @@ fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
             }
         }
     }
-    // Last: to `OnRootMismatch`, a root that is right says that all below it is.
+    // The directory itself comes last, because `OnRootMismatch` assumes that a correct root means a correct
+    // tree.
     chown(&held.path, None, Some(group))?;
     let more = if held.meta.is_dir() { 0o2770 } else { 0o660 };
     fs::set_permissions(&held.path, fs::Permissions::from_mode(held.meta.mode() & 0o7777 | more))
 }
 
-/// Unmounts what a pod has mounted and removes its directory. Refuses to delete through a mount that will not go.
+/// Unmounts a pod's mounts and removes its directory. It fails rather than deleting through a mount that
+/// remains.
 pub fn teardown(pod_dir: &Path) -> Result<(), String> {
     if !pod_dir.exists() {
         return Ok(());

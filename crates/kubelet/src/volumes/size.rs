@@ -1,4 +1,4 @@
-//! Measuring what a container has written, while it goes on writing.
+//! Measures the disk usage of a directory tree while a container may still be writing to it.
 
 use std::fs::{self, Metadata, ReadDir};
 use std::os::unix::fs::MetadataExt as _;
@@ -9,21 +9,22 @@ use tokio::time::Instant;
 
 use super::held::Held;
 
-/// Each level takes two descriptors.
+/// The depth limit. Each level uses two file descriptors.
 pub const DEEPEST: usize = 128;
-/// Other tasks get their turn after so long.
+/// How long the walk runs before it yields to other tasks.
 const TURN: Duration = Duration::from_millis(1);
 
-/// What something takes of its file system.
+/// Disk usage in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
     pub bytes: u64,
-    /// A file with several names counts several times.
+    /// A file with several hard links counts several times.
     pub inodes: u64,
 }
 
 impl Size {
-    /// Of a tree that is too deep to be measured: else anything could be hidden down there.
+    /// The size of a tree that is too deep to measure. Otherwise any amount could be hidden below the depth
+    /// limit.
     pub const ENDLESS: Size = Size { bytes: u64::MAX, inodes: u64::MAX };
 
     pub fn plus(self, other: Size) -> Size {
@@ -33,15 +34,16 @@ impl Size {
         }
     }
 
-    /// Each name of a file bears its part, so that no names need be remembered. A container cannot link across mounts.
+    /// Each hard link counts for its share of the file, so that no inodes need to be remembered. A container
+    /// cannot link across mounts.
     fn of_entry(meta: &Metadata) -> Size {
         let names = if meta.is_dir() { 1 } else { meta.nlink().max(1) };
         Size { bytes: meta.blocks().saturating_mul(512).div_ceil(names), inodes: 1 }
     }
 }
 
-/// A file, or a directory with all that is in it: what has been found by `until`. No link is followed, no other file
-/// system is entered, and what cannot be read counts for nothing.
+/// Measures a file or a directory tree, and returns what was counted by the deadline `until`. Symlinks are
+/// not followed, other file systems are not entered, and unreadable entries count as zero.
 pub async fn of(path: &Path, until: Instant) -> Size {
     let Ok(top) = Held::new(path) else { return Size::default() };
     let device = top.meta.dev();
@@ -75,7 +77,7 @@ pub async fn of(path: &Path, until: Instant) -> Size {
     size
 }
 
-/// The paths of the entries lead through what is held.
+/// The entries' paths go through the pinned descriptor, so it must be kept open.
 fn enter(held: Held, device: u64) -> Option<(Held, ReadDir)> {
     if !held.meta.is_dir() || held.meta.dev() != device {
         return None;

@@ -1,7 +1,8 @@
-//! Part of a volume as a mount of its own. The volume's content is its users': a link in it must not lead out.
+//! Mounts a `subPath` of a volume. Containers control the volume's content, so a symlink in it must not
+//! escape the volume.
 //!
-//! The part is opened step by step without following links, and what was opened is bound to a place that only
-//! the kubelet writes to, so that nothing changes between the check and the use.
+//! The path is opened component by component without following symlinks, and the open file is bind-mounted to
+//! a location that only the kubelet can write. So nothing can change between the check and the use.
 
 use std::fs;
 use std::io;
@@ -12,9 +13,9 @@ use linux::mount::{self, Bind, Propagation};
 
 use super::held::Held;
 
-/// Makes `part` of `volume` available at `target` and answers with `target`. A missing part becomes a directory
-/// with the volume's own mode. Errors do not tell what the node's file system looks like. Unless it `propagates`,
-/// nothing that is mounted or unmounted at `target` reaches the volume.
+/// Bind-mounts `part` of `volume` at `target`, and returns `target`. A missing `part` is created as a
+/// directory with the volume's mode. Errors reveal nothing about the node's file system. Unless `propagates`
+/// is set, mounts and unmounts at `target` do not propagate to the volume.
 pub fn prepare(volume: &Path, part: &str, target: &Path, propagates: bool) -> Result<PathBuf, String> {
     check(part)?;
     let hidden = |_: io::Error| "failed to prepare subPath".to_owned();
@@ -29,7 +30,8 @@ pub fn prepare(volume: &Path, part: &str, target: &Path, propagates: bool) -> Re
     Ok(target.to_owned())
 }
 
-/// What was bound for a former container may have been replaced since, as a config map's files are by each change.
+/// The source of an earlier container's bind mount may have been replaced, as a ConfigMap's files are at each
+/// update.
 fn bind(held: &Held, target: &Path, how: Bind) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(there) if (there.dev(), there.ino()) == (held.meta.dev(), held.meta.ino()) => return Ok(()),
@@ -49,7 +51,7 @@ fn bind(held: &Held, target: &Path, how: Bind) -> io::Result<()> {
     mount::bind(&held.path, target, how).map_err(io::Error::other)
 }
 
-/// Refuses a part that leads out by its very words.
+/// Rejects a subPath that is absolute or contains `..`.
 pub fn check(part: &str) -> Result<(), String> {
     if Path::new(part).is_absolute() {
         return Err(format!("error SubPath `{part}` must not be an absolute path"));
@@ -60,18 +62,18 @@ pub fn check(part: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// What `path` leads to, if that is within `root`.
+/// Resolves and pins `path`, if it stays within `root`.
 pub(super) fn resolve(root: &Path, path: &Path) -> io::Result<Held> {
     let real = fs::canonicalize(path)?;
     open_within(root, real.strip_prefix(root).map_err(io::Error::other)?)
 }
 
-/// `within` had no links a moment ago: one that is there now is refused.
+/// Opens `within`, which was just resolved. A symlink that has appeared since is an error.
 fn open_within(root: &Path, within: &Path) -> io::Result<Held> {
     within.components().try_fold(Held::new(root)?, |above, name| Held::new(&above.path.join(name)))
 }
 
-/// Makes the missing directories, each in a parent that is held.
+/// Creates the missing directories, each in a pinned parent.
 fn make(root: &Path, part: &str) -> io::Result<()> {
     let mode = fs::metadata(root)?.permissions().mode() & 0o7777;
     let mut at = root.to_owned();
@@ -80,7 +82,7 @@ fn make(root: &Path, part: &str) -> io::Result<()> {
             let parent = resolve(root, &at)?;
             let new = parent.path.join(name);
             match fs::create_dir(&new) {
-                // Another pod on this volume was quicker.
+                // Another pod on this volume created it first.
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
                 made => made?,
             }
@@ -122,7 +124,7 @@ mod tests {
         for within in ["out", "out/passwd"] {
             assert!(open_within(&root, Path::new(within)).is_err(), "{within}");
         }
-        // One that stays inside is as good as what it leads to.
+        // A symlink that stays inside the volume is followed.
         make(&root, "./in/a/b").expect("made");
         assert!(resolve(&root, &root.join("in/a/b")).expect("found").meta.is_dir());
         assert!(root.join("real/a/b").is_dir());

@@ -1,4 +1,4 @@
-//! Service account tokens for projected volumes.
+//! Requests and caches service account tokens for projected volumes, like upstream's token manager.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,27 +17,27 @@ use tokio_util::task::AbortOnDropHandle;
 use super::payload::TokenKey;
 use crate::pod::spec;
 
-/// A token is asked for anew after this time, however long it lasts.
+/// The age at which a token is refreshed, regardless of its lifetime.
 const OLDEST: SignedDuration = SignedDuration::from_hours(24);
 
-/// How long a pod's worker waits for a first token, and for a new one. The request goes on, while the worker looks after
-/// containers.
+/// How long a pod worker waits for a first token. The next constant is the wait for a renewal. The request
+/// continues in the background while the worker handles containers.
 const FIRST: Duration = Duration::from_secs(10);
 const RENEWAL: Duration = Duration::from_secs(1);
-/// When it looks for the answer, or asks again.
+/// The delay before the worker checks for the response again, or retries.
 const AGAIN: SignedDuration = SignedDuration::from_secs(10);
 
 type Cache = BTreeMap<(String, TokenKey), Held>;
 type Answer = Shared<BoxFuture<'static, Result<Token, String>>>;
 
-/// Each with when it was asked for.
+/// The current token and the pending request, each with the time at which it was requested.
 #[derive(Default)]
 struct Held {
     token: Option<(Token, Instant)>,
     next: Option<(Answer, Instant)>,
 }
 
-/// Tokens that were asked for, by pod.
+/// The token cache, by pod.
 pub struct Tokens {
     client: Client,
     clock: Arc<dyn Clock>,
@@ -52,17 +52,18 @@ struct Token {
 }
 
 impl Token {
-    /// `issued` is when it was asked for. Its end is by this node's clock too, which may be far from the server's.
+    /// `issued` is the time of the request. The expiry is also computed from this node's clock, which may
+    /// differ from the server's.
     fn of(answer: TokenRequest, issued: Timestamp) -> Result<Token, String> {
-        let status = answer.status.ok_or("failed to fetch token: the answer has no status")?;
-        let told = status.expiration_timestamp.ok_or("failed to fetch token: the answer has no expiry")?;
-        let text = status.token.ok_or("failed to fetch token: the answer has no token")?;
+        let status = answer.status.ok_or("failed to fetch token: the response has no status")?;
+        let told = status.expiration_timestamp.ok_or("failed to fetch token: the response has no expiry")?;
+        let text = status.token.ok_or("failed to fetch token: the response has no token")?;
         let life = answer.spec.and_then(|spec| spec.expiration_seconds).map(SignedDuration::from_secs);
         let expires = life.and_then(|life| issued.checked_add(life).ok()).unwrap_or(told.0);
         Ok(Token { text, issued, expires })
     }
 
-    /// From when on a new one is wanted: 80 % of its life, or a day.
+    /// When to refresh the token: after 80 % of its lifetime, or after a day.
     fn refresh_at(&self) -> Timestamp {
         let life = self.expires.duration_since(self.issued);
         let early = self.issued.checked_add(life * 4 / 5).unwrap_or(self.expires);
@@ -70,8 +71,8 @@ impl Token {
         early.min(day)
     }
 
-    /// By both clocks: that of the wall may be set back, and the `age` stands still while a machine sleeps. If the
-    /// server has the same clock, it refuses what was issued later than now.
+    /// Checks both clocks: the wall clock may be set back, and the monotonic `age` stops while the machine is
+    /// suspended. If the server shares the clock, it rejects a token that was issued in the future.
     fn is_fresh(&self, now: Timestamp, age: Duration) -> bool {
         let due = self.refresh_at();
         (self.issued..due).contains(&now) && age < due.duration_since(self.issued).unsigned_abs()
@@ -83,7 +84,8 @@ impl Tokens {
         Tokens { client, clock, cache: Mutex::default() }
     }
 
-    /// A valid token for a pod's service account, bound to the pod, and when to come again.
+    /// Returns a valid token for a pod's service account, bound to the pod, and the time at which to call
+    /// again.
     pub async fn get(&self, pod: &Pod, key: &TokenKey) -> Result<(String, Timestamp), String> {
         let id = (spec::uid(pod).to_owned(), key.clone());
         let now = self.clock.now();
@@ -103,7 +105,7 @@ impl Tokens {
             let new = answer.clone().ok().map(|token| (token, asked));
             *held = Held { token: new.or(held.token.take()), next: None };
         }
-        match (answer.unwrap_or_else(|_| Err("failed to fetch token: no answer yet".into())), old) {
+        match (answer.unwrap_or_else(|_| Err("failed to fetch token: no response yet".into())), old) {
             (Ok(token), _) => Ok((token.text.clone(), token.refresh_at())),
             (Err(error), Some(old)) => {
                 tracing::warn!(pod = spec::full(pod), "a token could not be renewed: {error}");
@@ -113,7 +115,7 @@ impl Tokens {
         }
     }
 
-    /// Goes on by itself for as long as its answer is kept.
+    /// Starts a TokenRequest, which runs in the background for as long as the returned future is kept.
     fn request(&self, pod: &Pod, key: &TokenKey) -> Answer {
         let account = spec::spec(pod).service_account_name.clone().filter(|n| !n.is_empty());
         let account = account.unwrap_or_else(|| "default".into());
@@ -187,7 +189,7 @@ mod tests {
         let answer = tree::json!({"metadata": {}, "spec": {"expirationSeconds": 3600},
             "status": {"token": "t", "expirationTimestamp": "1970-01-02T01:00:00Z"}});
         for now in [0, 86_400, 2 * 86_400] {
-            let token = Token::of(tree::from_value(&answer).expect("an answer"), at(now));
+            let token = Token::of(tree::from_value(&answer).expect("a response"), at(now));
             assert_eq!(token.expect("a token").refresh_at(), at(now + 2880));
         }
     }

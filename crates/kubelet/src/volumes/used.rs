@@ -1,4 +1,4 @@
-//! What a pod's containers do with its volumes.
+//! Finds out how a pod's containers use its volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -7,16 +7,18 @@ use api::core::v1::{Container, Pod};
 
 use crate::pod::spec;
 
-/// Limits of the directories for a pod's nested mounts, which are looked for at each sync. Of further ones the runtime complains.
+/// Limits on the depth and number of directories for a pod's nested mounts, which are checked at each sync.
+/// Mounts beyond the limits are left to the runtime, which reports an error.
 const DEEPEST: usize = 32;
 const MOST: usize = 4096;
 
-/// The names of the volumes that containers use, as file systems and as devices. No others are set up.
+/// The names of the volumes that containers use, as mounts and as devices. Other volumes are not set up.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Used {
     pub mounted: BTreeSet<String>,
     pub devices: BTreeSet<String>,
-    /// Where within each of them others are mounted. In one that is read-only the runtime cannot make those places.
+    /// For each volume, the paths in it at which other volumes are mounted. In a read-only volume the runtime
+    /// cannot create these mount points.
     pub nested: BTreeMap<String, BTreeSet<PathBuf>>,
 }
 
@@ -47,7 +49,7 @@ impl Used {
 
     fn note_nested(&mut self, container: &Container) {
         let mounts = container.volume_mounts.iter().flatten();
-        // In this order, what is below a path follows it.
+        // In sorted order, a path is followed by the paths below it.
         let sorted: BTreeMap<PathBuf, &String> =
             mounts.map(|one| (clean(&one.mount_path), &one.name)).collect();
         let mut above: Vec<(&Path, &String)> = Vec::new();
@@ -64,7 +66,7 @@ impl Used {
     }
 }
 
-/// From the root, by names only.
+/// Normalizes a path lexically to an absolute one.
 fn clean(path: &str) -> PathBuf {
     let mut clean = PathBuf::from("/");
     for part in Path::new(path).components() {

@@ -1,5 +1,5 @@
-//! Whether a pod runs here. The node takes it or not when it is first looked at (`pod::admission`), and whether it can
-//! be confined as it wants is asked for each sandbox (`pod::refusal`).
+//! The worker's admission checks. The node admits or rejects a pod at its first sync (`pod::admission`), and
+//! checks for each new sandbox that it can provide the requested isolation (`pod::refusal`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,12 @@ use crate::pod::refusal::{self, Outcome, Refusal};
 use crate::pod::status::Verdict;
 use crate::pod::{security, spec};
 
-/// For the workers of older pods to judge them.
+/// How long to wait for the workers of older pods to finish their admission.
 const TURN: Duration = Duration::from_millis(100);
 
 impl Worker {
-    /// Nothing of a pod is shown or started before this has passed: its start time tells that it was taken.
+    /// Runs admission. No status is written and nothing is started before it has passed, because a start time
+    /// marks a pod as admitted.
     pub(super) async fn admit(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Step> {
         if self.admitted {
             return Ok(());
@@ -35,7 +36,9 @@ impl Worker {
                 if observed.ready_sandbox().is_some()
                     && let Ok(Some(Refusal { message, .. })) = self.refusal(pod).await
                 {
-                    let message = format!("The pod goes on in its sandbox, and will get no other: {message}");
+                    let message = format!(
+                        "The pod keeps running in its current sandbox, but will not get a new one: {message}"
+                    );
                     context.events.pod(pod, true, "UnsupportedSpec", &message);
                 }
             }
@@ -58,7 +61,7 @@ impl Worker {
         Ok(())
     }
 
-    /// The API is asked only before a rejection, or while the watch has no Node.
+    /// The Node is read from the API server only before a rejection, or while the cache has none.
     async fn judge(&self, pod: &Arc<Pod>) -> Result<Decision, String> {
         let context = &self.context;
         if let Some(node) = crate::node::cached_for_admission(context, pod)

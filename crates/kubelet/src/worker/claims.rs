@@ -1,4 +1,4 @@
-//! What lies behind a pod's claims.
+//! Resolves a pod's PersistentVolumeClaims for its worker.
 
 use api::core::v1::Pod;
 use kinds::volume_binding::claim_name;
@@ -9,7 +9,7 @@ use crate::volumes::claims;
 use crate::volumes::used::Used;
 
 impl Worker {
-    /// Finds out what lies behind the pod's claims. What has been found stays so as long as the pod lives.
+    /// Resolves the pod's claims to PersistentVolumes. The results are cached for the pod's lifetime.
     pub(super) async fn find_claims(&mut self, pod: &Pod, used: &Used) -> Result<(), String> {
         let (client, node) = (&self.context.client, &self.context.config.node_name);
         let (mut missing, mut why) = (Vec::new(), Vec::new());

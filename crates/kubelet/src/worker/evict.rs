@@ -1,4 +1,5 @@
-//! A pod that is evicted ends like any other, but leaves nothing behind: not even its containers, for their logs.
+//! The worker's part of eviction. An evicted pod terminates like any other, but leaves nothing behind: even
+//! its containers and their logs are removed.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::pod::spec;
 use crate::pod::status::{DISRUPTION_TARGET, Verdict};
 use crate::shutdown;
 
-/// An API that says nothing does not keep the disk full.
+/// The timeout for writing the status, so that an unresponsive API server does not keep the disk full.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
 fn is_evicted(status: &PodStatus) -> bool {
@@ -19,14 +20,14 @@ fn is_evicted(status: &PodStatus) -> bool {
 }
 
 impl Handle {
-    /// Whether its last status says so.
+    /// Whether the pod's last status is terminal.
     pub fn has_ended(&self) -> bool {
         spec::is_terminal(self.status.lock().unwrap_or_else(PoisonError::into_inner).phase.as_deref())
     }
 }
 
 impl Worker {
-    /// Takes a notice for the verdict, unless the pod has come to another end first.
+    /// Fails the pod if it has an eviction notice, unless it has already terminated for another reason.
     pub(super) fn heed_eviction(&mut self, desired: &Desired) {
         let Some(notice) = &desired.evicted else { return };
         let phase = self.shown.lock().unwrap_or_else(PoisonError::into_inner).phase.clone();
@@ -35,7 +36,8 @@ impl Worker {
         }
     }
 
-    /// The condition comes with the last phase: a Job's rules for failures look at both.
+    /// Adds `DisruptionTarget` together with the terminal phase, because a Job's pod failure policy checks
+    /// both.
     pub(super) fn mark_disruption(&self, status: &mut PodStatus) {
         let desired = self.desired.borrow();
         let condition = match status.reason.as_deref().filter(|_| status.phase.as_deref() == Some("Failed")) {
@@ -50,13 +52,14 @@ impl Worker {
         }
     }
 
-    /// Goes by the status, so that a kubelet which starts anew finishes what the last one has begun.
+    /// Removes an evicted pod's containers and files. It checks the status, so that a restarted kubelet
+    /// finishes an interrupted cleanup.
     pub(super) async fn free_if_evicted(&self, pod: &Arc<Pod>) -> Result<(), String> {
         let evicted = is_evicted(&self.shown.lock().unwrap_or_else(PoisonError::into_inner));
         if !evicted {
             return Ok(());
         }
-        // Until the API has the status, the containers are all that tells how they ended.
+        // Until the status is written, the containers are the only record of how they exited.
         let _ = tokio::time::timeout(WRITTEN_WITHIN, self.writer.flush()).await;
         self.remove(pod).await
     }

@@ -1,8 +1,8 @@
-//! One task per pod, from its first sight to its last trace. It looks at the pod in the runtime, says what it
-//! sees, plans, acts, and sleeps until something changes.
+//! The pod worker: one task per pod, from when the pod is first seen until it is fully cleaned up. It reads
+//! the pod's state from the runtime, reports the status, plans, acts, and sleeps until something changes.
 //!
 //! A pod is *running* (containers may be started), then *terminating* (they are being stopped), then
-//! *terminated*. It never goes back.
+//! *terminated*. It never returns to an earlier stage.
 
 mod admit;
 mod claims;
@@ -35,17 +35,18 @@ use crate::pod::{plan, resize::Resizing, restart_all, spec};
 use crate::shutdown::ShutdownOrder;
 use write::Writer;
 
-/// A sync that failed is repeated after this time.
+/// The retry delay after a failed sync.
 const RETRY: Duration = Duration::from_secs(2);
-/// So often. Then upstream's pause: each try may run a hook, or cost an address.
+/// The number of quick retries. Upstream's longer delay follows, because each attempt may run a hook or use
+/// up an IP.
 const QUICK_RETRIES: u32 = 3;
 const SLOW_RETRY: Duration = Duration::from_secs(10);
 
-/// What is wanted of a pod.
+/// The desired state of a pod.
 #[derive(Debug, Clone)]
 pub struct Desired {
     pub pod: Arc<Pod>,
-    /// Its source does not have it any more.
+    /// Whether the pod was removed from its source.
     pub removed: bool,
     pub evicted: Option<Arc<Notice>>,
     pub shutdown: Option<Arc<ShutdownOrder>>,
@@ -58,20 +59,20 @@ impl Desired {
 
     /// Seconds until SIGKILL.
     fn grace(&self) -> i64 {
-        // A pod deleted by force is still given what it asks for, unless the deletion said otherwise.
+        // A force-deleted pod still gets its own grace period, unless the deletion set another.
         spec::grace_seconds(&self.pod)
             .min(self.evicted.as_ref().map_or(i64::MAX, |notice| notice.grace))
             .min(self.shutdown.as_ref().map_or(i64::MAX, |order| order.grace))
     }
 }
 
-/// What others see of a worker.
+/// A handle to a pod worker.
 #[derive(Clone)]
 pub struct Handle {
     pub desired: watch::Sender<Desired>,
-    /// Makes the worker look again.
+    /// Triggers a sync.
     pub wake: Arc<Notify>,
-    /// What was said last.
+    /// The last published status.
     pub status: Arc<Mutex<PodStatus>>,
 }
 
@@ -94,13 +95,13 @@ enum Stage {
 
 /// What to do after a step.
 enum Step {
-    /// At once.
+    /// Run the next step at once.
     Again,
-    /// Sleep until something happens, at most this long.
+    /// Sleep until woken, at most this long.
     Wait(Duration),
-    /// The same after deeds that have failed, and for longer if they keep failing.
+    /// An action failed. Sleep and retry, with a longer delay after repeated failures.
     Failed,
-    /// Nothing is left of the pod.
+    /// The pod is fully cleaned up.
     Gone,
 }
 
@@ -108,39 +109,41 @@ pub struct Worker {
     context: Arc<Context>,
     desired: watch::Receiver<Desired>,
     wake: Arc<Notify>,
-    /// Told when a probe has another result.
+    /// Notified when a probe result changes.
     probed: Arc<Notify>,
     stage: Stage,
     writer: Writer,
     shown: Arc<Mutex<PodStatus>>,
-    /// Why containers do not start.
+    /// Why containers failed to start.
     reasons: Reasons,
     backoff: Backoff,
     verdict: Option<Verdict>,
-    /// Where the pod's volumes lie, once they are made.
+    /// The host paths of the volumes that have been set up.
     volumes: BTreeMap<String, PathBuf>,
-    /// What lies behind the pod's claims, by the volume's name in the pod, once it is known.
+    /// The resolved PersistentVolumes, by the volume's name in the pod.
     claims: BTreeMap<String, PersistentVolume>,
-    /// The earliest time at which a container may be tried again, or a token has to be renewed.
+    /// The earliest time at which a container start may be retried, or a token must be renewed.
     next: Option<Timestamp>,
-    /// After a restart of all containers: until then the pod is looked at and shown, and nothing is done.
+    /// After a restart of all containers, the worker only reports status and takes no action until this time.
     paused_until: Option<Instant>,
-    /// Held while the runtime makes something. A call that is broken off leaves a killed shim, and a container that failed for no reason.
+    /// Held while the runtime creates a sandbox or a container. Cancelling such a call leaves a killed shim,
+    /// and a container that failed for no reason.
     making: Arc<tokio::sync::Mutex<()>>,
-    /// Held by the work of [`Worker::on_disk`].
+    /// Serializes the work of [`Worker::on_disk`].
     disk_turn: Arc<tokio::sync::Mutex<()>>,
-    /// The sandboxes that this worker has stopped. Each stop runs the network plugins.
+    /// The sandboxes that this worker has stopped. They are stopped only once, because each stop runs the CNI
+    /// plugins.
     stopped: Mutex<Vec<String>>,
-    /// What the events said last about volumes, so as not to repeat it.
+    /// The last volume error reported in an event, to avoid repeating it.
     complaint: String,
-    /// Whether the node has taken the pod.
+    /// Whether the pod has been admitted.
     admitted: bool,
     cleaned: bool,
-    /// `None` until the pod is first looked at.
+    /// `None` until the pod's first sync.
     resizing: Option<Resizing>,
 }
 
-/// Starts a worker; `done` is called when nothing is left of the pod.
+/// Starts a worker. `done` is called when the pod is fully cleaned up.
 pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 'static) -> Handle {
     let desired = Desired { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
     let (sender, receiver) = watch::channel(desired);
@@ -215,14 +218,14 @@ impl Worker {
                 biased;
                 changed = self.desired.changed() => if changed.is_err() { break },
                 () = wake.notified() => {}
-                // The runtime or the network may be what was missing.
+                // The failure may have been caused by the runtime or the network not being ready.
                 Ok(()) = readiness.changed(), if failures > 0 => failures = 0,
                 () = tokio::time::sleep(wait) => {}
             }
         }
     }
 
-    /// Looks at the pod in the runtime.
+    /// Reads the pod's state from the runtime.
     async fn observe(&self, pod: &Pod) -> Result<Observed, Step> {
         let runtime = &self.context.runtime;
         let observed = async {
@@ -230,12 +233,12 @@ impl Worker {
             runtime.observe(spec::uid(pod)).await
         };
         observed.await.map_err(|error| {
-            tracing::warn!(pod = spec::full(pod), "looking at the pod: {error}");
+            tracing::warn!(pod = spec::full(pod), "reading the pod's state from the runtime: {error}");
             Step::Wait(RETRY)
         })
     }
 
-    /// Works out the status and shows it. The answer tells of the pod's end before others are told.
+    /// Computes and publishes the status. The returned status may be terminal before the published one is.
     fn show(&self, pod: &Pod, observed: &Observed, terminal: bool) -> PodStatus {
         let old = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let probed = self.context.probes.probed(spec::uid(pod));
@@ -255,7 +258,7 @@ impl Worker {
         let mut shown = status::shown(pod, &old, &new, observed);
         self.mark_disruption(&mut shown);
         if spec::is_terminal(shown.phase.as_deref()) {
-            // Before the scheduler can hear of it, and send the next pod.
+            // Release the resources before the scheduler sees the status and binds the next pod.
             self.context.allocations.release(spec::uid(pod));
         }
         self.context.terminations.count(&old, &shown);
@@ -264,7 +267,7 @@ impl Worker {
         new
     }
 
-    /// One look, one plan, its deeds.
+    /// One sync: observe, plan, act.
     async fn sync(&mut self, desired: &Desired) -> Step {
         let observed = match self.observe(&desired.pod).await {
             Ok(observed) => self.without_dead_addresses(&desired.pod, observed),
@@ -304,8 +307,8 @@ impl Worker {
 
         let mut plan = plan::plan(pod, &observed, &self.context.probes.healths(uid));
         if plan.is_dead_end(&observed) && status.phase.as_deref() == Some("Pending") {
-            let message =
-                "The sandbox ended before all containers had started, and the pod is never restarted";
+            let message = "The sandbox stopped before all containers had started, and the pod's restart policy \
+                 forbids a restart";
             self.context.events.pod(pod, true, "SandboxLost", message);
             self.stage = Stage::Terminating;
             return Step::Again;
@@ -315,7 +318,7 @@ impl Worker {
         }
         self.next = None;
         let (mut desired, making) = (self.desired.clone(), self.making.clone());
-        // Deletion waits for the runtime, but not for an image or a hook.
+        // A deletion waits for a runtime call that creates something, but interrupts a pull or a hook.
         let ended = async {
             drop(desired.wait_for(|desired| desired.is_ending() || desired.shutdown.is_some()).await);
             drop(making.lock().await);
@@ -343,11 +346,11 @@ impl Worker {
         if let Some(left) = until_deadline {
             wait = wait.min(left);
         }
-        // Not at once, whatever the clock says.
+        // Always sleep a little, even if a deadline has passed.
         Step::Wait(wait.max(Duration::from_millis(100)))
     }
 
-    /// How long the pod may still be active, or the verdict.
+    /// The time left until `activeDeadlineSeconds`, or the verdict if it is exceeded.
     fn deadline(&self, pod: &Pod, status: &PodStatus) -> Result<Option<Duration>, Verdict> {
         let Some(seconds) = spec::spec(pod).active_deadline_seconds else { return Ok(None) };
         let Some(started) = status.start_time.as_ref().map(|t| t.0) else { return Ok(None) };

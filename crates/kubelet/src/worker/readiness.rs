@@ -1,5 +1,6 @@
-//! What probes say is shown beside the worker's steps. One of those may take minutes, for a grace, an image or a runtime that
-//! hangs, and Services use a pod for as long as it is ready.
+//! Publishes probe results concurrently with the worker's steps, so that readiness never waits for the
+//! worker. A step can take minutes, because of a grace period, a pull or a hanging runtime, and Services
+//! route to a pod for as long as it is ready.
 
 use std::sync::PoisonError;
 
@@ -7,7 +8,8 @@ use super::Worker;
 use crate::pod::{spec, status};
 
 impl Worker {
-    /// Goes on for ever. For the worker's own task, so that it never comes between the reading and the writing of a status.
+    /// Never returns. It must run in the worker's own task, so that it never interleaves with the worker's
+    /// read and write of a status.
     pub(super) fn follow_probes(&self) -> impl Future<Output = ()> + use<> {
         let (context, desired, writer) = (self.context.clone(), self.desired.clone(), self.writer.clone());
         let (probed, wake, shown) = (self.probed.clone(), self.wake.clone(), self.shown.clone());

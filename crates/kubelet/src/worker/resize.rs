@@ -1,4 +1,4 @@
-//! What a pod gets of the node while it runs.
+//! The worker's part of in-place resize: allocates resources and applies them to running containers.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::pod::resize::{self, Resizing, Update};
 use crate::pod::{cgroups, container, resources, spec};
 
 impl Worker {
-    /// The pod with what the node grants of its specification.
+    /// Tries to allocate the desired resources, and returns the pod with its allocated resources.
     pub(super) fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
         let (context, uid) = (self.context.clone(), spec::uid(pod));
         let requests = |pod: &Pod| {
@@ -46,7 +46,7 @@ impl Worker {
         }
     }
 
-    /// Notes whether containers still have to change.
+    /// Updates whether a resize is in progress, and records an event when it completes.
     pub(super) fn follow_resize(&mut self, pod: &Pod, observed: &Observed) {
         let Some(resizing) = &mut self.resizing else { return };
         resizing.adopt(pod, observed);
@@ -58,7 +58,7 @@ impl Worker {
         }
     }
 
-    /// Brings running containers, and the pod's group around them, to what is allocated.
+    /// Applies the allocated resources to running containers and to the pod's cgroup.
     pub(super) async fn resize(&mut self, pod: &Arc<Pod>, updates: &[Update]) -> Result<(), String> {
         let resized = self.try_resize(pod, updates).await;
         if let (Err(error), Some(resizing)) = (&resized, &mut self.resizing) {

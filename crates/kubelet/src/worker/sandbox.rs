@@ -1,4 +1,5 @@
-//! A pod's sandbox: which of the runtime's handlers makes it, whether it is still connected, and its end.
+//! The worker's sandbox operations: creating a sandbox with its runtime handler, detecting a lost network,
+//! and stopping it.
 
 use std::sync::PoisonError;
 
@@ -12,19 +13,19 @@ use crate::pod::observed::{Observed, Sandbox};
 use crate::pod::spec;
 
 impl Worker {
-    /// A sandbox that is cut off counts as one without an address, which the plan replaces.
+    /// Clears the IPs of sandboxes that are cut off from the network, so that the plan replaces them.
     pub(super) fn without_dead_addresses(&self, pod: &Pod, mut observed: Observed) -> Observed {
         let cut_off = self.context.cut_off.borrow();
         for sandbox in observed.sandboxes.iter_mut().filter(|s| s.ready && cut_off.contains(&s.id)) {
             let ips = std::mem::take(&mut sandbox.ips).join(", ");
             let message =
-                format!("{ips} leads nowhere: the node has another pod range, or its bridge was deleted");
+                format!("{ips} is unreachable: the node's pod CIDR changed, or its bridge was deleted");
             self.context.events.pod(pod, true, "NetworkLost", &message);
         }
         observed
     }
 
-    /// Stops each of those `which` once. The error is that of the last one that failed.
+    /// Stops each sandbox that `which` selects, once. Returns the last error.
     pub(super) async fn stop_sandboxes(
         &self,
         observed: &Observed,
@@ -45,8 +46,9 @@ impl Worker {
         result
     }
 
-    /// A sandbox that has died holds its address and its ports on the host until it is stopped. Answers whether that went well.
-    /// No pod waits for it: after a power cut the plugins may refuse for ever (containerd#8197).
+    /// Stops dead sandboxes, which hold their IP and host ports until then, and returns whether that
+    /// succeeded. No pod waits for it, because after a power loss the CNI plugins may fail forever
+    /// (containerd#8197).
     pub(super) async fn release_dead(
         &self,
         pod: &Pod,
@@ -55,11 +57,13 @@ impl Worker {
     ) -> bool {
         let stopped = self.stop_sandboxes(observed, which).await;
         stopped
-            .inspect_err(|error| tracing::warn!(pod = spec::full(pod), "giving an address back: {error}"))
+            .inspect_err(|error| {
+                tracing::warn!(pod = spec::full(pod), "stopping a dead sandbox to release its IP: {error}")
+            })
             .is_ok()
     }
 
-    /// Makes a sandbox with the handler of the pod's RuntimeClass, and answers with its id.
+    /// Creates a sandbox with the handler of the pod's RuntimeClass, and returns its ID.
     pub(super) async fn run_sandbox(
         &self,
         pod: &Pod,

@@ -1,4 +1,5 @@
-//! A pod whose node shuts down: it fails as upstream's does, or is suspended and starts again later.
+//! The worker's part of graceful node shutdown. The pod either fails, as upstream, or is suspended and starts
+//! again later.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -10,11 +11,11 @@ use crate::pod::spec;
 use crate::pod::status::Verdict;
 use crate::shutdown::{self, ShutdownOrder, interrupted};
 
-/// An unreachable API server does not delay the shutdown for longer.
+/// The longest time for which an unreachable API server can delay the shutdown.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Worker {
-    /// Takes an order to fail for the verdict, unless the pod has come to another end first.
+    /// Fails the pod if the shutdown order says so, unless it has already terminated for another reason.
     pub(super) fn heed_shutdown(&mut self, desired: &Desired) {
         let fails = desired.shutdown.as_ref().is_some_and(|order| order.disruption.is_some());
         if !fails || self.stage != Stage::Running || self.verdict.is_some() {
@@ -27,7 +28,7 @@ impl Worker {
         self.stage = Stage::Terminating;
     }
 
-    /// Stops a pod's containers and its sandbox. Volumes and groups stay.
+    /// Stops a pod's containers and its sandbox. Volumes and cgroups are kept.
     pub(super) async fn suspend(&mut self, desired: &Desired, order: &ShutdownOrder) -> Step {
         let (pod, context) = (&desired.pod, self.context.clone());
         let uid = spec::uid(pod);
@@ -63,7 +64,8 @@ impl Worker {
         }
     }
 
-    /// No pod begins during a shutdown. Where pods fail, a new one is rejected, as upstream; any other waits.
+    /// No pod starts during a shutdown. If the shutdown fails pods, a new pod is rejected, as upstream. Any
+    /// other pod waits.
     pub(super) fn admit_during_shutdown(&mut self, pod: &Arc<Pod>, is_new: bool) -> Result<(), Step> {
         if !*self.context.shutting_down.borrow() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Carrying out a plan: groups, directories, volumes, the sandbox, containers.
+//! Executes a plan: sets up cgroups, directories and volumes, and starts the sandbox and containers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::pod::start_error::{Reason, StartError};
 use crate::pod::{cgroups, container, hosts, resources, sandbox, security, spec, status};
 use crate::volumes::{claims, mounts};
 
-/// What starting containers of one sandbox takes.
+/// The inputs for starting containers in one sandbox.
 struct Site {
     sandbox_id: String,
     sandbox: v1::PodSandboxConfig,
@@ -34,7 +34,7 @@ impl Worker {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 
-    /// Answers whether anything was done, so that another look is due.
+    /// Executes the plan. Returns whether anything changed, so that another sync is due.
     pub(super) async fn act(
         &mut self,
         pod: &Arc<Pod>,
@@ -42,7 +42,7 @@ impl Worker {
         plan: &Plan,
     ) -> Result<bool, String> {
         if plan.create_sandbox.is_some() && self.refuses(pod).await? {
-            // What is left of a former sandbox goes all the same.
+            // Stop what is left of an earlier sandbox anyway.
             self.kill_all(pod, observed, spec::grace_seconds(pod)).await.map_err(|e| describe(&e))?;
             return Ok(self.verdict.is_some() || observed.has_running());
         }
@@ -84,7 +84,7 @@ impl Worker {
         if plan.resize_pod || !plan.resize.is_empty() {
             match self.resize(pod, &plan.resize).await {
                 Ok(()) => done = true,
-                // It may fail for long, and containers are to be started meanwhile.
+                // A resize may keep failing, and must not block container starts.
                 Err(error) => {
                     tracing::debug!(pod = spec::full(pod), "resizing: {error}");
                     let now = self.context.clock.now();
@@ -93,7 +93,7 @@ impl Worker {
             }
         }
         if !plan.kill.is_empty() && starts && plan.starts_can_wait(pod) {
-            // Another look, so that the restart counts the life that has just ended.
+            // Sync again, so that the restart count includes the instance that just exited.
             return Ok(true);
         }
         if plan.create_sandbox.is_none() && !starts {
@@ -105,7 +105,7 @@ impl Worker {
             (plan.sandbox_id.clone().unwrap_or_default(), observed.ips().to_vec());
         if plan.create_sandbox.is_some() {
             fs::create_dir_all(&sandbox.log_directory)
-                .map_err(|e| format!("making the log directory: {e}"))?;
+                .map_err(|e| format!("creating the log directory: {e}"))?;
             match self.run_sandbox(pod, sandbox.clone()).await {
                 Ok(id) => sandbox_id = id,
                 Err(text) => {
@@ -119,7 +119,7 @@ impl Worker {
                 }
             }
             done = true;
-            // It shows the address, and that containers can be started.
+            // Publish the pod IP and `PodReadyToStartContainers`.
             let seen = self.context.runtime.observe(spec::uid(pod)).await.map_err(|e| describe(&e))?;
             ips = seen.ips().to_vec();
             self.show(pod, &seen, false);
@@ -140,7 +140,7 @@ impl Worker {
             if !started && !spec::is_sidecar(container) {
                 return Ok(done);
             }
-            // A sidecar that waits out its back-off is no reason to look again at once.
+            // A sidecar in back-off is no reason to sync again at once.
             done |= started;
         }
         for container in plan.start.iter().filter_map(|i| pod_spec.containers.get(*i)) {
@@ -149,7 +149,7 @@ impl Worker {
         Ok(done)
     }
 
-    /// Starts a container or notes why not.
+    /// Starts a container, or records why that failed.
     async fn try_start(
         &mut self,
         pod: &Arc<Pod>,
@@ -168,8 +168,9 @@ impl Worker {
             Err(error) => {
                 let now = self.context.clock.now();
                 self.soon(error.next_try(now));
-                // A dead container may be the pod's end, and the runtime need not tell of it. The back-off holds
-                // the next start of a dead one only, so any other waits for its next try.
+                // A dead container may make the pod terminal, and the runtime need not report its exit, so
+                // sync at once. The back-off delays only the restart of a dead container, so any other waits
+                // for its retry time.
                 if error.reason.leaves_container() {
                     let after = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
                     if after.has_died_since(observed, &container.name) {
@@ -246,7 +247,7 @@ impl Worker {
         if let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) {
             let ip = site.ips.first().cloned().unwrap_or_default();
             if let Err(error) = lifecycle::run(&context, &id, &ip, pod, container, hook).await {
-                // Not the text itself: it may hold secrets.
+                // The event omits the error, because it may hold secrets.
                 context.events.container(pod, name, true, "FailedPostStartHook", "PostStartHook failed");
                 let now = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
                 if let Some(seen) = now.containers.iter().find(|c| c.id == id) {
@@ -258,7 +259,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Refuses to start a container that has crashed a moment ago, again and again.
+    /// Applies `CrashLoopBackOff`: fails while a container that keeps crashing is in back-off.
     fn back_off(&mut self, pod: &Pod, container: &Container, observed: &Observed) -> Result<(), StartError> {
         let dead = observed.containers.iter().find(|c| c.name == container.name && c.state == State::Exited);
         let Some(dead) = dead else { return Ok(()) };
@@ -312,12 +313,13 @@ impl Worker {
         }
         if let Some(path) = container.termination_message_path.as_deref().filter(|p| !p.is_empty()) {
             let own = dir.join("containers").join(&container.name);
-            fs::create_dir_all(&own).map_err(|e| format!("making {}: {e}", own.display()))?;
+            fs::create_dir_all(&own).map_err(|e| format!("creating {}: {e}", own.display()))?;
             let file = own.join(context.random_name());
-            fs::write(&file, "").map_err(|e| format!("making {}: {e}", file.display()))?;
-            // Whoever the container runs as must be able to write it.
+            fs::write(&file, "").map_err(|e| format!("creating {}: {e}", file.display()))?;
+            // The file must be writable by any user that the container runs as.
             let anybody = fs::Permissions::from_mode(0o666);
-            fs::set_permissions(&file, anybody).map_err(|e| format!("opening {}: {e}", file.display()))?;
+            fs::set_permissions(&file, anybody)
+                .map_err(|e| format!("changing the mode of {}: {e}", file.display()))?;
             all.push(mounts::file(&file, path));
         }
         let restart_count = match observed.container(&container.name) {
@@ -329,7 +331,7 @@ impl Worker {
             }
         };
         fs::create_dir_all(context.log_dir(pod).join(&container.name))
-            .map_err(|e| format!("making the log directory: {e}"))?;
+            .map_err(|e| format!("creating the log directory: {e}"))?;
         let image_user = context.runtime.image_user(&image_ref).await.map_err(|e| describe(&e))?;
         let memory_group = context
             .cgroups
@@ -391,7 +393,8 @@ impl Worker {
         )
     }
 
-    /// Control groups, directories and volumes; done again at each look, it brings files up to date.
+    /// Sets up the cgroup, directories and volumes. It runs at each sync, which keeps volume files up to
+    /// date.
     async fn prepare(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<(), String> {
         let context = self.context.clone();
         let group = context.cgroups.tree().pod(pod);
@@ -432,11 +435,11 @@ impl Worker {
         Ok(sources)
     }
 
-    /// The name under which log collectors look for a container's log.
+    /// The legacy symlink through which log collectors find a container's log.
     pub(super) fn legacy_log(&self, pod: &Pod, container: &str, id: &str) -> Option<PathBuf> {
         let dir = self.context.config.container_logs_dir.as_ref()?;
         let name = format!("{}_{}_{container}", spec::name(pod), spec::namespace(pod));
-        // File systems take no longer names.
+        // Stay within the file name length limit.
         let name: String = name.chars().take(250 - id.len().min(200)).collect();
         Some(dir.join(format!("{name}-{id}.log")))
     }
@@ -446,7 +449,7 @@ fn attempt(observed: &Observed) -> u32 {
     observed.sandboxes.first().map(|s| s.attempt).unwrap_or_default()
 }
 
-/// The runtime's own text.
+/// The runtime's own error message.
 fn plain(error: &cri::Error) -> String {
     match error {
         cri::Error::Call { message, .. } => message.clone(),
@@ -454,7 +457,7 @@ fn plain(error: &cri::Error) -> String {
     }
 }
 
-/// Those that were found, and the names of the others.
+/// The pull secrets that were found, and the names of the missing ones.
 fn pull_secrets<'a>(pod: &'a Pod, sources: &Sources) -> (Vec<Arc<Secret>>, Vec<&'a str>) {
     let (mut found, mut missing) = (Vec::new(), Vec::new());
     let names = spec::spec(pod).image_pull_secrets.iter().flatten().map(|r| r.name.as_str());
@@ -467,7 +470,8 @@ fn pull_secrets<'a>(pod: &'a Pod, sources: &Sources) -> (Vec<Arc<Secret>>, Vec<&
     (found, missing)
 }
 
-/// When the runtime has forgotten a container's former lives, its logs still tell how many there were.
+/// Derives the restart count from log files, for when the runtime no longer has a container's earlier
+/// instances.
 fn restarts_by_log(dir: &std::path::Path) -> i32 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let number = |e: fs::DirEntry| e.file_name().to_string_lossy().split('.').next()?.parse::<i32>().ok();

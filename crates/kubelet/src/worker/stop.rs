@@ -1,5 +1,5 @@
-//! The end of a pod: containers are stopped, then volumes and groups go, then what the runtime has, and last the
-//! pod in the API.
+//! Pod termination. Containers are stopped first. Then volumes and cgroups are removed, then the runtime's
+//! containers and sandboxes, and last the Pod object.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -16,14 +16,15 @@ use crate::pod::observed::{Container, Observed, Sandbox, State};
 use crate::pod::plan::Why;
 use crate::pod::{restart_all, spec};
 
-/// Even a pod without grace gets this much, so as not to be killed while it is just ending.
+/// The minimum grace period in seconds, so that a container is not killed while it is already exiting.
 const LEAST_GRACE: i64 = 2;
-/// Before all containers begin anew. As upstream, they have no back-off: the runtime has forgotten that they crashed.
-/// This keeps one that ends at once from keeping the node busy.
+/// The pause before all containers restart. As upstream, they have no back-off, because the runtime no longer
+/// has their crashes. The pause keeps a container that exits at once from causing a busy loop.
 const BEFORE_RESTART: Duration = Duration::from_secs(1);
 
 impl Worker {
-    /// Stops one container: hook, signal, and the kill after what is left of the grace.
+    /// Stops one container: the `preStop` hook, the stop signal, and SIGKILL after the rest of the grace
+    /// period.
     pub(super) async fn kill(
         &self,
         pod: &Pod,
@@ -34,7 +35,8 @@ impl Worker {
         self.kill_in_turn(pod, seen, message, grace, async {}).await
     }
 
-    /// The signal waits for `turn`, within the grace. The hook does not: with it a sidecar begins to drain.
+    /// The signal waits for `turn`, within the grace period. The hook runs at once, so that a sidecar can
+    /// start draining.
     async fn kill_in_turn(
         &self,
         pod: &Pod,
@@ -75,7 +77,7 @@ impl Worker {
         observed.ips().first().cloned().unwrap_or_default()
     }
 
-    /// The grace of a container that is killed on its own.
+    /// The grace period of a container that is killed individually.
     pub(super) fn grace_for(&self, pod: &Pod, name: &str, why: Why) -> i64 {
         let container = spec::container(pod, name);
         let probe = container.and_then(|c| match why {
@@ -86,7 +88,7 @@ impl Worker {
         probe.and_then(|p| p.termination_grace_period_seconds).unwrap_or_else(|| spec::grace_seconds(pod))
     }
 
-    /// Stops everything that runs: sidecars after the others, in reverse order.
+    /// Stops all containers and the sandbox. Sidecars stop last, in reverse order.
     pub(super) async fn kill_all(
         &self,
         pod: &Pod,
@@ -116,13 +118,14 @@ impl Worker {
         self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
         self.stop_sandboxes(observed, |sandbox| sandbox.ready).await?;
         if !observed.sandboxes.is_empty() {
-            // The runtime takes the processes of a shim that was killed for dead. They would run beside their successors.
+            // The runtime considers the processes of a killed shim dead. They would keep running beside their
+            // replacements.
             self.context.cgroups.kill(&self.context.cgroups.tree().pod(pod));
         }
         Ok(())
     }
 
-    /// Stops a pod's containers without grace and removes them, so that all of them begin anew.
+    /// Stops a pod's containers without a grace period and removes them, so that all of them restart.
     pub(super) async fn remove_for_restart(&mut self, pod: &Pod, observed: &Observed) -> Step {
         if let Err(error) = self.remove_containers(pod, &restart_all::to_remove(pod, observed)).await {
             tracing::warn!(pod = spec::full(pod), "restarting all containers: {error}");
@@ -146,14 +149,14 @@ impl Worker {
         for container in all {
             self.context.runtime.client.remove_container(&container.id).await?;
             self.unlink(pod, container);
-            // The newest log stays: the next life takes its number from it.
+            // The newest log is kept, because the next instance derives its restart count from it.
             let before = format!("{}.log", container.restart_count.saturating_sub(1));
             files::remove(&self.context.log_dir(pod).join(&container.name).join(before));
         }
         Ok(())
     }
 
-    /// One step of a pod that is to end.
+    /// One step of a terminating pod.
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Step {
         let pod = desired.pod.clone();
         let uid = spec::uid(&pod).to_owned();
@@ -169,7 +172,7 @@ impl Worker {
             let mut shorter = self.desired.clone();
             let stopped = tokio::select! {
                 biased;
-                // Deleted once more, with less grace.
+                // The pod was deleted again, with a shorter grace period.
                 _ = shorter.wait_for(|d| d.grace() < grace) => return Step::Again,
                 stopped = self.kill_all(&pod, &observed, grace) => stopped,
             };
@@ -193,11 +196,12 @@ impl Worker {
         Step::Again
     }
 
-    /// One step of a pod that has ended: clean up, and go when nobody wants it any more.
+    /// One step of a terminated pod: cleans up, and finishes once the pod is deleted.
     pub(super) async fn finish(&mut self, desired: &Desired) -> Step {
         let pod = desired.pod.clone();
         if !spec::is_terminal(spec::status(&pod).phase.as_deref()) {
-            // A store that was put back to a snapshot has forgotten the end, and nothing else would tell it again.
+            // A datastore restored from a snapshot has lost the terminal status, and nothing else would write
+            // it again.
             self.writer.write(self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone());
         }
         if let Some(order) = &desired.shutdown {
@@ -209,7 +213,7 @@ impl Worker {
                 return Step::Wait(RETRY);
             }
             if let Err(error) = self.free_if_evicted(&pod).await {
-                tracing::warn!(pod = spec::full(&pod), "removing what an evicted pod has left: {error}");
+                tracing::warn!(pod = spec::full(&pod), "cleaning up an evicted pod: {error}");
                 return Step::Wait(RETRY);
             }
             self.cleaned = true;
@@ -242,13 +246,13 @@ impl Worker {
                     return Step::Wait(RETRY);
                 }
             }
-            // The informer will say that it is gone.
+            // The informer will report the deletion.
             return Step::Wait(Duration::from_secs(10));
         }
         Step::Gone
     }
 
-    /// Volumes and control groups of a pod whose containers have ended.
+    /// Removes the volumes and the cgroup of a pod whose containers have exited.
     async fn clean(&mut self, pod: &Pod) -> Result<(), String> {
         let uid = spec::uid(pod);
         self.volumes.clear();
@@ -263,7 +267,7 @@ impl Worker {
         self.context.cgroups.remove(&self.context.cgroups.tree().pod(pod)).await
     }
 
-    /// What is left of a pod in the runtime and on disk.
+    /// Removes what is left of a pod in the runtime and on disk.
     pub(super) async fn remove(&self, pod: &Arc<Pod>) -> Result<(), String> {
         let uid = spec::uid(pod);
         let client = &self.context.runtime.client;
@@ -290,8 +294,8 @@ impl Worker {
         }
     }
 
-    /// Removes dead containers but the newest of each name (and a few more, see the configuration), and dead
-    /// sandboxes that hold none.
+    /// Garbage-collects dead containers, except for the newest of each name and those that the configuration
+    /// keeps, and dead sandboxes without containers.
     pub(super) async fn collect(&self, observed: &Observed) {
         let keep = self.context.config.max_dead_containers_per_container;
         let pod = self.desired.borrow().pod.clone();
@@ -319,15 +323,16 @@ impl Worker {
     }
 }
 
-/// Dead containers that nobody needs: not the newest of their name, and beyond `keep` of its dead ones. One that never
-/// ran has nothing to be kept for.
+/// Selects the dead containers to remove: those that are not the newest of their name, beyond `keep` dead
+/// instances. An old container that never ran is always removed.
 fn garbage(observed: &Observed, keep: usize) -> Vec<&Container> {
     let mut out = Vec::new();
     let mut seen: std::collections::BTreeMap<&str, usize> = Default::default();
     let mut newest: std::collections::BTreeSet<&str> = Default::default();
     for c in &observed.containers {
         let first = newest.insert(&c.name);
-        // A kubelet ended between making and starting it, and the next one has made another.
+        // A kubelet exited between creating and starting this container, and the next kubelet created
+        // another.
         if c.state == State::Created && !first {
             out.push(c);
         }

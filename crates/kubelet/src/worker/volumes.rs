@@ -1,4 +1,5 @@
-//! A pod's volumes, from their making to their end.
+//! The worker's volume operations, from setup to teardown. Disks can hang and trees can be large, so they run
+//! on blocking threads, one operation per pod at a time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,8 +16,9 @@ use crate::volumes::used::Used;
 use crate::volumes::{self, atomic, claims, mounts, payload, setup};
 
 impl Worker {
-    /// For all that touches the user's disks or what containers have written: it may hang, or take minutes. One after the other,
-    /// so that a pod's end does not overtake what was begun for it.
+    /// Runs `work` on a blocking thread. It is for all access to the user's disks or to files that containers
+    /// wrote, which may hang or take minutes. Calls are serialized, so that a pod's teardown does not
+    /// overtake its setup.
     async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = self.disk_turn.clone().lock_owned().await;
         linux::aside(move || (work(), turn).0).await
@@ -27,7 +29,7 @@ impl Worker {
         self.on_disk(move || volumes::env_files::read(&container, &all)).await
     }
 
-    /// Takes over the files that an earlier kubelet has written for a pod which still runs.
+    /// Adopts the volume files that an earlier kubelet wrote for a pod that is still running.
     pub(super) fn adopt_files(&mut self, pod: &Pod) {
         let all = spec::spec(pod).volumes.iter().flatten();
         for volume in all.filter(|volume| volumes::sort(volume).is_some_and(volumes::Sort::is_files)) {
@@ -38,8 +40,10 @@ impl Worker {
         }
     }
 
-    /// No volume waits for another: a token is renewed though a config map has gone. Files that were written once stay as they
-    /// are if they cannot be brought up to date, and the pod goes on with them; the answer then says why. The user's disks are looked at once.
+    /// Sets up and refreshes the pod's volumes. One failing volume does not block the others: a token is
+    /// renewed even if a ConfigMap is gone. If files that were already written cannot be updated, the pod
+    /// keeps running with them, and the `Ok` value has the error. Volumes on the user's disks are set up only
+    /// once.
     pub(super) async fn make_volumes(
         &mut self,
         pod: &Arc<Pod>,
@@ -79,7 +83,7 @@ impl Worker {
         missing.map_or(Ok(stale), Err)
     }
 
-    /// The tokens that a volume wants. The pod is looked at again when the first of them is to be renewed.
+    /// Gets the tokens of a projected volume, and schedules a sync for the earliest renewal.
     async fn tokens(
         &mut self,
         pod: &Pod,
@@ -113,7 +117,7 @@ impl Worker {
         Ok(path)
     }
 
-    /// Where it lies; nowhere, if it is an image or a claim that has not been found.
+    /// Sets up a volume and returns its path; `None` for an image volume or an unresolved claim.
     async fn set_up(&self, pod: &Arc<Pod>, volume: &Volume) -> Result<Option<PathBuf>, String> {
         let path = if let Some(found) = self.claims.get(&volume.name).cloned() {
             let (context, pod, read_only) = (self.context.clone(), pod.clone(), claims::is_read_only(volume));
@@ -130,7 +134,7 @@ impl Worker {
 
     fn directory(&self, pod: &Pod, volume: &Volume) -> Result<PathBuf, String> {
         let known = volumes::sort(volume).zip(volumes::path(&self.context.config.root_dir, pod, volume));
-        let (sort, path) = known.ok_or("this kubelet does not know this kind of volume")?;
+        let (sort, path) = known.ok_or("this kubelet does not support this volume type")?;
         let [_, memory, _] = self.context.allocatable;
         setup::directory(pod, volume, sort, &path, memory).map(|()| path)
     }

@@ -1,4 +1,5 @@
-//! Writing a pod's status to the API: the newest one, in the background, until it is accepted.
+//! Writes a pod's status to the API server, like upstream's status manager. The newest status is written in
+//! the background, with retries until it is accepted.
 
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use tokio::sync::watch;
 use super::Desired;
 use crate::pod::{spec, status};
 
-/// The first and the longest pause after a failed write.
+/// The first and the longest retry delay after a failed write.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
 #[derive(Clone)]
 pub struct Writer {
     wanted: watch::Sender<(u64, Option<PodStatus>)>,
-    /// The newest version that needs no writing any more.
+    /// The newest version that no longer needs to be written.
     settled: watch::Receiver<u64>,
 }
 
@@ -27,17 +28,17 @@ impl Writer {
         Writer { wanted, settled }
     }
 
-    /// Asks for a status to be written; a newer one replaces it.
+    /// Queues a status. It replaces any status that is still pending.
     pub fn write(&self, status: PodStatus) {
         self.wanted.send_if_modified(|(version, wanted)| {
-            // The same once more: what others changed in between is set right again.
+            // An unchanged status is queued too, which corrects changes that other writers made in between.
             *version += 1;
             *wanted = Some(status);
             true
         });
     }
 
-    /// Waits until everything asked for is written, or the pod is not there any more.
+    /// Waits until all queued statuses are written, or the pod is gone.
     pub async fn flush(&self) {
         let version = self.wanted.borrow().0;
         let _ = self.settled.clone().wait_for(|settled| *settled >= version).await;
@@ -54,7 +55,7 @@ async fn run(
     mut wanted: watch::Receiver<(u64, Option<PodStatus>)>,
     settled: watch::Sender<u64>,
 ) {
-    // What the API answered to the last write: newer than the informer's, for a moment.
+    // The response to the last write, which is briefly newer than the informer's copy.
     let mut answered: Option<Pod> = None;
     let mut pause = PAUSES[0];
     while wanted.changed().await.is_ok() {
@@ -62,7 +63,7 @@ async fn run(
             let (version, status) = wanted.borrow_and_update().clone();
             let Some(status) = status else { break };
             let known = desired.borrow().pod.clone();
-            // A pod from a file is shown by its mirror.
+            // A static pod's status is written to its mirror pod instead.
             if spec::is_static(&known) || desired.borrow().removed {
                 settled.send_replace(version);
                 break;
@@ -81,7 +82,8 @@ async fn run(
                     break;
                 }
                 Err(error) => {
-                    // Mostly the pod is gone then. But only the informer is believed: a balancer or a webhook says such things too.
+                    // These errors usually mean that the pod is gone. But only the informer is trusted on
+                    // that, because a load balancer or a webhook can return them too.
                     if pause == PAUSES[0] && (error.is_not_found() || error.is_conflict()) {
                         tracing::debug!(pod = spec::full(&known), "writing the status: {}", error.chain());
                     } else {

@@ -1,4 +1,4 @@
-//! A small API server in memory, as much as a kubelet needs of one.
+//! A small in-memory API server, with just what a kubelet needs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,18 +22,18 @@ pub struct Api {
 #[derive(Default)]
 struct State {
     revision: u64,
-    /// By path.
+    /// Objects by path.
     objects: BTreeMap<String, Value>,
     log: Vec<Change>,
-    /// How many requests have come, by method and resource.
+    /// Request counts, by method and resource.
     asked: BTreeMap<(String, String), usize>,
     /// Every request fails.
     down: bool,
-    /// What the next patches of pods are refused with.
+    /// The status codes with which the next pod patches are rejected.
     refusals: Vec<u16>,
-    /// The resource whose watches stay open and tell nothing.
+    /// The resource whose watches stay open but deliver no events.
     muted: String,
-    /// How long the making of a pod takes. Who gives up before has made none.
+    /// How long creating a pod takes. If the client cancels earlier, no pod is created.
     admission: std::time::Duration,
 }
 
@@ -45,7 +45,7 @@ struct Change {
     object: Value,
 }
 
-/// A path taken apart.
+/// A parsed request path.
 #[derive(Debug, Clone, Default)]
 struct Target {
     prefix: String,
@@ -173,7 +173,7 @@ impl Api {
         about.map(|(_, e)| (text(e, "/reason").to_owned(), text(e, "/message").to_owned())).collect()
     }
 
-    /// Waits until a pod is as wanted; `None` is a pod that is not there.
+    /// Waits until `wanted` returns a value.
     pub async fn until<T>(&self, what: &str, mut wanted: impl FnMut(&Api) -> Option<T>) -> T {
         let mut changes = self.changes.subscribe();
         let waiting = async {

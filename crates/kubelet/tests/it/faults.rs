@@ -1,4 +1,4 @@
-//! Sandboxes that die, workers that are busy, and manifests that come and go.
+//! Fault tests: sandboxes that die, busy workers, and manifests that appear and disappear.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tree::{Value, json};
 use crate::node::{self, Node};
 use crate::{WAIT, container, manifest, phase, ready, shell, until_event, until_ready};
 
-/// The processes of a pod whose command line has this word: each one's id, and its parent's.
+/// The PID and parent PID of each process of a pod whose command line contains `word`.
 pub fn processes(pod: &Value, word: &str) -> Vec<(String, String)> {
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let (root, own) = (format!("/corten-test-{}/", std::process::id()), format!("/pod{uid}/"));
@@ -84,7 +84,8 @@ async fn a_container_does_not_run_twice_after_its_shim_was_killed() {
     node.create("p", json!({"terminationGracePeriodSeconds": 1, "containers": [sleeps]}));
     let pod = until_ready(&node, "p").await;
     let (_, shim) = processes(&pod, "sleep").remove(0);
-    // Whether the container's own outlives the shim depends on the runtime. Of this one no runtime knows.
+    // Whether the container's own process outlives the shim depends on the runtime. This extra process is
+    // unknown to any runtime.
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let group = format!("{}/kubepods/besteffort/pod{uid}/stray", node.config.cgroup_root);
     let stray = tokio::process::Command::new("sleep").arg("100000").kill_on_drop(true).spawn().unwrap();
@@ -176,7 +177,7 @@ async fn static_pods_outlast_a_start_without_their_directory() {
     node.start_kubelet().await;
     node.create("p", json!({"containers": [shell(WAIT)]}));
     until_ready(&node, "p").await;
-    // In one step: a directory that is missing is empty.
+    // Replace it atomically, because a missing directory counts as empty.
     std::os::unix::fs::symlink(&away, node.dir.path().join("link")).unwrap();
     std::fs::rename(node.dir.path().join("link"), &dir).unwrap();
     node.api.until("housekeeping", |_| (!left_over.exists()).then_some(())).await;

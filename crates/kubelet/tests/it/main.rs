@@ -1,4 +1,4 @@
-//! The kubelet against a real containerd and an API in memory.
+//! Integration tests of the kubelet against a real containerd and an in-memory API server.
 
 mod api;
 mod faults;
@@ -26,7 +26,7 @@ fn container<'a>(pod: &'a Value, name: &str) -> &'a Value {
     list.and_then(|l| l.iter().find(|c| c["name"] == name)).unwrap_or(&Value::Null)
 }
 
-/// A shell that ends at once when it is told to.
+/// A shell that exits at once on SIGTERM.
 fn shell(script: &str) -> Value {
     json!({"name": "c", "command": ["sh", "-c", format!("trap 'exit 0' TERM; {script}")]})
 }
@@ -93,11 +93,11 @@ async fn a_pod_runs_and_goes() {
     let groups = linux::cgroup::Cgroups::discover().expect("groups");
     assert_eq!(groups.stats(&group).expect("stats").memory_limit, Some(64 << 20));
 
-    // The node's other users come at no pod's files.
+    // Other users of the node cannot access any pod's files.
     let all = std::fs::metadata(node.config.root_dir.join("pods")).expect("the pods' directory");
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&all) & 0o777, 0o750);
 
-    // A changed config map reaches the running pod.
+    // A ConfigMap update reaches the running pod.
     node.api.put(
         "api/v1",
         "configmaps",
@@ -123,7 +123,7 @@ async fn a_pod_runs_and_goes() {
     let get = |path: &str, token: &str| https(node.address, path.to_owned(), token.to_owned());
     assert_eq!(get("/containerLogs/default/web/c", "good").await, (200, "started v1\noops\n".into()));
     assert_eq!(get("/containerLogs/default/web/c?tailLines=1", "good").await, (200, "oops\n".into()));
-    // Following ends with the limit; until then it waits for more.
+    // A followed log waits for more output until the byte limit is reached.
     let follow = get("/containerLogs/default/web/c?follow=true&limitBytes=17", "good");
     let (followed, _) = tokio::join!(follow, async {
         tokio::time::sleep(Duration::from_millis(400)).await;
@@ -282,7 +282,7 @@ async fn containers_end_in_their_ways() {
     let full = node.api.until("evicted", |api| api.pod("full").filter(|p| phase(p) == "Failed")).await;
     assert_eq!(full["status"]["reason"], "Evicted");
     until_event(&node, "full", "Evicted", "EmptyDir volume \"d\" exceeds the limit \"64Ki\"").await;
-    // Its logs are the last to go.
+    // The pod's logs are removed last.
     let uid = full["metadata"]["uid"].as_str().expect("a uid");
     let logs = node.config.pod_logs_dir.join(format!("default_full_{uid}"));
     node.api.until("its logs gone", |_| (!logs.exists()).then_some(())).await;
@@ -290,12 +290,12 @@ async fn containers_end_in_their_ways() {
     let left = node.cri.list_containers(None).await.expect("list");
     assert!(!left.iter().any(|c| c.labels.values().any(|label| label == "full")), "its container is gone");
 
-    // As the node controller does with the pods of a silent node.
+    // Mark the pod not ready, as the node controller does for an unreachable node.
     let mut unready = until_ready(&node, "waiting").await;
     unready["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
     node.api.put("api/v1", "pods", unready);
     until_ready(&node, "waiting").await;
-    // As a snapshot from before its end has it.
+    // Restore the pod as it would be in a snapshot from before it terminated.
     let mut earlier = done;
     earlier["status"] = json!({"phase": "Running"});
     node.api.put("api/v1", "pods", earlier);
@@ -315,12 +315,12 @@ async fn its_own_status_does_not_make_a_worker_try_again() {
     let is_refused =
         |pod: &Value| container(pod, "c")["state"]["waiting"]["reason"] == "CreateContainerError";
     let pod = node.api.until("refused", |api| api.pod("p").filter(is_refused)).await;
-    // Each refusal names a new id, and so makes a new status.
+    // Each error contains a new ID, and so causes a new status.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    // Each attempt leaves a file for the container's last words.
+    // Each attempt leaves a termination message file.
     let uid = pod["metadata"]["uid"].as_str().unwrap();
     let attempts = node.config.root_dir.join(format!("pods/{uid}/containers/c")).read_dir().unwrap().count();
-    // A few looks follow the new sandbox; then only the pause and the runtime's list bring one.
+    // A few syncs follow the new sandbox. After that, only the retry delay and the relist trigger one.
     assert!((1..=6 + began.elapsed().as_secs() / 5).contains(&(attempts as u64)), "{attempts}");
     node.end().await;
 }
@@ -355,7 +355,7 @@ async fn a_container_stays_started_when_the_kubelet_starts_again() {
     node.api.until("started", |api| api.pod("p").filter(|pod| container(pod, "c")["started"] == true)).await;
     node.stop_kubelet().await;
     node.start_kubelet().await;
-    // Time for probes, before it is ready: what is ready counts as started in any case.
+    // Let probes run before the container is ready, because a ready container always counts as started.
     tokio::time::sleep(Duration::from_secs(4)).await;
     node.exec("p", "c", &["touch", "/tmp/ready"]).await;
     until_ready(&node, "p").await;
@@ -403,7 +403,7 @@ async fn a_pod_does_not_run_without_what_it_asks_for() {
     assert_eq!(failed["status"]["reason"], "SysctlForbidden");
     assert!(node.cri.list_pod_sandboxes(None).await.expect("list").is_empty());
 
-    // One that an earlier kubelet has started goes on.
+    // A pod that an earlier kubelet started keeps running.
     node.create("old", json!({"containers": [shell(WAIT)]}));
     let mut old = until_ready(&node, "old").await;
     node.stop_kubelet().await;
@@ -447,7 +447,7 @@ async fn a_node_answers_what_others_write_into_its_status() {
         };
         node.api.until(what, |api| api.get("api/v1", "nodes", "", "answers").filter(as_wanted)).await
     };
-    // As the node controller does with a node that was cut off.
+    // Mark the node as the node controller does after it was disconnected.
     let mut own = until("ready", Value::Null).await;
     own["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
     node.api.put("api/v1", "nodes", own);
@@ -460,7 +460,7 @@ async fn a_node_answers_what_others_write_into_its_status() {
     node.api.put("api/v1", "nodes", own);
     let mut own = until("gone", Value::Null).await;
 
-    // As an older snapshot has it.
+    // Restore the values of an older snapshot.
     let endpoints = own["status"]["daemonEndpoints"].clone();
     own["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 1}});
     node.api.put("api/v1", "nodes", own);
@@ -476,7 +476,7 @@ async fn a_node_goes_by_its_watch_and_does_not_depend_on_it() {
     }
     let mut node = Node::start("watches").await;
     node.stop_kubelet().await;
-    // Renewed as often as the status is looked at.
+    // The lease is renewed as often as the status is checked.
     node.config.node_lease_duration = node.config.node_status_update_frequency * 4;
     node.start_kubelet().await;
     let own = || node.api.get("api/v1", "nodes", "", "watches").filter(ready);
@@ -492,7 +492,7 @@ async fn a_node_goes_by_its_watch_and_does_not_depend_on_it() {
     };
     node.api.until("renewals without a read", is_quiet).await;
 
-    // No pod is rejected for what the watch has not told.
+    // No pod is rejected because of a stale watch.
     node.api.mute("nodes");
     let mut labelled = own().expect("ready");
     labelled["metadata"]["labels"]["new"] = json!("yes");
@@ -500,7 +500,7 @@ async fn a_node_goes_by_its_watch_and_does_not_depend_on_it() {
     node.create("p", json!({"nodeSelector": {"new": "yes"}, "containers": [shell(WAIT)]}));
     until_ready(&node, "p").await;
 
-    // Cut off, it is marked by the node controller.
+    // While the node is disconnected, the node controller marks it.
     node.api.set_down(true);
     let before = node.api.asked("GET", "leases");
     node.api.until("a failed renewal", |api| (api.asked("GET", "leases") > before).then_some(())).await;
@@ -524,7 +524,8 @@ async fn a_pod_starts_only_on_a_node_that_it_selects() {
     assert_eq!(failed["status"]["reason"], "NodeAffinity");
     assert!(node.cri.list_pod_sandboxes(None).await.expect("list").is_empty());
 
-    // One that runs goes on when it fits no more. The event about its users shows that it has been judged.
+    // A running pod keeps running when it no longer fits. The event about `hostUsers` shows that admission
+    // has run.
     node.create("old", on("linux"));
     let mut old = until_ready(&node, "old").await;
     node.stop_kubelet().await;
@@ -549,7 +550,7 @@ async fn a_volume_that_has_lost_its_source_holds_nothing_up() {
     };
     put("a", json!({"k": "old"}));
     put("b", json!({"k": "v"}));
-    // It ends once, when the second volume tells it to.
+    // The container exits once, when the second volume signals it.
     let mut once = shell(&format!(
         "test -e /e/ended || {{ until test -e /b/end; do sleep 0.1; done; touch /e/ended; exit 1; }}; {WAIT}"
     ));
@@ -725,7 +726,7 @@ async fn what_others_made_and_what_came_from_files() {
     assert_eq!(mirror["metadata"]["annotations"]["kubernetes.io/config.source"], "file");
     assert_eq!(mirror["status"]["podIP"], "127.0.0.1");
 
-    // A sandbox of somebody else, and a pod of ours that goes while no kubelet runs.
+    // A sandbox of another owner, and one of our pods that is deleted while no kubelet runs.
     let foreign = cri::v1::PodSandboxConfig {
         metadata: Some(cri::v1::PodSandboxMetadata {
             name: "f".into(),
@@ -753,9 +754,9 @@ async fn what_others_made_and_what_came_from_files() {
     node.stop_kubelet().await;
     let uid = gone["metadata"]["uid"].as_str().expect("a uid").to_owned();
     node.api.forget_pod("gone");
-    // Of three images one is needed by nobody; the runtime may not have pinned that of sandboxes.
+    // One of the three images is unused. The runtime may not have pinned the pause image.
     node.import(oci::Image::new("localhost/spare:1").directory("/spare", 0o755)).await;
-    // Any file system is too full for these.
+    // Any file system exceeds these thresholds.
     let gc = &mut node.config.image_gc;
     (gc.high_percent, gc.low_percent, gc.min_age) = (1, 0, Duration::ZERO);
     node.start_kubelet().await;
@@ -770,13 +771,13 @@ async fn what_others_made_and_what_came_from_files() {
     tags.sort();
     assert_eq!(tags, ["localhost/busybox:1", "localhost/pause:1"]);
 
-    // A mirror that is deleted comes anew, and its pod goes on.
+    // A deleted mirror pod is recreated, and its static pod keeps running.
     node.api.delete_pod("s-n4", 30);
     let is_new = |pod: &Value| ready(pod) && pod["metadata"]["deletionTimestamp"].is_null();
     let anew = node.api.until("a new mirror", |api| api.pod("s-n4").filter(is_new)).await;
     assert_eq!(container(&anew, "c")["containerID"], container(&mirror, "c")["containerID"]);
 
-    // The file is back while its container, which ignores the signal, is still being stopped.
+    // The file reappears while its container, which ignores the signal, is still being stopped.
     std::fs::remove_file(dir.join("s.yaml")).expect("remove");
     node.api.until("the mirror gone", |api| api.pod("s-n4").is_none().then_some(())).await;
     std::fs::write(dir.join("s.yaml"), manifest.to_string()).expect("write");
@@ -787,7 +788,7 @@ async fn what_others_made_and_what_came_from_files() {
         .until("the static pod anew", |api| api.pod("s-n4").filter(|pod| ready(pod) && is_other(pod)))
         .await;
 
-    // The pod of a changed file begins when the former has gone.
+    // The pod of a changed file starts once its predecessor is gone.
     let logs_of = |pod: &Value| {
         let uid = pod["metadata"]["annotations"]["kubernetes.io/config.hash"].as_str().expect("a hash");
         node.config.pod_logs_dir.join(format!("default_s-n4_{uid}"))
@@ -826,7 +827,7 @@ async fn a_pod_that_comes_while_orphans_go_is_none_of_them() {
         node.api.forget_pod(name);
     }
     node.start_kubelet().await;
-    // Until the first of them has gone.
+    // Wait until the first of them is gone.
     for _ in 0..1000 {
         if node.cri.list_pod_sandboxes(None).await.expect("list").len() < names.len() {
             break;
@@ -878,7 +879,7 @@ async fn a_static_pod_gets_its_mirror_behind_a_slow_webhook() {
     node.end().await;
 }
 
-/// Writes the static pod `s`, and answers with its directory.
+/// Writes the static pod `s`, and returns its directory.
 fn manifest(node: &Node) -> std::path::PathBuf {
     let mut c = shell(WAIT);
     c["image"] = json!("localhost/busybox:1");
@@ -890,7 +891,7 @@ fn manifest(node: &Node) -> std::path::PathBuf {
     dir
 }
 
-/// One GET over TLS with whatever certificate.
+/// Sends one GET over TLS, accepting any certificate.
 async fn https(address: std::net::SocketAddr, path: String, token: String) -> (u16, String) {
     let mut command = tokio::process::Command::new("curl");
     command.args(["-sk", "-w", "\n%{http_code}", &format!("https://{address}{path}")]);
@@ -915,7 +916,7 @@ const SPDY: &[&str] = &[
     "X-Stream-Protocol-Version: portforward.k8s.io",
 ];
 
-/// An upgrade; what comes within a second, head and frames.
+/// Sends an upgrade request, and returns the headers and frames that arrive within a second.
 async fn upgraded(address: std::net::SocketAddr, path: &str, headers: &[&str]) -> String {
     let mut command = tokio::process::Command::new("curl");
     command.args([

@@ -1,4 +1,4 @@
-//! A node for tests: a containerd of its own, a kubelet, and an API in memory, all in a temporary directory.
+//! A test node: its own containerd, a kubelet and an in-memory API server, all in a temporary directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
 
-/// Whether the real thing can run here. Under `CI` it must.
+/// Whether a real containerd can run here. Under `CI` it is required.
 pub fn possible() -> bool {
     let installed = |p: &str| std::process::Command::new(p).arg("--version").output().is_ok();
     let missing = if !nix::unistd::geteuid().is_root() {
@@ -37,7 +37,8 @@ pub struct Node {
     pub config: Config,
     pub cri: cri::Client,
     runtime: containerd::Config,
-    /// With threads of its own: its workers end with them, as with its process.
+    /// The kubelet has its own tokio runtime, so that its workers stop with it, as they would with its
+    /// process.
     kubelet: Option<(CancellationToken, JoinHandle<()>, Runtime)>,
     containerd: Option<(CancellationToken, JoinHandle<()>)>,
     /// Where the kubelet's server listens.
@@ -49,7 +50,7 @@ impl Node {
         let dir = tempfile::tempdir().expect("tempdir");
         let runtime = containerd::Config::below(&dir.path().join("c"));
         std::fs::create_dir_all(&runtime.cni_conf_dir).expect("dir");
-        // Point to point links, in a range that this process alone uses.
+        // Point-to-point links, in a CIDR that only this process uses.
         let pid = std::process::id();
         let subnet = format!("10.{}.{}.0/24", 240 + pid / 256 % 10, pid % 256);
         let conflist = tree::json!({"cniVersion": "0.4.0", "name": "t", "plugins": [{"type": "ptp", "ipMasq": false,
@@ -151,7 +152,7 @@ impl Node {
         Images::new(&self.runtime).import(&path).await.expect("import");
     }
 
-    /// Puts a pod on this node.
+    /// Creates a pod on this node.
     pub fn create(&self, name: &str, spec: tree::Value) {
         let mut spec = spec;
         spec["nodeName"] = tree::json!(self.config.node_name);
@@ -192,7 +193,7 @@ impl Node {
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
     }
 
-    /// Stops everything and removes every trace. What goes wrong is an error, unlike when a test fails.
+    /// Stops and removes everything. Unlike the cleanup after a failed test, it treats failures as errors.
     pub async fn end(mut self) {
         self.stop().await.expect("nothing is left");
     }

@@ -1,4 +1,4 @@
-//! What is reserved changes between two starts of the kubelet.
+//! Tests of reserved resources that change between two starts of the kubelet.
 
 use linux::cgroup::{Cgroups, Version};
 use tree::json;
@@ -32,7 +32,7 @@ async fn the_limit_of_tasks_goes_with_its_reservation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_of_memory_comes_when_pods_use_less() {
     const LIMIT: u64 = 32 << 20;
-    // Version 2 takes the limit at once, and kills.
+    // cgroup v2 accepts the limit at once, and OOM-kills.
     if !node::possible() || Cgroups::discover().expect("groups").version() != Version::V1 {
         return;
     }
@@ -48,7 +48,7 @@ async fn a_limit_of_memory_comes_when_pods_use_less() {
 
     let total = linux::sysinfo::memory().expect("memory").total;
     restart(&mut node, Some(("memory", total - LIMIT))).await;
-    // The first try comes before the node says so.
+    // The first attempt happens before the node status shows the change.
     node.api.until("less to allocate", |api| memory(api).filter(|now| *now != before)).await;
     node.exec("big", "c", &["rm", "/dev/shm/f"]).await;
     let groups = Cgroups::discover().expect("groups");

@@ -1,4 +1,4 @@
-//! Pods that are stopped while no kubelet runs.
+//! Tests of stopping pods while no kubelet runs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Volumes that lie within each other, or change under their pods.
+//! Tests of nested volumes, and of volumes that change while their pod runs.
 
 use std::fs;
 use std::path::Path;
@@ -93,7 +93,7 @@ async fn a_container_does_not_start_again_without_its_local_disk() {
     let pod = until_ready(&node, "p").await;
     linux::mount::unmount(&path).unwrap();
     kill(&processes(&pod, "sleep")[0].0);
-    until_event(&node, "p", "Failed", "mounted no more").await;
+    until_event(&node, "p", "Failed", "no longer mounted").await;
     disk(&path);
     until_restarted(&node).await;
     node.end().await;

@@ -1,4 +1,4 @@
-//! What the cgroups of this machine can do, and the set-up that they need inside a container.
+//! Detects the cgroup features of this machine, and sets up cgroups when running inside a container.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use super::{Cgroups, UNIFIED, Version, enable_controllers, read, subdirectories, write};
 use crate::{Error, Result};
 
-/// Where the processes of a container's root cgroup go, as under k3s and kind.
+/// The child cgroup for the processes of a container's root cgroup, as under k3s and kind.
 const INIT_GROUP: &str = "init";
 /// Processes may fork while they are moved.
 const MOVE_ATTEMPTS: usize = 20;
@@ -23,13 +23,13 @@ impl Cgroups {
         Ok(needed.iter().copied().filter(|name| !found.iter().any(|it| it == name)).collect())
     }
 
-    /// Whether no group can be created, as in a container that is not privileged.
+    /// Whether cgroups cannot be created, as in an unprivileged container.
     pub fn is_read_only(&self) -> bool {
         self.root("cpu")
             .is_ok_and(|root| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY)))
     }
 
-    /// Whether the kernel accounts swap to groups, so that it can be limited.
+    /// Whether the kernel accounts swap to cgroups, so that it can be limited.
     pub fn can_limit_swap(&self) -> bool {
         let Ok(root) = self.root("memory") else { return false };
         match self.version {
@@ -42,14 +42,15 @@ impl Cgroups {
         }
     }
 
-    /// Makes the root of a cgroup namespace usable: version 2 passes controllers on only from groups without
-    /// processes. Moves them to a child group and enables the controllers. Does nothing outside such a namespace.
+    /// Makes the root of a cgroup namespace usable. v2 delegates controllers only from cgroups without
+    /// processes, so this moves the processes to a child cgroup and enables the controllers. Does nothing
+    /// outside such a namespace.
     pub fn evacuate_namespace_root(&self) -> Result<()> {
         if self.version == Version::V1 {
             return Ok(());
         }
         let root = self.root(UNIFIED)?;
-        // The machine's own root, which may keep its processes, has no such file.
+        // The machine's real root cgroup, which may keep its processes, has no such file.
         if !root.join("cgroup.type").exists() {
             return Ok(());
         }
@@ -61,7 +62,7 @@ impl Cgroups {
             }
             std::fs::create_dir_all(&init)
                 .map_err(|e| Error::new(format!("creating the cgroup {}", init.display()), e))?;
-            // A process of another PID namespace is listed as 0, which would mean this one.
+            // A process of another PID namespace is listed as 0, and writing 0 would move this process.
             for pid in pids.lines().filter(|pid| *pid != "0") {
                 match write(&init.join("cgroup.procs"), pid) {
                     Err(error) if error.errno() != Some(nix::libc::ESRCH) => return Err(error),

@@ -85,7 +85,7 @@ fn weights() {
     }
 }
 
-/// The file handling of version 2, on an ordinary directory with the kernel's files laid by hand.
+/// Tests the v2 file handling on an ordinary directory that imitates the kernel's files.
 #[test]
 fn version_2_on_plain_files() {
     let dir = tempfile::tempdir().unwrap();
@@ -178,7 +178,7 @@ fn a_stray_version_1_mount_changes_nothing() {
     .unwrap();
 }
 
-/// On the machine's own hierarchies.
+/// Uses the machine's real hierarchies.
 #[test]
 fn real_group() {
     if !crate::testing::root_or_skip("cgroups") {

@@ -1,4 +1,4 @@
-//! The table's entries, by ctnetlink.
+//! Lists and deletes conntrack entries through ctnetlink.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,22 +15,22 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use crate::{Error, Result};
 
-/// The kernel makes no longer datagram of a listing.
+/// The maximum size of a datagram in a dump.
 const LONGEST: usize = 32 << 10;
 
-/// One client's packets to one port.
+/// A UDP flow from one client to one port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// Where the client sends them.
+    /// The original destination.
     pub destination: SocketAddr,
-    /// Where they arrive: the same, unless they are translated.
+    /// The destination after NAT, which is the original one if there is no NAT.
     pub target: SocketAddr,
 }
 
-/// Forgets the UDP flows of both families that are stale, in one pass over the table.
+/// Deletes the stale UDP flows of both IP families, in one pass over the table.
 pub async fn forget_udp(is_stale: impl Fn(Flow) -> bool + Send + 'static) -> Result<()> {
-    let failed = |error| Error::new("forgetting UDP flows", error);
-    // Here, for this thread's network namespace.
+    let failed = |error| Error::new("deleting UDP conntrack entries", error);
+    // Open the sockets on this thread, so that they belong to its network namespace.
     let open = || Socket::new(NETLINK_NETFILTER).map_err(failed);
     let (listing, deleting) = (open()?, open()?);
     let every_family = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
@@ -46,7 +46,7 @@ pub async fn forget_udp(is_stale: impl Fn(Flow) -> bool + Send + 'static) -> Res
     crate::aside(move || ask(&listing, NLM_F_DUMP, all, each)).await.map_err(failed)
 }
 
-/// The whole entry goes back: its zone and its id tell it from others with the same ends.
+/// Sends the whole entry back, because its zone and ID distinguish it from others with the same tuple.
 fn delete(socket: &Socket, header: NetfilterHeader, entry: Vec<ConntrackAttribute>) -> io::Result<()> {
     match ask(socket, NLM_F_ACK, NetfilterMessage::new(header, ConntrackMessage::Delete(entry)), |_| Ok(())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -54,7 +54,7 @@ fn delete(socket: &Socket, header: NetfilterHeader, entry: Vec<ConntrackAttribut
     }
 }
 
-/// Hands on each message of the answer as it comes: there may be millions.
+/// Sends a request, and streams the messages of the reply to a callback, because there may be millions.
 fn ask(
     socket: &Socket,
     flags: u16,

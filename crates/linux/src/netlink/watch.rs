@@ -1,20 +1,22 @@
-//! Hearing from the kernel that routes have changed.
+//! Subscribes to the kernel's route change notifications.
 
 use crate::{Error, Result};
 use rtnetlink::constants::{RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
-/// Tells of the first change of any route since it was opened.
+/// Reports the first change of any route since the watch was opened.
 ///
-/// IPv4 routes that go with their link go without a word. But when the link is back, so is the route to its own
-/// network, and that is told. So links need not be watched, of which every container brings one.
+/// The kernel sends no notification for IPv4 routes that disappear with their link. But when the link
+/// returns, so does the route to its own subnet, and that is notified. So links, of which every container
+/// adds one, need not be watched.
 pub struct RouteWatch(TokioSocket);
 
 impl RouteWatch {
-    /// For IPv4, and for IPv6 if asked. In the calling thread's network namespace, within a tokio runtime.
+    /// Watches IPv4 routes, and IPv6 routes if `ipv6` is set, in the calling thread's network namespace. Must
+    /// be called within a tokio runtime.
     pub fn open(ipv6: bool) -> Result<Self> {
-        let failed = |e: std::io::Error| Error::new("listening for changes of routes", e);
+        let failed = |e: std::io::Error| Error::new("watching for route changes", e);
         let groups = if ipv6 { RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE } else { RTMGRP_IPV4_ROUTE };
         let mut socket = TokioSocket::new(NETLINK_ROUTE).map_err(failed)?;
         socket.socket_mut().bind(&SocketAddr::new(0, groups)).map_err(failed)?;
@@ -22,7 +24,7 @@ impl RouteWatch {
     }
 
     pub async fn changed(self) {
-        // An error says that more has changed than the socket holds.
+        // An error means that the socket's buffer overflowed, which also signals a change.
         let _ = self.0.recv_from_full().await;
     }
 }

@@ -1,8 +1,9 @@
-//! Keeps an image that was pulled with a secret for the pods that could have pulled it (upstream's
+//! Restricts an image that was pulled with a pull secret to the pods that could have pulled it (upstream's
 //! `KubeletEnsureSecretPulledImages`).
 //!
-//! **Invariant.** An image without a record counts as preloaded. So a pull with a secret is announced in
-//! `images/pulling/` before it begins, and that intent goes only when what it may have brought has a record.
+//! **Invariant.** An image without a record counts as preloaded. So a pull with a secret writes an intent to
+//! `images/pulling/` before it begins, and the intent is removed only once every image that the pull may have
+//! fetched has a record.
 
 pub mod plan;
 
@@ -23,22 +24,23 @@ const PULLING: &str = "images/pulling";
 #[derive(Serialize, Deserialize)]
 struct Intent {
     location: String,
-    /// The ids of the images that were there before, and the names that had been imported.
+    /// The IDs of the images that existed before the pull. The next field has the names that had been
+    /// imported.
     before: BTreeSet<String>,
     imported: BTreeSet<String>,
 }
 
 impl Intent {
-    /// A record that lets nobody in, if the pull may have brought this image.
+    /// Returns a record that grants no access, if the pull may have fetched this image.
     fn record(&self, image: &Image) -> Option<Record> {
-        // The runtime may show an image before it has named it.
+        // The runtime may list an image before it has a name.
         let fits = names(image).next().is_none() || names(image).any(|name| location(name) == self.location);
         let replaced = names(image).filter(|name| self.imported.contains(*name)).cloned().collect();
         (fits && !self.before.contains(&image.id)).then_some(Record { replaced, ..Record::default() })
     }
 }
 
-/// Held for as long as an announced pull runs.
+/// A guard that is held while a pull with an intent is in progress.
 pub struct Pulling(Arc<PathBuf>);
 
 #[derive(Default)]
@@ -50,7 +52,7 @@ struct Running {
 pub struct Access {
     root_dir: PathBuf,
     policy: Verification,
-    /// Held while records and intents are read or written, too.
+    /// This lock also guards reading and writing records and intents.
     running: Mutex<Running>,
 }
 
@@ -70,7 +72,7 @@ impl Access {
         }
     }
 
-    /// What is written of an image, or else follows from an intent.
+    /// The image's stored record, or else the record that an intent implies.
     fn record(&self, image: &Image) -> io::Result<Option<Record>> {
         if let Some(record) = Record::read(&self.root_dir, &image.id)? {
             return Ok(Some(record));
@@ -89,7 +91,7 @@ impl Access {
         let mut record = match self.record(image) {
             Ok(record) => record.unwrap_or_else(Record::found),
             Err(error) => {
-                tracing::warn!(image = image.id, "reading who may use an image: {error}");
+                tracing::warn!(image = image.id, "reading the image pull record: {error}");
                 Record::default()
             }
         };
@@ -99,12 +101,12 @@ impl Access {
         if record.learn(claim.grants)
             && let Err(error) = record.write(&self.root_dir, &image.id)
         {
-            tracing::warn!(image = image.id, "writing down who may use an image: {error}");
+            tracing::warn!(image = image.id, "writing the image pull record: {error}");
         }
         verdict
     }
 
-    /// Before a pull with a secret; `before` is all that the runtime has.
+    /// Writes the intent for a pull with a secret. `before` lists all of the runtime's images.
     pub fn announce(&self, name: &str, before: &[Image]) -> io::Result<Pulling> {
         let mut running = self.lock();
         let intent = Intent {
@@ -125,7 +127,7 @@ impl Access {
         Ok(Pulling(path))
     }
 
-    /// A pull has answered with `image`, to the secret of `grant` or to none.
+    /// Records that a pull returned `image`, using the secret of `grant` or no secret.
     pub fn pulled(
         &self,
         pulling: Option<Pulling>,
@@ -143,8 +145,9 @@ impl Access {
         pulling.map_or(Ok(()), |pulling| fs::remove_file(pulling.0.as_path()))
     }
 
-    /// An image has gone, and may come by another way next time. `is_back` is asked under the lock of
-    /// [`Access::pulled`]: without its record, an image that was pulled anew would be for all.
+    /// Deletes the record of a removed image, which may have another origin next time. `is_back` is called
+    /// under the same lock as [`Access::pulled`]: without its record, an image that was pulled again would be
+    /// open to all pods.
     pub fn forget(&self, id: &str, is_back: impl FnOnce() -> bool) {
         let _held = self.lock();
         if !is_back() {
@@ -152,7 +155,7 @@ impl Access {
         }
     }
 
-    /// The intents of pulls that failed, were given up, or ended with an earlier kubelet.
+    /// The intents of pulls that failed, were cancelled, or were interrupted by a kubelet restart.
     pub fn abandoned(&self) -> io::Result<Vec<PathBuf>> {
         let running = self.lock();
         let mut paths = self.intents()?;
@@ -170,7 +173,7 @@ impl Access {
                 record.write(&self.root_dir, &image.id)?;
             }
         }
-        // Another task may have been first.
+        // Another task may have removed the intent already.
         abandoned.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)
     }
 }
@@ -187,7 +190,7 @@ mod tests {
         Grant { secret: secret.into(), hash: hash.into() }
     }
 
-    /// Asks a kubelet that has just started.
+    /// Checks access as a freshly started kubelet would.
     fn may_use(root: &Path, image: &Image, grants: &[Grant]) -> bool {
         let claim = Claim { name: &image.id, grants, has_run: false, may_pull: true };
         Access::new(root, Verification::default()).judge(image, &claim) == Verdict::Use
@@ -230,7 +233,7 @@ mod tests {
         pull(root, std::slice::from_ref(&old), &old, Some(grant("a", "1")));
         assert!(may_use(root, &old, &[]));
 
-        // Imported after the pull; but the next image of that name was not.
+        // This image is imported after the pull, but the next image with that name is not.
         let (second, third) = (image("2", "r.io/app:2"), image("3", "r.io/app:2"));
         pull(root, &[], &second, Some(grant("a", "1")));
         origins::note_import(root, &second.repo_tags).expect("noted");
@@ -238,7 +241,7 @@ mod tests {
         pull(root, &[], &third, Some(grant("a", "1")));
         assert!(!may_use(root, &third, &[]));
 
-        // A loss of power has left the record of a public image blank.
+        // A power loss has left the record of a public image empty.
         fs::write(root.join("images/pulled/sha256:4"), "").expect("written");
         assert!(may_use(root, &image("4", "r.io/app:4"), &[]));
     }
@@ -261,7 +264,7 @@ mod tests {
         assert!(access.abandoned().expect("intents").is_empty());
         assert_eq!(open(), [true, false, true]);
 
-        // To find it there does not make it preloaded.
+        // A pull that finds the image already present does not mark it as preloaded.
         pull(root, &all, &all[1], Some(grant("a", "1")));
         assert_eq!(open(), [true, false, true]);
     }

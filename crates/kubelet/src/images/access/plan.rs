@@ -1,4 +1,4 @@
-//! Whether a pod may use an image that is on the node.
+//! The pure decision whether a pod may use an image that is already on the node.
 
 use apimachinery::wildcard;
 
@@ -6,19 +6,19 @@ use crate::images::credentials::repository;
 use crate::images::origins::{Grant, Record, Source};
 use crate::images::with_default_tag;
 
-/// For which images a pod must show that it could have pulled them (`imagePullCredentialsVerificationPolicy`).
+/// The images for which a pod's pull credentials are verified (`imagePullCredentialsVerificationPolicy`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Verification {
     NeverVerify,
     #[default]
     NeverVerifyPreloadedImages,
-    /// Repositories as pods write them, or their beginnings with `/*`.
+    /// Repository names as written in pods, or prefixes that end in `/*`.
     NeverVerifyAllowlistedImages(Vec<String>),
     AlwaysVerify,
 }
 
 impl Verification {
-    /// From the policy's name, empty for the default, and `preloadedImagesVerificationAllowlist`.
+    /// Parses the policy's name, which is empty for the default, and `preloadedImagesVerificationAllowlist`.
     pub fn parse(policy: &str, allowlist: Vec<String>) -> Result<Verification, String> {
         const LIST: &str = "preloadedImagesVerificationAllowlist";
         let is_pattern = |pattern: &str| match pattern.strip_suffix("/*") {
@@ -26,9 +26,7 @@ impl Verification {
             None => with_default_tag(pattern).is_ok() && repository(pattern) == pattern,
         };
         if let Some(bad) = allowlist.iter().find(|pattern| !is_pattern(pattern)) {
-            return Err(format!(
-                "{LIST} {bad:?}: a name without tag and digest, or one that ends in /*, is wanted"
-            ));
+            return Err(format!("{LIST} {bad:?}: must be a name without tag and digest, or end in /*"));
         }
         match policy {
             "NeverVerifyAllowlistedImages" => Ok(Verification::NeverVerifyAllowlistedImages(allowlist)),
@@ -38,9 +36,7 @@ impl Verification {
             "NeverVerify" => Ok(Verification::NeverVerify),
             "" | "NeverVerifyPreloadedImages" => Ok(Verification::NeverVerifyPreloadedImages),
             "AlwaysVerify" => Ok(Verification::AlwaysVerify),
-            other => {
-                Err(format!("imagePullCredentialsVerificationPolicy {other:?}: there is no such policy"))
-            }
+            other => Err(format!("imagePullCredentialsVerificationPolicy {other:?}: unknown policy")),
         }
     }
 
@@ -57,13 +53,14 @@ impl Verification {
     }
 }
 
-/// What a pod asks for, and what it has to show.
+/// A pod's request for an image, with its credentials.
 #[derive(Clone, Copy)]
 pub struct Claim<'a> {
     pub name: &'a str,
-    /// Its credentials for that name.
+    /// The pod's credentials for that image name.
     pub grants: &'a [Grant],
-    /// One of its containers is of this very image: a restart hangs on neither registry nor secret.
+    /// Whether one of the pod's containers has used this same image. A restart then depends on neither
+    /// registry nor secret.
     pub has_run: bool,
     /// False with the pull policy `Never`.
     pub may_pull: bool,
@@ -72,13 +69,13 @@ pub struct Claim<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Use,
-    /// The registry is to decide.
+    /// Pull the image, so that the registry decides.
     Pull,
     Refuse,
 }
 
 impl Claim<'_> {
-    /// The same as for an image that is not there, so that a pod does not learn what others run.
+    /// The same verdict as for a missing image, so that a pod cannot find out which images other pods use.
     pub fn denied(&self) -> Verdict {
         if self.may_pull { Verdict::Pull } else { Verdict::Refuse }
     }

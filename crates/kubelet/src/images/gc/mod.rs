@@ -1,7 +1,11 @@
-//! Removes unused images when their file system fills up.
+//! Image garbage collection: removes unused images when their file system fills up.
 //!
-//! **Invariant.** No image goes that a container has, running or dead, that a pod of the node names until it ends, or that the runtime
-//! pins or needs for sandboxes. When that cannot be found out, none goes.
+//! **Invariant.** An image is never removed while a container uses it (running or dead), while a non-terminal
+//! pod on the node names it, or if the runtime pins it or needs it for sandboxes. If that cannot be
+//! determined, no image is removed.
+//!
+//! Under `corten up` and `corten join`, only images recorded as pulled by this kubelet are collected (see
+//! `images::origins`).
 
 pub mod plan;
 pub mod uses;
@@ -23,18 +27,18 @@ use plan::{Unused, is_named};
 
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// Runs until `shutdown`; begins at once, so it must not be started before all pods are known.
+/// Runs until `shutdown`. It collects at once, so it must not be started before all pods are known.
 pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
     let policy = context.config.image_gc;
     shutdown.run_until_cancelled(context.images.settle()).await;
-    // Upstream's way to turn it off.
+    // This is how upstream disables image garbage collection.
     if policy.high_percent == 100 && policy.max_age.is_zero() {
         return;
     }
     let mut has_failed = false;
     while let Some(outcome) = shutdown.run_until_cancelled(once(&context, &pods)).await {
         if let Err(error) = &outcome {
-            tracing::warn!("collecting images: {error}");
+            tracing::warn!("image garbage collection failed: {error}");
             if has_failed {
                 context.events.node(true, "ImageGCFailed", error);
             }
@@ -46,7 +50,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
     }
 }
 
-/// Removes all unused images that may go, however much room there is.
+/// Removes all collectable images, regardless of free space.
 pub async fn reclaim(context: &Context, pods: &Pods) {
     if let Err(error) = free(context, pods, u64::MAX).await {
         tracing::warn!("removing unused images: {error}");
@@ -66,7 +70,8 @@ async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
     }
     if freed < wanted {
         let message = format!(
-            "The file system of {} is nearly full: {wanted} bytes are to be freed, and the images that could go had {freed}",
+            "The file system of {} is nearly full: {wanted} bytes must be freed, but removing unused \
+             images freed only {freed}",
             mountpoint.display()
         );
         context.events.node(true, "FreeDiskSpaceFailed", &message);
@@ -75,13 +80,13 @@ async fn once(context: &Context, pods: &Pods) -> Result<(), String> {
     Ok(())
 }
 
-/// Answers with the bytes that were freed, as the runtime counts them.
+/// Returns the number of bytes freed, as the runtime counts them.
 async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String> {
     let (uses, begun) = (&context.images.uses, Instant::now());
     let doomed = plan::plan(&context.config.image_gc, unused(context, pods).await?, wanted);
     let (mut freed, mut failure) = (0_u64, None);
     for image in doomed {
-        // A pod has come meanwhile.
+        // A pod has started to use the image meanwhile.
         if uses.is_used_since(&image.id, begun) {
             continue;
         }
@@ -92,7 +97,7 @@ async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String
                 freed = freed.saturating_add(image.size);
             }
             Err(error) => {
-                // Others come first next time.
+                // Other images are tried first next time.
                 uses.touch(&image.id);
                 failure = Some(format!("removing {}: {error}", image.id));
             }
@@ -101,11 +106,11 @@ async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String
     failure.map_or(Ok(freed), Err)
 }
 
-/// The images that may go.
+/// The images that can be collected.
 async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
     let (config, uses) = (&context.config, &context.images.uses);
     let origins =
-        Origins::read(&config.root_dir).map_err(|e| format!("reading where images came from: {e}"))?;
+        Origins::read(&config.root_dir).map_err(|e| format!("reading the image pull records: {e}"))?;
     let listed = Instant::now();
     let mut images = context.runtime.client.list_images().await.map_err(|e| e.to_string())?;
     for id in origins.gone(&images) {
@@ -128,11 +133,11 @@ async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
     Ok(out)
 }
 
-/// Ids and names of the images that are in use.
+/// IDs and names of the images that are in use.
 async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, cri::Error> {
     let mut out = BTreeSet::new();
     for container in client.list_containers(None).await? {
-        // The tag of a volume's image may have moved on since it was mounted.
+        // The tag of an image volume may point to another image since it was mounted.
         match client.container_status(&container.id).await {
             Ok(status) => out.extend(status.mounts.into_iter().filter_map(|m| m.image).map(|i| i.image)),
             Err(error) if error.is_not_found() => {}
@@ -148,7 +153,7 @@ async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, c
     for name in names {
         match client.image_status(&name).await {
             Ok(found) => out.extend(found.map(|image| image.id)),
-            // It has answered that this is no name: a pod cannot keep all images from going.
+            // The runtime rejected the name as invalid. One such pod must not block all garbage collection.
             Err(error @ cri::Error::Call { .. }) if !error.is_unavailable() => {}
             Err(error) => return Err(error),
         }
@@ -156,8 +161,8 @@ async fn needed(client: &cri::Client, pods: &Pods) -> Result<BTreeSet<String>, c
     Ok(out)
 }
 
-/// The images of a pod's containers and volumes. One that has ended needs none: an evicted pod stays in the API, and
-/// its images may be what has filled the disk.
+/// The images of a pod's containers and volumes. A terminal pod needs none: an evicted pod stays in the API,
+/// and its images may be what filled the disk.
 fn named_by(pod: &Pod, status: &PodStatus) -> Vec<String> {
     if spec::is_terminal(status.phase.as_deref()) {
         return Vec::new();
@@ -169,7 +174,7 @@ fn named_by(pod: &Pod, status: &PodStatus) -> Vec<String> {
     containers.chain(ephemeral).chain(volumes).filter_map(|name| with_default_tag(name?).ok()).collect()
 }
 
-/// Older versions of containerd do not pin it, but tell their configuration.
+/// The pause image. Older versions of containerd do not pin it, but report it in their configuration.
 fn sandbox_image(info: &BTreeMap<String, String>) -> Option<String> {
     let config: tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     config["sandboxImage"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)

@@ -1,4 +1,4 @@
-//! Which images go, and in which order.
+//! The pure logic of image garbage collection: which images to remove, and in which order.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use cri::v1::Image;
 
-/// When unused images are removed.
+/// The image garbage collection policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageGc {
-    /// Of the images' file system: from so much in use on room is made, down to `low_percent`.
+    /// At this usage of the image file system, images are removed until usage is down to `low_percent`.
     pub high_percent: u32,
     pub low_percent: u32,
-    /// An image that has not been known for so long stays.
+    /// An image that was first seen more recently than this is kept.
     pub min_age: Duration,
-    /// One that has been unused for longer goes, room or not; zero for never.
+    /// An image that has been unused for longer is removed regardless of free space. Zero disables this.
     pub max_age: Duration,
-    /// Only what this kubelet has pulled may go: anything else may be the only copy there is.
+    /// Collects only images that this kubelet pulled, because any other image may be the only copy.
     pub only_pulled: bool,
 }
 
@@ -33,7 +33,7 @@ impl Default for ImageGc {
 }
 
 impl ImageGc {
-    /// Upstream's bounds.
+    /// Validates the settings with upstream's bounds.
     pub fn check(&self) -> Result<(), String> {
         const HIGH: &str = "imageGCHighThresholdPercent (--image-gc-high-threshold)";
         let (high, low) = (self.high_percent, self.low_percent);
@@ -51,7 +51,7 @@ impl ImageGc {
         Ok(())
     }
 
-    /// How many bytes are to be freed of a file system.
+    /// The number of bytes to free on a file system.
     pub fn wanted(&self, capacity: u64, available: u64) -> u64 {
         let (capacity, available) = (u128::from(capacity), u128::from(available));
         let used = 100_u128.saturating_sub(available * 100 / capacity.max(1));
@@ -69,18 +69,19 @@ pub fn is_named(image: &Image, names: &BTreeSet<String>) -> bool {
         || image.repo_tags.iter().chain(&image.repo_digests).any(|name| names.contains(name))
 }
 
-/// An image that may go.
+/// An image that can be collected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unused {
     pub id: String,
     pub size: u64,
-    /// Since this kubelet first saw it.
+    /// The time since this kubelet first saw the image.
     pub age: Duration,
-    /// Since its last use; `None` if this kubelet has seen none.
+    /// The time since its last use; `None` if this kubelet has seen no use.
     pub idle: Option<Duration>,
 }
 
-/// What is to go so that `wanted` bytes are freed and nothing is too old: the least recently used first.
+/// Selects the images to remove: all expired ones, and enough to free `wanted` bytes, the least recently used
+/// first.
 pub fn plan(policy: &ImageGc, mut unused: Vec<Unused>, wanted: u64) -> Vec<Unused> {
     let is_expired =
         |image: &Unused| !policy.max_age.is_zero() && image.idle.unwrap_or(image.age) > policy.max_age;

@@ -1,4 +1,4 @@
-//! When images were first seen and last used. As upstream's, a kubelet that starts knows neither.
+//! Tracks when images were first seen and last used. As upstream, this is lost when the kubelet restarts.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ struct Times {
     used: Option<Instant>,
 }
 
-/// By the images' ids.
+/// The times, by image ID.
 #[derive(Default)]
 pub struct Uses(Mutex<BTreeMap<String, Times>>);
 
@@ -22,7 +22,7 @@ impl Uses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It is used now.
+    /// Records that the image is in use now.
     pub fn touch(&self, id: &str) {
         let now = Instant::now();
         self.all().entry(id.to_owned()).or_insert(Times { seen: now, used: None }).used = Some(now);
@@ -32,13 +32,13 @@ impl Uses {
         self.all().get(id).is_some_and(|times| times.used >= Some(since))
     }
 
-    /// Forgets what a listing that was asked for at `listed` has not.
+    /// Forgets the images that are missing from a list requested at `listed`, unless they were used since.
     pub fn prune(&self, present: &[Image], listed: Instant) {
         self.all()
             .retain(|id, times| times.used >= Some(listed) || present.iter().any(|image| image.id == *id));
     }
 
-    /// An image that nobody uses now.
+    /// Returns the age and idle time of an image that is not in use.
     pub fn unused(&self, image: Image) -> Unused {
         let mut all = self.all();
         let times = all.entry(image.id.clone()).or_insert(Times { seen: Instant::now(), used: None });

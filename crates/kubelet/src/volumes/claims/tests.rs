@@ -78,7 +78,7 @@ fn a_directory_belongs_to_the_pods_group() {
     fs::write(data.join("file"), "").expect("file");
     fs::set_permissions(data.join("file"), fs::Permissions::from_mode(0o600)).expect("mode");
     let local = volume(json!({"local": {"path": data}}));
-    // A group that a test may give files to: its own.
+    // The test's own group, to which it may `chown` files.
     let group = fs::metadata(&data).expect("data").gid();
     let mut pod = pod(json!({"containers": [], "securityContext": {"fsGroup": group}}));
     pod.metadata.uid = Some("first".into());
@@ -116,7 +116,7 @@ fn sources() {
         assert!(got.to_string_lossy().contains(expect), "{got:?}");
     };
     check(json!({"local": {"path": "/nowhere/at/all"}}), "path \"/nowhere/at/all\" does not exist");
-    check(json!({"local": {"path": "/dev/null"}}), "only directories are mounted");
+    check(json!({"local": {"path": "/dev/null"}}), "must be a directory, not a device");
     check(json!({"local": {"path": dir.path()}, "volumeMode": "Block"}), "is not a block device");
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "Directory"}}), "is not a directory");
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "DirectoryOrCreate"}}), "/new");
