@@ -10,7 +10,7 @@ use client::{Client, Informer};
 use cri::v1::LinuxContainerResources;
 use tokio::sync::watch;
 
-use crate::allocations::Allocations;
+use crate::cm::allocations::Allocations;
 use crate::cm::{CgroupManager, swap};
 use crate::config::Config;
 use crate::events::Events;

@@ -9,7 +9,6 @@
 //!
 //! Not supported yet: CSI, preemption for critical pods, device plugins, and user namespaces.
 
-mod allocations;
 mod cm;
 pub mod config;
 mod context;
@@ -36,10 +35,12 @@ mod shutdown;
 #[cfg(test)]
 mod slow_server;
 mod static_pods;
+mod stats;
 mod terminations;
 pub mod volumes;
 mod worker;
 
+pub use cm::cgroups::CgroupTree;
 pub use cm::runtime_cgroup_driver;
 pub use config::Config;
 pub use images::credentials::of_node as node_credentials;

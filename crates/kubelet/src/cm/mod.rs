@@ -4,8 +4,11 @@
 //! overwrite them at the next `daemon-reload`, and then written to the cgroup files, as runc does. Usage is
 //! always read from the files.
 //!
-//! The cgroup names are defined in [`crate::pod::cgroups`].
+//! [`cgroups`] defines the names and limits of the cgroups. [`allocations`] tracks the resources that are
+//! allocated to pods.
 
+pub mod allocations;
+pub mod cgroups;
 mod driver;
 pub mod qos;
 mod slices;
@@ -20,7 +23,7 @@ use linux::cgroup::{Cgroups, Resources, Stats, Version};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::config::Config;
-use crate::pod::cgroups::Tree;
+use cgroups::CgroupTree;
 pub use driver::{CgroupDriver, runtime_cgroup_driver};
 
 /// How long a change waits for earlier changes, each of which may be waiting for an unresponsive systemd.
@@ -32,9 +35,9 @@ pub struct CgroupManager {
     /// Whether the kubelet creates cgroups (`cgroupsPerQOS`).
     per_qos: bool,
     missing_controllers: Vec<&'static str>,
-    configured: Tree,
+    configured: CgroupTree,
     /// Set once the runtime has been asked for its driver.
-    confirmed: OnceLock<Tree>,
+    confirmed: OnceLock<CgroupTree>,
     /// Serializes slice changes. systemd rejects a transient slice that it has just created implicitly as a
     /// parent.
     slice_changes: Mutex<()>,
@@ -68,7 +71,7 @@ impl CgroupManager {
             hierarchies,
             per_qos: config.cgroups_per_qos,
             missing_controllers,
-            configured: Tree::new(&config.cgroup_root, config.cgroup_driver),
+            configured: CgroupTree::new(&config.cgroup_root, config.cgroup_driver),
             confirmed: OnceLock::new(),
             slice_changes: Mutex::default(),
         })
@@ -88,7 +91,7 @@ impl CgroupManager {
         Ok(())
     }
 
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &CgroupTree {
         self.confirmed.get().unwrap_or(&self.configured)
     }
 

@@ -7,10 +7,11 @@ use api::core::v1::Pod;
 use linux::cgroup::Resources;
 use tokio_util::sync::CancellationToken;
 
+use super::cgroups;
 use crate::config::Signal;
 use crate::context::Context;
 use crate::node;
-use crate::pod::{cgroups, resources, spec};
+use crate::pod::{resources, spec};
 use crate::pods::Pods;
 
 /// Creates the QoS cgroups and keeps the CPU weight of the Burstable class up to date, until `stop`.

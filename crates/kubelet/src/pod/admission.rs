@@ -2,7 +2,7 @@
 //! scheduler has checked a pod that sets `nodeName` itself, and two schedulers do not coordinate.
 //!
 //! [`standing`] says whether a pod needs admission at all, and [`decide`] admits or rejects it, once in its
-//! lifetime. `allocations` tracks the resources of admitted pods, and `worker/admit.rs` is the caller. The
+//! lifetime. `cm::allocations` tracks the resources of admitted pods, and `worker/admit.rs` is the caller. The
 //! checks that are repeated for each sandbox are in [`super::refusal`].
 
 use std::collections::BTreeMap;

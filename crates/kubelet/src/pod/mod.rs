@@ -7,7 +7,6 @@
 pub mod admission;
 pub mod backoff;
 pub mod budget;
-pub mod cgroups;
 pub mod conditions;
 pub mod container;
 pub mod dns;

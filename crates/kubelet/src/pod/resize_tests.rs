@@ -1,6 +1,6 @@
 use super::super::observed::Container as Seen;
 use super::*;
-use crate::pod::cgroups;
+use crate::cm::cgroups;
 use tree::{Value, json};
 
 /// `CPU MEMORY` of requests, and of limits after a slash: `100m 10Mi/200m 20Mi`. A dash is none.

@@ -265,6 +265,6 @@ mod tests {
         assert_eq!((total(&p).cpu_request, total(&p).memory_limit), (i64::MAX, Some(i64::MAX)));
         assert_eq!(oom_score_adj(&p, &huge, 1 << 30), 3);
         assert_eq!(quota(i64::MAX), i64::MAX / 1000);
-        assert_eq!(crate::pod::cgroups::class_shares("Burstable", [&p, &p].into_iter()), MAX_SHARES);
+        assert_eq!(crate::cm::cgroups::class_shares("Burstable", [&p, &p].into_iter()), MAX_SHARES);
     }
 }

@@ -7,9 +7,9 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use tree::{List, Value, json};
 
-use super::usage::{self, Snapshot, Usage};
 use super::{Body, Shared, full, json_of};
 use crate::pod::{labels, spec};
+use crate::stats::usage::{self, Snapshot, Usage};
 
 pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -38,7 +38,7 @@ pub fn probes(shared: &Shared) -> Response<Body> {
 
 /// `/metrics/resource`, which metrics-server scrapes.
 pub fn resource(shared: &Shared) -> Response<Body> {
-    full(StatusCode::OK, TEXT, resources(&usage::read(shared)))
+    full(StatusCode::OK, TEXT, resources(&usage::read(&shared.context, &shared.pods)))
 }
 
 /// Values by their labels.
@@ -95,7 +95,7 @@ fn resources(seen: &Snapshot) -> String {
 /// `/stats/summary`. With `?only_cpu_and_memory=true` it reports only CPU and memory.
 pub async fn summary(shared: &Shared, brief: bool) -> Response<Body> {
     let context = &shared.context;
-    let seen = usage::measure(shared).await;
+    let seen = usage::measure(context, &shared.pods, &shared.rates).await;
     let total = u64::try_from(context.machine.memory).unwrap_or_default();
     let layers = if brief { BTreeMap::new() } else { layers(shared).await };
     let mut node = figures(&seen.node, seen.at, Some(total));

@@ -3,13 +3,11 @@
 //! Every request is authenticated and authorized before it is handled. The paths are upstream's.
 
 mod auth;
-mod cadvisor;
 mod logs;
 mod metrics;
 mod stream;
 mod system_logs;
 mod tls;
-mod usage;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -35,6 +33,7 @@ use tree::{Value, json};
 use crate::config::Config;
 use crate::context::Context;
 use crate::pods::Pods;
+use crate::stats::{cadvisor, usage};
 use auth::Auth;
 pub use logs::options as log_options;
 pub use tls::TlsError;
@@ -198,7 +197,9 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
             stream::port_forward(request, shared, namespace, pod, Some(uid)).await
         }
         ("metrics", []) if get => metrics::answer(shared).await,
-        ("metrics", ["cadvisor"]) if get => full(StatusCode::OK, metrics::TEXT, cadvisor::page(shared)),
+        ("metrics", ["cadvisor"]) if get => {
+            full(StatusCode::OK, metrics::TEXT, cadvisor::page(&shared.context, &shared.pods))
+        }
         ("metrics", ["probes"]) if get => metrics::probes(shared),
         ("metrics", ["resource"]) if get => metrics::resource(shared),
         ("stats", ["summary"]) if get => {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 
 use super::Worker;
+use crate::cm::cgroups;
 use crate::images::describe;
 use crate::pod::observed::Observed;
 use crate::pod::resize::{self, Resizing, Update};
-use crate::pod::{cgroups, container, resources, spec};
+use crate::pod::{container, resources, spec};
 
 impl Worker {
     /// Tries to allocate the desired resources, and returns the pod with its allocated resources.

@@ -11,6 +11,7 @@ use cri::v1;
 use jiff::Timestamp;
 
 use super::Worker;
+use crate::cm::cgroups;
 use crate::images::describe;
 use crate::lifecycle;
 use crate::pod::backoff::{container_key, go_duration};
@@ -18,7 +19,7 @@ use crate::pod::env::{self, Found, Sources};
 use crate::pod::observed::{Observed, State};
 use crate::pod::plan::Plan;
 use crate::pod::start_error::{Reason, StartError};
-use crate::pod::{cgroups, container, hosts, resources, sandbox, security, spec, status};
+use crate::pod::{container, hosts, resources, sandbox, security, spec, status};
 use crate::volumes::{claims, mounts};
 
 /// The inputs for starting containers in one sandbox.

@@ -4,28 +4,31 @@
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
 
-use super::resources::{self, Total};
-use super::spec;
-use crate::config::CgroupDriver;
+use super::CgroupDriver;
+use crate::pod::resources::{self, Total};
+use crate::pod::spec;
 
 const PREFIX: &str = "pod";
 const SLICE: &str = ".slice";
 
 /// The cgroup hierarchy of one kubelet's pods. A cgroup is named by its path below the hierarchy's root.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tree {
+pub struct CgroupTree {
     /// The components of `cgroupRoot`: none, or one cgroup per cluster, such as `corten-a`.
     root: Vec<String>,
     driver: CgroupDriver,
 }
 
-impl Tree {
-    pub fn new(root: &str, driver: CgroupDriver) -> Tree {
-        Tree { root: root.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect(), driver }
+impl CgroupTree {
+    pub fn new(root: &str, driver: CgroupDriver) -> CgroupTree {
+        CgroupTree {
+            root: root.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect(),
+            driver,
+        }
     }
 
-    pub fn with_driver(&self, driver: CgroupDriver) -> Tree {
-        Tree { root: self.root.clone(), driver }
+    pub fn with_driver(&self, driver: CgroupDriver) -> CgroupTree {
+        CgroupTree { root: self.root.clone(), driver }
     }
 
     pub fn driver(&self) -> CgroupDriver {
@@ -88,7 +91,7 @@ impl Tree {
         if self.driver == CgroupDriver::Systemd { escape(uid) } else { uid.to_owned() }
     }
 
-    /// Extracts the [`Tree::escaped_uid`] from the name of a pod cgroup; `None` for any other cgroup.
+    /// Extracts the [`CgroupTree::escaped_uid`] from the name of a pod cgroup; `None` for any other cgroup.
     pub fn escaped_uid_in<'a>(&self, name: &'a str) -> Option<&'a str> {
         let own = match self.driver {
             CgroupDriver::Cgroupfs => name,
@@ -174,10 +177,10 @@ mod tests {
     fn names_are_the_drivers() {
         let mut pod = Pod::default();
         pod.metadata.uid = Some("1-2".into());
-        let tree = Tree::new("/", CgroupDriver::Cgroupfs);
+        let tree = CgroupTree::new("/", CgroupDriver::Cgroupfs);
         assert_eq!(tree.pod(&pod), "/kubepods/besteffort/pod1-2");
         assert_eq!(
-            Tree::new("/corten-a/", CgroupDriver::Cgroupfs).classes(),
+            CgroupTree::new("/corten-a/", CgroupDriver::Cgroupfs).classes(),
             ["/corten-a/kubepods", "/corten-a/kubepods/burstable", "/corten-a/kubepods/besteffort"]
         );
         assert_eq!(
@@ -196,7 +199,7 @@ mod tests {
             ("/a/b", "/a.slice/a-b.slice/a-b-kubepods.slice"),
             ("/a.slice/a-b.slice", "/a.slice/a-b.slice/a-b-kubepods.slice"),
         ] {
-            assert_eq!(Tree::new(root, CgroupDriver::Systemd).kubepods(), expect);
+            assert_eq!(CgroupTree::new(root, CgroupDriver::Systemd).kubepods(), expect);
         }
     }
 }

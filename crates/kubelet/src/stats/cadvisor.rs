@@ -5,9 +5,10 @@ use exposition::Samples;
 use linux::cgroup::Stats;
 use linux::traffic::{self, Traffic};
 
-use super::Shared;
 use super::usage::{self, ContainerUsage, PodUsage, Usage};
+use crate::context::Context;
 use crate::pod::spec;
+use crate::pods::Pods;
 
 /// A metric's name without `container_`, its help text, and its value. If the name contains `seconds`, the
 /// value is in nanoseconds.
@@ -49,8 +50,8 @@ const OF_INTERFACES: &[Family<Traffic>] = &[
     ("network_transmit_packets_total", "Cumulative packets transmitted.", |t| t.sent.packets),
 ];
 
-pub fn page(shared: &Shared) -> String {
-    let (seen, context) = (usage::read(shared), &shared.context);
+pub fn page(context: &Context, pods: &Pods) -> String {
+    let seen = usage::read(context, pods);
     let node = labels(&seen.node, None, None, "");
     let mut interfaces = Vec::from_iter(interfaces_of(std::process::id(), &node));
     let mut groups = vec![(node, seen.node.stats)];

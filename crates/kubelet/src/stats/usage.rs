@@ -8,10 +8,12 @@ use std::time::Duration;
 use api::core::v1::Pod;
 use jiff::Timestamp;
 use linux::cgroup::Stats;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::Shared;
+use crate::context::Context;
 use crate::pod::spec;
+use crate::pods::Pods;
 
 /// The shortest interval over which a CPU rate is computed. The next constant is the longest.
 const SHORTEST: Duration = Duration::from_secs(5);
@@ -64,8 +66,7 @@ pub struct Rates {
 }
 
 /// Reads a snapshot without CPU rates.
-pub fn read(shared: &Shared) -> Snapshot {
-    let context = &shared.context;
+pub fn read(context: &Context, workers: &Pods) -> Snapshot {
     let mut incomplete = false;
     let mut usage = |group: String| {
         let stats = context.cgroups.stats(&group);
@@ -81,7 +82,7 @@ pub fn read(shared: &Shared) -> Snapshot {
         node.stats.memory_working_set = node.stats.memory_usage;
     }
     let mut pods = Vec::new();
-    for handle in shared.pods.list() {
+    for handle in workers.list() {
         let (pod, status) = (handle.pod(), handle.status());
         let parent = context.cgroups.tree().pod(&pod);
         let mut containers: Vec<ContainerUsage> = spec::running(&status)
@@ -107,13 +108,13 @@ pub fn read(shared: &Shared) -> Snapshot {
 }
 
 /// Reads a snapshot with CPU rates. This takes a second if there was no recent request.
-pub async fn measure(shared: &Shared) -> Snapshot {
-    let mut rates = shared.rates.lock().await;
-    let mut snapshot = read(shared);
+pub async fn measure(context: &Context, workers: &Pods, rates: &Mutex<Rates>) -> Snapshot {
+    let mut rates = rates.lock().await;
+    let mut snapshot = read(context, workers);
     if !rates.reach(snapshot.taken) {
         rates.begin(&snapshot);
         tokio::time::sleep(PAUSE).await;
-        snapshot = read(shared);
+        snapshot = read(context, workers);
     }
     rates.advance(&snapshot);
     let known = |usage: &mut Usage| usage.rate = rates.known.get(&usage.group).copied();
