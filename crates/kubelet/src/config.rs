@@ -11,7 +11,7 @@ use tls::Agreement;
 
 pub use crate::cm::CgroupDriver;
 pub use crate::cm::swap::SwapBehavior;
-pub use crate::eviction::settings::{Eviction, Signal, Statements, Threshold};
+pub use crate::eviction::settings::{Eviction, Signal, SignalValues, Threshold};
 pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;

@@ -63,7 +63,7 @@ pub struct Context {
     pub terminations: Terminations,
     pub cgroups: CgroupManager,
     pub services: Informer<Service>,
-    pub node: crate::node::Own,
+    pub node: crate::node::NodeCache,
     pub machine: Machine,
     /// The thermal throttle directories in sysfs, which are masked in containers.
     pub throttle_counters: Vec<String>,

@@ -93,7 +93,8 @@ async fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
         if !orphan(&uid) {
             continue;
         }
-        if let Err(error) = linux::aside(move || crate::volumes::setup::teardown(&entry.path())).await {
+        if let Err(error) = linux::run_blocking(move || crate::volumes::setup::teardown(&entry.path())).await
+        {
             tracing::warn!(uid, "removing a pod's directory: {error}");
             continue;
         }

@@ -33,7 +33,7 @@ pub struct Target {
 
 /// The response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub location: Option<String>,
     pub body: String,
@@ -145,7 +145,7 @@ enum Cause {
 
 /// Like [`get`], but retries over plain HTTP without credentials if the server does not speak TLS.
 /// `fell_back` is called if the retry succeeds. Kubelets before 1.26 called every hook over plain HTTP.
-pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Result<Answer, Error> {
+pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Result<HttpResponse, Error> {
     match get(target.clone()).await {
         Err(error) if error.cause == Cause::NoTls => {
             target.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
@@ -156,7 +156,7 @@ pub async fn get_or_plain(mut target: Target, fell_back: impl FnOnce()) -> Resul
 }
 
 /// Sends the request, and follows redirects within the host. There is no timeout.
-pub async fn get(mut target: Target) -> Result<Answer, Error> {
+pub async fn get(mut target: Target) -> Result<HttpResponse, Error> {
     for _ in 0..=MAX_REDIRECTS {
         let answer = exchange(&target).await.map_err(|cause| Error { url: target.url(), cause })?;
         let location = answer.location.as_deref().filter(|_| (300..400).contains(&answer.status));
@@ -168,7 +168,7 @@ pub async fn get(mut target: Target) -> Result<Answer, Error> {
     Err(Error { url: target.url(), cause: Cause::Redirects })
 }
 
-async fn exchange(target: &Target) -> Result<Answer, Cause> {
+async fn exchange(target: &Target) -> Result<HttpResponse, Cause> {
     let address = target.authority();
     let stream = TcpStream::connect((target.host.as_str(), target.port))
         .await
@@ -202,12 +202,12 @@ pub fn go_error(error: &std::io::Error) -> String {
 
 /// A reader that is pending at its first poll, so that hyper writes the request first. hyper rejects a
 /// response that arrives before the request, as that of `nc -l` does.
-struct Late<R> {
+struct DeferredReader<R> {
     reader: R,
     was_asked: bool,
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Late<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for DeferredReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -221,12 +221,12 @@ impl<R: AsyncRead + Unpin> AsyncRead for Late<R> {
     }
 }
 
-async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<Answer, String> {
+async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<HttpResponse, String> {
     let (reader, writer) = tokio::io::split(io);
     let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
         .allow_spaces_after_header_name_in_responses(true)
         .allow_obsolete_multiline_headers_in_responses(true)
-        .handshake(TokioIo::new(tokio::io::join(Late { reader, was_asked: false }, writer)))
+        .handshake(TokioIo::new(tokio::io::join(DeferredReader { reader, was_asked: false }, writer)))
         .await
         .map_err(|e| e.to_string())?;
     // The connection is driven here, and closed with the response.
@@ -245,7 +245,7 @@ async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<Answer
             response.headers().get(http::header::LOCATION).and_then(|l| l.to_str().ok()).map(str::to_owned);
         let body = Limited::new(response.into_body(), MAX_BODY).collect().await;
         let body = body.map(|b| String::from_utf8_lossy(&b.to_bytes()).into_owned()).unwrap_or_default();
-        Ok(Answer { status, location, body })
+        Ok(HttpResponse { status, location, body })
     };
     tokio::pin!(connection);
     tokio::pin!(request);

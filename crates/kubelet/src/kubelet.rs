@@ -101,7 +101,7 @@ impl Kubelet {
             memory: linux::sysinfo::memory().map_err(machine_error)?.total as i64,
             disk: disk.capacity as i64,
         };
-        node::check_reserved(&config, &machine, linux::sysinfo::most_tasks()).map_err(Error::Machine)?;
+        node::check_reserved(&config, &machine, linux::sysinfo::max_tasks()).map_err(Error::Machine)?;
         let host_ips = match config.node_ips.is_empty() {
             false => config.node_ips.iter().map(ToString::to_string).collect(),
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],
@@ -132,7 +132,7 @@ impl Kubelet {
             tokens: Tokens::new(client.clone(), clock.clone()),
             probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),
             services: Informer::<Service>::new(client.clone(), "", ListParams::default(), entropy.clone()),
-            node: node::Own::new(&config, client.clone(), entropy.clone()),
+            node: node::NodeCache::new(&config, client.clone(), entropy.clone()),
             events,
             terminations: Default::default(),
             cgroups,
@@ -223,7 +223,7 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
             () = stop.cancelled() => break,
             // Count all existing pods before any pod is admitted.
             _ = informer.wait_for_sync(&stop), if !listed => {
-                informer.store().list().iter().for_each(|pod| context.allocations.arrive(pod));
+                informer.store().list().iter().for_each(|pod| context.allocations.register(pod));
                 listed = true;
             }
             event = events.recv(), if listed => match event {

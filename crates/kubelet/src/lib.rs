@@ -47,4 +47,4 @@ pub use images::credentials::of_node as node_credentials;
 pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use server::{TlsError, log_options, query};
-pub use shutdown::offline::stop_pods;
+pub use shutdown::offline_stop::stop_pods;

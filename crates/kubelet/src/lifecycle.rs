@@ -36,7 +36,8 @@ pub async fn run_handler(
     container: &Container,
     handler: &LifecycleHandler,
 ) -> Result<(), String> {
-    let whose = format!("for Container {:?} in Pod {:?} failed - error: ", container.name, spec::full(pod));
+    let whose =
+        format!("for Container {:?} in Pod {:?} failed - error: ", container.name, spec::full_name(pod));
     if let Some(exec) = &handler.exec {
         let command = exec.command.clone().unwrap_or_default();
         let shown = command.join(" ");

@@ -176,12 +176,12 @@ pub fn end_of(path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
 /// The text of a log's last `lines` lines, limited to `bytes` bytes.
 pub fn tail_text(path: &Path, lines: usize, bytes: usize) -> String {
     /// How much of the log is read: enough for several of the longest records that runtimes write.
-    const LOOKED_AT: usize = 256 << 10;
-    let end = end_of(path, LOOKED_AT).unwrap_or_default();
+    const MAX_READ: usize = 256 << 10;
+    let end = end_of(path, MAX_READ).unwrap_or_default();
     let from = tail_offset(&mut io::Cursor::new(&end), end.len() as u64, lines).unwrap_or_default();
     let text = Formatter::new(Options::default()).push(&end[from as usize..]);
     // The whole buffer is the tail of one record.
-    let text = if text.is_empty() && end.len() == LOOKED_AT { end } else { text };
+    let text = if text.is_empty() && end.len() == MAX_READ { end } else { text };
     String::from_utf8_lossy(&text[text.len().saturating_sub(bytes)..]).into_owned()
 }
 

@@ -13,22 +13,22 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::pod::env::{self, Found};
+use crate::pod::env::{self, Lookup};
 use crate::pod::spec;
 
 /// The timeout for the first read of a newly referenced object. After it, pod syncs no longer wait for the
 /// object.
-const PATIENCE: Duration = Duration::from_secs(10);
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cache of all referenced ConfigMaps and Secrets.
 pub struct Objects {
-    config_maps: Watched<ConfigMap>,
-    secrets: Watched<Secret>,
+    config_maps: WatchCache<ConfigMap>,
+    secrets: WatchCache<Secret>,
 }
 
 type Users = Arc<Mutex<BTreeMap<String, Arc<Notify>>>>;
 
-struct Watched<K> {
+struct WatchCache<K> {
     client: Client,
     entropy: Arc<dyn Entropy>,
     entries: Mutex<BTreeMap<(String, String), Entry<K>>>,
@@ -45,9 +45,9 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<K: Kind> Watched<K> {
-    fn new(client: Client, entropy: Arc<dyn Entropy>) -> Watched<K> {
-        Watched { client, entropy, entries: Mutex::default() }
+impl<K: Kind> WatchCache<K> {
+    fn new(client: Client, entropy: Arc<dyn Entropy>) -> WatchCache<K> {
+        WatchCache { client, entropy, entries: Mutex::default() }
     }
 
     /// Sets the names that a pod uses. `wake` is notified when one of these objects changes.
@@ -89,24 +89,24 @@ impl<K: Kind> Watched<K> {
         let stop = CancellationToken::new();
         let (running, until) = (informer.clone(), stop.clone());
         tokio::spawn(async move { running.run(until).await });
-        Entry { informer, due: Instant::now() + PATIENCE, users, _stop: stop.drop_guard() }
+        Entry { informer, due: Instant::now() + INITIAL_SYNC_TIMEOUT, users, _stop: stop.drop_guard() }
     }
 
-    async fn get(&self, namespace: &str, name: &str) -> Found<K> {
+    async fn get(&self, namespace: &str, name: &str) -> Lookup<K> {
         let found = lock(&self.entries)
             .get(&(namespace.to_owned(), name.to_owned()))
             .map(|e| (e.informer.clone(), e.due));
-        let Some((informer, due)) = found else { return Found::No };
+        let Some((informer, due)) = found else { return Lookup::No };
         let never = CancellationToken::new();
         if tokio::time::timeout_at(due, informer.wait_for_sync(&never)).await.is_err() {
             let kind = K::KIND.to_ascii_lowercase();
-            return Found::Unknown(format!(
+            return Lookup::Unknown(format!(
                 "failed to sync {kind} cache: timed out waiting for the condition"
             ));
         }
         match informer.store().get(namespace, name) {
-            Some(object) => Found::Yes(object),
-            None => Found::No,
+            Some(object) => Lookup::Yes(object),
+            None => Lookup::No,
         }
     }
 }
@@ -114,8 +114,8 @@ impl<K: Kind> Watched<K> {
 impl Objects {
     pub fn new(client: Client, entropy: Arc<dyn Entropy>) -> Objects {
         Objects {
-            config_maps: Watched::new(client.clone(), entropy.clone()),
-            secrets: Watched::new(client, entropy),
+            config_maps: WatchCache::new(client.clone(), entropy.clone()),
+            secrets: WatchCache::new(client, entropy),
         }
     }
 
@@ -161,11 +161,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_does_not_come_is_waited_for_once() {
         let entropy = Arc::new(linux::time::SystemEntropy::new());
-        let secrets = Watched::<Secret>::new(slow_server::client(tree::Value::default), entropy);
+        let secrets = WatchCache::<Secret>::new(slow_server::client(tree::Value::default), entropy);
         secrets.set("uid", "n", &["a".into(), "b".into()].into(), Some(&Arc::default()));
-        assert!(matches!(secrets.get("n", "a").await, Found::Unknown(_)));
+        assert!(matches!(secrets.get("n", "a").await, Lookup::Unknown(_)));
         for name in ["a", "b"] {
-            assert!(matches!(secrets.get("n", name).now_or_never(), Some(Found::Unknown(_))));
+            assert!(matches!(secrets.get("n", name).now_or_never(), Some(Lookup::Unknown(_))));
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::pod::observed::{self, State};
+use crate::pod::runtime_state::{self, State};
 use crate::pods::Pods;
 use crate::runtime::Overview;
 
@@ -18,12 +18,13 @@ const POLL: Duration = Duration::from_secs(1);
 const POLL_WITH_EVENTS: Duration = Duration::from_secs(10);
 /// The relist delays after an event, last entry first. The runtime's own state follows an event shortly, and
 /// sometimes much later.
-const LOOKS: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(150), Duration::from_millis(15)];
+const RELIST_DELAYS: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_millis(150), Duration::from_millis(15)];
 
 /// The pods whose sandboxes or containers differ between two relists. A container that is only created is
 /// ignored: its worker, which failed to start it, would retry at once.
 pub fn changed(old: &BTreeMap<String, Overview>, new: &BTreeMap<String, Overview>) -> Vec<String> {
-    let is_begun = |(_, state): &(&String, &i32)| observed::state(**state) != State::Created;
+    let is_begun = |(_, state): &(&String, &i32)| runtime_state::state(**state) != State::Created;
     let same = |(a, b): (&Overview, &Overview)| {
         a.sandboxes == b.sandboxes
             && a.containers.iter().filter(is_begun).eq(b.containers.iter().filter(is_begun))
@@ -51,16 +52,16 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
             Err(error) => tracing::debug!("listing pods: {error}"),
         }
         let idle = if told { POLL_WITH_EVENTS } else { POLL };
-        let period = looks.checked_sub(1).and_then(|i| LOOKS.get(i).copied()).unwrap_or(idle);
+        let period = looks.checked_sub(1).and_then(|i| RELIST_DELAYS.get(i).copied()).unwrap_or(idle);
         tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
             event = exits.recv() => match event {
-                Some(Told::Listening(listening)) => told = listening,
-                Some(Told::Exit) => {
-                    looks = LOOKS.len();
+                Some(RuntimeEvent::Listening(listening)) => told = listening,
+                Some(RuntimeEvent::Exit) => {
+                    looks = RELIST_DELAYS.len();
                     // One relist covers a burst of exits.
-                    tokio::time::sleep(LOOKS[looks - 1]).await;
+                    tokio::time::sleep(RELIST_DELAYS[looks - 1]).await;
                     told = drain(&mut exits).unwrap_or(told);
                     looks -= 1;
                 }
@@ -72,16 +73,16 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
     listening.abort();
 }
 
-enum Told {
+enum RuntimeEvent {
     Listening(bool),
     Exit,
 }
 
 /// Drains the channel, and returns the latest subscription state in it, if any.
-fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
+fn drain(exits: &mut mpsc::Receiver<RuntimeEvent>) -> Option<bool> {
     let mut last = None;
     while let Ok(event) = exits.try_recv() {
-        if let Told::Listening(listening) = event {
+        if let RuntimeEvent::Listening(listening) = event {
             last = Some(listening);
         }
     }
@@ -89,26 +90,26 @@ fn drain(exits: &mut mpsc::Receiver<Told>) -> Option<bool> {
 }
 
 /// Subscribes to exit events, if the runtime is containerd.
-async fn listen(context: Arc<Context>, sender: mpsc::Sender<Told>, shutdown: CancellationToken) {
+async fn listen(context: Arc<Context>, sender: mpsc::Sender<RuntimeEvent>, shutdown: CancellationToken) {
     while !shutdown.is_cancelled() {
         let mut subscribing = std::pin::pin!(context.runtime.client.exits());
         let subscribed = match tokio::time::timeout(POLL, &mut subscribing).await {
             Ok(answer) => answer,
             // A rejection would have arrived at once, so the subscription is active.
             Err(_) => {
-                let _ = sender.send(Told::Listening(true)).await;
+                let _ = sender.send(RuntimeEvent::Listening(true)).await;
                 subscribing.await
             }
         };
         if let Ok(mut exits) = subscribed {
-            let _ = sender.send(Told::Listening(true)).await;
+            let _ = sender.send(RuntimeEvent::Listening(true)).await;
             while let Ok(true) = exits.next().await {
-                if sender.send(Told::Exit).await.is_err() {
+                if sender.send(RuntimeEvent::Exit).await.is_err() {
                     return;
                 }
             }
         }
-        let _ = sender.send(Told::Listening(false)).await;
+        let _ = sender.send(RuntimeEvent::Listening(false)).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
@@ -133,7 +134,7 @@ mod tests {
     #[test]
     fn the_end_of_the_events_is_not_lost_among_exits() {
         let (sender, mut exits) = mpsc::channel(16);
-        for event in [Told::Exit, Told::Listening(false)] {
+        for event in [RuntimeEvent::Exit, RuntimeEvent::Listening(false)] {
             assert!(sender.try_send(event).is_ok());
         }
         assert_eq!(drain(&mut exits), Some(false));

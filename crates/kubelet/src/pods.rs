@@ -7,8 +7,8 @@ use api::core::v1::Pod;
 use tokio::sync::Notify;
 
 use crate::context::Context;
-use crate::pod::{news, spec};
-use crate::worker::{self, Desired, Handle};
+use crate::pod::{spec, updates};
+use crate::worker::{self, DesiredState, Handle};
 
 #[derive(Default)]
 struct Table {
@@ -52,14 +52,14 @@ impl Pods {
             let said = handle.status();
             // Always store the newest pod, because status patches are computed against it.
             handle.desired.send_if_modified(|d| {
-                let wakes = d.removed || news::is_news(&d.pod, &pod, &said);
+                let wakes = d.removed || updates::needs_sync(&d.pod, &pod, &said);
                 d.pod = pod;
                 d.removed = false;
                 wakes
             });
             return;
         }
-        self.context.allocations.arrive(&pod);
+        self.context.allocations.register(&pod);
         let (this, of) = (self.clone(), uid.clone());
         let handle = worker::spawn(self.context.clone(), pod, move || {
             this.table().workers.remove(&of);
@@ -95,7 +95,7 @@ impl Pods {
             let pod = h.pod();
             spec::namespace(&pod) == namespace && spec::name(&pod) == name
         };
-        table.workers.values().filter(named).min_by_key(|h| how_far_gone(&h.desired.borrow())).cloned()
+        table.workers.values().filter(named).min_by_key(|h| termination_rank(&h.desired.borrow())).cloned()
     }
 
     pub fn uids(&self) -> Vec<String> {
@@ -125,7 +125,7 @@ impl Pods {
 
 /// The sort key for pods with the same name. A pod whose deletion was noticed only by a relist has no
 /// deletion timestamp.
-fn how_far_gone(desired: &Desired) -> (bool, bool) {
+fn termination_rank(desired: &DesiredState) -> (bool, bool) {
     (desired.removed, desired.pod.metadata.deletion_timestamp.is_some())
 }
 
@@ -143,7 +143,7 @@ mod tests {
             let mut pod = Pod::default();
             pod.metadata.deletion_timestamp =
                 deleted.then_some(api::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
-            how_far_gone(&Desired { pod: Arc::new(pod), removed, evicted: None, shutdown: None })
+            termination_rank(&DesiredState { pod: Arc::new(pod), removed, evicted: None, shutdown: None })
         };
         assert!(rank(false, false) < rank(false, true));
         assert!(rank(false, true) < rank(true, false));

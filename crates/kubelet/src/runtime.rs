@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::logs;
 use crate::pod::labels;
-use crate::pod::observed::{self, Container, Observed, State};
-use crate::shutdown::interrupted;
+use crate::pod::runtime_state::{self, Container, PodRuntimeState, State};
+use crate::shutdown::interruption;
 
 /// The longest termination message, and the longest one taken from a log (upstream's limits).
 const MAX_MESSAGE: usize = 4096;
@@ -24,14 +24,14 @@ pub struct Runtime {
     pub client: cri::Client,
     root_dir: PathBuf,
     pod_logs_dir: PathBuf,
-    known: Mutex<BTreeMap<String, Known>>,
+    known: Mutex<BTreeMap<String, StatusCache>>,
     /// The start of the first relist since the last successful one.
     unlisted: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
-struct Known {
-    sandboxes: BTreeMap<String, observed::Sandbox>,
+struct StatusCache {
+    sandboxes: BTreeMap<String, runtime_state::Sandbox>,
     containers: BTreeMap<String, Container>,
 }
 
@@ -52,12 +52,12 @@ impl Runtime {
         Runtime { client, root_dir, pod_logs_dir, known: Mutex::default(), unlisted: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, StatusCache>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads all sandboxes and containers of one pod.
-    pub async fn observe(&self, uid: &str) -> Result<Observed, cri::Error> {
+    pub async fn observe(&self, uid: &str) -> Result<PodRuntimeState, cri::Error> {
         let selector = BTreeMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let sandboxes = v1::PodSandboxFilter { label_selector: selector.clone(), ..Default::default() };
         let containers = v1::ContainerFilter { label_selector: selector, ..Default::default() };
@@ -66,15 +66,15 @@ impl Runtime {
             self.client.list_containers(Some(containers)),
         )?;
         let mut known = self.known().remove(uid).unwrap_or_default();
-        let mut next = Known::default();
-        let mut out = Observed::default();
+        let mut next = StatusCache::default();
+        let mut out = PodRuntimeState::default();
         for s in &sandboxes {
             let ready = s.state == v1::PodSandboxState::SandboxReady as i32;
             let cached = known.sandboxes.remove(&s.id).filter(|k| k.ready == ready && !k.ips.is_empty());
             let seen = match cached {
                 Some(seen) => seen,
                 None => match self.client.pod_sandbox_status(&s.id).await {
-                    Ok(status) => observed::sandbox(&status),
+                    Ok(status) => runtime_state::sandbox(&status),
                     Err(e) if e.is_not_found() => continue,
                     Err(e) => return Err(e),
                 },
@@ -83,7 +83,7 @@ impl Runtime {
             out.sandboxes.push(seen);
         }
         for c in &containers {
-            let state = observed::state(c.state);
+            let state = runtime_state::state(c.state);
             let settled = matches!(state, State::Running | State::Exited);
             let cached = known.containers.remove(&c.id).filter(|k| settled && k.state == state);
             let seen = match cached {
@@ -108,12 +108,12 @@ impl Runtime {
     }
 
     fn seen(&self, uid: &str, status: &v1::ContainerStatus, sandbox_id: &str) -> Container {
-        let mut out = observed::container(status, sandbox_id);
+        let mut out = runtime_state::container(status, sandbox_id);
         if out.state == State::Exited {
             if out.reason.is_empty() {
                 out.reason = if out.exit_code == 0 { "Completed" } else { "Error" }.into();
             }
-            interrupted::correct_exit(&crate::volumes::pod_dir(&self.root_dir, uid), &mut out);
+            interruption::correct_exit(&crate::volumes::pod_dir(&self.root_dir, uid), &mut out);
             let message = termination_message(status, status.exit_code, &self.pod_logs_dir);
             if !message.is_empty() {
                 // The container's own termination message takes precedence over the runtime's.

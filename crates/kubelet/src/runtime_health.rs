@@ -12,22 +12,22 @@ use crate::context::{Context, Readiness};
 
 /// A runtime that does not respond for this long counts as down. A NotReady node has all its pods removed
 /// from their Services, which a restart of the runtime must not cause.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same limit for a runtime that responds, but fails to list its containers.
-const LIST_WITHIN: Duration = Duration::from_secs(180);
+const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 
 /// Checks the runtime every five seconds, and more often while it is not ready.
 pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, stop: CancellationToken) {
     let mut unanswered = None;
     loop {
         let since = *unanswered.get_or_insert_with(Instant::now);
-        let answer = match tokio::time::timeout(ANSWER_WITHIN, context.runtime.client.status()).await {
+        let answer = match tokio::time::timeout(STATUS_TIMEOUT, context.runtime.client.status()).await {
             Ok(Ok(answer)) => {
                 unanswered = None;
-                Ok(own_word(&answer.status.unwrap_or_default().conditions))
+                Ok(reported_readiness(&answer.status.unwrap_or_default().conditions))
             }
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no response within {} s", ANSWER_WITHIN.as_secs())),
+            Err(_) => Err(format!("no response within {} s", STATUS_TIMEOUT.as_secs())),
         };
         let is_well = answer.as_ref().is_ok_and(|said| said.runtime.is_ok() && said.network.is_ok());
         let now = judge(&readiness.borrow(), answer, since.elapsed(), context.runtime.unlisted());
@@ -39,7 +39,7 @@ pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, sto
     }
 }
 
-fn own_word(conditions: &[v1::RuntimeCondition]) -> Readiness {
+fn reported_readiness(conditions: &[v1::RuntimeCondition]) -> Readiness {
     let of = |name: &str| match conditions.iter().find(|c| c.r#type == name) {
         Some(c) if c.status => Ok(()),
         Some(c) => Err(format!(
@@ -60,9 +60,9 @@ fn judge(
     unlisted: Duration,
 ) -> Readiness {
     match answer {
-        Err(_) if old.runtime.is_ok() && unanswered < ANSWER_WITHIN => old.clone(),
+        Err(_) if old.runtime.is_ok() && unanswered < STATUS_TIMEOUT => old.clone(),
         Err(why) => Readiness::down(&why),
-        Ok(said) if unlisted < LIST_WITHIN => said,
+        Ok(said) if unlisted < RELIST_THRESHOLD => said,
         Ok(said) => {
             // Alerts match on the first words.
             let why = "PLEG is not healthy: the container runtime does not list its containers";

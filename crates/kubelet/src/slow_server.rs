@@ -12,9 +12,9 @@ use tree::Value;
 /// The delay of every response.
 pub(crate) const TIME: Duration = Duration::from_secs(50);
 
-struct Slow<F>(F);
+struct SlowTransport<F>(F);
 
-impl<F: Fn() -> Value + Send + Sync + 'static> Transport for Slow<F> {
+impl<F: Fn() -> Value + Send + Sync + 'static> Transport for SlowTransport<F> {
     fn send(&self, _: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
         let answer = self.0().to_string();
         Box::pin(async move {
@@ -25,5 +25,5 @@ impl<F: Fn() -> Value + Send + Sync + 'static> Transport for Slow<F> {
 }
 
 pub(crate) fn client(answer: impl Fn() -> Value + Send + Sync + 'static) -> Client {
-    Client::new(Arc::new(Slow(answer)), "test")
+    Client::new(Arc::new(SlowTransport(answer)), "test")
 }

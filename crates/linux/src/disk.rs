@@ -34,7 +34,7 @@ pub async fn begin_sync(path: PathBuf) {
 }
 
 /// Whether the error means that this process, or the machine, is out of file descriptors.
-pub fn no_descriptor(error: &io::Error) -> bool {
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(nix::libc::EMFILE | nix::libc::ENFILE))
 }
 

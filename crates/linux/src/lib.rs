@@ -9,7 +9,7 @@
 //!
 //! This crate knows nothing of Kubernetes: no pods, Services or QoS classes.
 
-mod aside;
+mod blocking;
 pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
@@ -28,7 +28,7 @@ pub mod tcp;
 pub mod time;
 pub mod traffic;
 
-pub use aside::aside;
+pub use blocking::run_blocking;
 
 use std::io;
 

@@ -125,7 +125,8 @@ fn unescape(text: &str) -> PathBuf {
     PathBuf::from(std::ffi::OsString::from_vec(out))
 }
 
-/// The mounts this thread sees (its mount namespace may be its own), in the kernel's order: parents before children.
+/// The mounts this thread sees (its mount namespace may be its own), in the kernel's order: parents before
+/// children.
 pub fn list_mounts() -> Result<Vec<Mount>> {
     static SKIPS: LazyLock<bool> =
         LazyLock::new(|| skips_mounts(&fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default()));
@@ -279,7 +280,8 @@ pub fn set_propagation(target: &Path, propagation: Propagation, recursive: bool)
     })
 }
 
-/// Unmounts the topmost mount at `target`; `EBUSY` while in use. Nothing mounted there is an error (`EINVAL`).
+/// Unmounts the topmost mount at `target`; `EBUSY` while in use. Nothing mounted there is an error
+/// (`EINVAL`).
 pub fn unmount(target: &Path) -> Result<()> {
     nix::mount::umount2(target, MntFlags::UMOUNT_NOFOLLOW)
         .map_err(|e| Error::new(format!("unmounting {}", target.display()), e))

@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 pub use nix::sys::signal::Signal as UnixSignal;
 
 /// Starts the child with the umask 022, as a service manager does.
-pub fn usual_umask(command: &mut std::process::Command) {
+pub fn set_default_umask(command: &mut std::process::Command) {
     use std::os::unix::process::CommandExt;
     // SAFETY: between fork and exec the closure only calls umask, which is async-signal-safe and cannot fail.
     unsafe {
@@ -94,10 +94,10 @@ impl Pidfd {
 /// limit is unchanged.
 pub fn raise_open_files() -> Result<u64> {
     // Children inherit the limit, and some programs iterate over every possible descriptor.
-    const MOST: u64 = 1 << 20;
+    const MAX_OPEN_FILES: u64 = 1 << 20;
     let doing = "raising the limit of open files";
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).map_err(|e| Error::new(doing, e))?;
-    let wanted = hard.min(MOST).max(soft);
+    let wanted = hard.min(MAX_OPEN_FILES).max(soft);
     if soft < wanted {
         setrlimit(Resource::RLIMIT_NOFILE, wanted, hard).map_err(|e| Error::new(doing, e))?;
     }

@@ -13,7 +13,7 @@ use tokio::process::Command;
 const SYSTEM: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The timeout after which a program is killed.
-const WITHIN: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn search_path() -> Vec<PathBuf> {
     let given = std::env::var_os("PATH");
@@ -74,7 +74,7 @@ pub(crate) async fn output(
         }
         Ok::<(), io::Error>(())
     };
-    let ended = tokio::time::timeout(WITHIN, async { tokio::join!(write, child.wait_with_output()) }).await;
+    let ended = tokio::time::timeout(TIMEOUT, async { tokio::join!(write, child.wait_with_output()) }).await;
     let (written, output) = ended.map_err(|late| fail(late.into()))?;
     let output = output.map_err(fail)?;
     if !output.status.success() {

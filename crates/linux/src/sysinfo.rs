@@ -102,7 +102,7 @@ fn parse_meminfo(text: &str) -> Memory {
 }
 
 /// The maximum number of processes and threads.
-pub fn most_tasks() -> Option<u64> {
+pub fn max_tasks() -> Option<u64> {
     let number = |name: &str| -> Option<u64> { crate::sysctl::read(name).ok()?.parse().ok() };
     Some(number("kernel/pid_max")?.min(number("kernel/threads-max").unwrap_or(u64::MAX)))
 }

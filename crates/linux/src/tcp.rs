@@ -13,8 +13,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 /// Upstream's keepalive settings: the idle time in seconds before the first probe, the interval between
 /// probes, and their number.
-const SILENCE: u32 = 180;
-const SILENCE_IF_DIALLED: u32 = 30;
+const KEEPALIVE_IDLE: u32 = 180;
+const KEEPALIVE_IDLE_OUTBOUND: u32 = 30;
 const INTERVAL: u32 = 15;
 const PROBES: u32 = 9;
 /// The delay before the next address is tried in parallel (Happy Eyeballs, RFC 8305).
@@ -23,7 +23,7 @@ const HEAD_START: Duration = Duration::from_millis(300);
 /// Binds a listener with keepalive. On Linux, accepted sockets inherit the listener's options.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address).await?;
-    keep_alive(&listener, SILENCE)?;
+    keep_alive(&listener, KEEPALIVE_IDLE)?;
     Ok(listener)
 }
 
@@ -35,7 +35,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    keep_alive(&socket, SILENCE_IF_DIALLED)?;
+    keep_alive(&socket, KEEPALIVE_IDLE_OUTBOUND)?;
     socket.set_nodelay(true)?;
     socket.connect(address).await
 }
@@ -86,7 +86,7 @@ mod tests {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
         let dialled = connect("127.0.0.1", listener.local_addr().unwrap().port()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();
-        for (end, silence) in [(accepted, SILENCE), (dialled, SILENCE_IF_DIALLED)] {
+        for (end, silence) in [(accepted, KEEPALIVE_IDLE), (dialled, KEEPALIVE_IDLE_OUTBOUND)] {
             assert!(getsockopt(&end, sockopt::KeepAlive).unwrap());
             assert_eq!(getsockopt(&end, sockopt::TcpKeepIdle).unwrap(), silence);
             assert_eq!(getsockopt(&end, sockopt::TcpKeepInterval).unwrap(), INTERVAL);

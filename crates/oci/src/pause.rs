@@ -33,7 +33,8 @@ const X86_64: &[u8] = &[
     0xb8, 60, 0, 0, 0, 0x0f, 0x05, // exit
 ];
 
-/// The same for arm64, whose `sigaction` has the same layout. It has no `pause` call: `ppoll` on nothing sleeps as well.
+/// The same for arm64, whose `sigaction` has the same layout. It has no `pause` call: `ppoll` on nothing
+/// sleeps as well.
 const AARCH64: &[u32] = &[
     0xd280_0029, // mov x9, #1: SIG_IGN
     0xa9be_7fe9, // stp x9, xzr, [sp, #-32]!: handler = SIG_IGN, flags = 0

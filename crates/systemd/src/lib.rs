@@ -37,7 +37,8 @@ impl Error {
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Whether systemd is PID 1. The directory alone, which sd_booted(3) checks, may be the host's in a container.
+/// Whether systemd is PID 1. The directory alone, which sd_booted(3) checks, may be the host's in a
+/// container.
 pub fn is_init() -> bool {
     Path::new("/run/systemd/system").is_dir()
         && std::fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim() == "systemd")

@@ -34,7 +34,8 @@ impl ShutdownSignals {
     pub async fn next(&mut self) -> Option<bool> {
         loop {
             let message = self.0.next().await?.ok()?;
-            // The bus checks the sender of broadcasts only. Any local user may address a signal to this connection.
+            // The bus checks the sender of broadcasts only. Any local user may address a signal to this
+            // connection.
             if message.header().destination().is_none()
                 && let Ok(begins) = message.body().deserialize::<bool>()
             {

@@ -12,7 +12,8 @@ const PATH: &str = "/org/freedesktop/systemd1";
 const INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 const SIGHUP: i32 = 1;
 
-/// A property of systemd.resource-control(5) under its D-Bus name, such as `MemoryMax`. `u64::MAX` is no limit.
+/// A property of systemd.resource-control(5) under its D-Bus name, such as `MemoryMax`. `u64::MAX` is no
+/// limit.
 pub type SliceLimit = (&'static str, u64);
 
 type Properties = Vec<(&'static str, Variant<'static>)>;
@@ -35,8 +36,8 @@ impl Manager {
         .await
     }
 
-    /// Starts a transient slice, or updates the one that exists. systemd keeps it until it is stopped or the machine
-    /// reboots.
+    /// Starts a transient slice, or updates the one that exists. systemd keeps it until it is stopped or the
+    /// machine reboots.
     pub async fn start_slice(&self, name: &str, limits: &[SliceLimit]) -> Result<()> {
         let action = format!("starting {name}");
         let mut all = properties(limits);

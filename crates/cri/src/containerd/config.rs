@@ -169,7 +169,8 @@ impl Config {
         set(&["grpc"], "address", path(&self.socket));
         set(&["debug"], "level", self.log_level.as_str().into());
 
-        // containerd 2 enables NRI, and would replace the socket of the machine's own containerd with its own.
+        // containerd 2 enables NRI, and would replace the socket of the machine's own containerd with its
+        // own.
         let nri = ["plugins", "io.containerd.nri.v1.nri"];
         set(&nri, "disable", true.into());
         set(&nri, "socket_path", path(&self.state.join("nri.sock")));

@@ -157,7 +157,8 @@ impl DropIn {
 
 impl Config {
     /// # Errors
-    /// When a drop-in would be ignored, would keep containerd from starting, or changes what the node relies on.
+    /// When a drop-in would be ignored, would keep containerd from starting, or changes what the node relies
+    /// on.
     pub fn check_drop_ins(&self) -> Result<(), Error> {
         let mut file = self.generated();
         for drop_in in &self.drop_ins {

@@ -135,8 +135,8 @@ pub(super) fn replace(path: &Path, text: &str) -> io::Result<bool> {
     fs::rename(&draft, path).map(|()| true)
 }
 
-/// The mirrors of one registry in the form that earlier versions wrote, without [`HEADER`]. Such a file is recognised by
-/// its exact text.
+/// The mirrors of one registry in the form that earlier versions wrote, without [`HEADER`]. Such a file is
+/// recognised by its exact text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
     pub registry: String,

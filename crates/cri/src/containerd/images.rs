@@ -74,7 +74,7 @@ impl Images {
         let child = command.arg("-").stdin(reader).spawn().map_err(|error| self.not_started(error))?;
         // The command holds the pipe open, and writes must fail once `ctr` has exited.
         drop(command);
-        let feed = linux::aside(move || archive::decompress(file, writer, read));
+        let feed = linux::run_blocking(move || archive::decompress(file, writer, read));
         let (fed, output) = tokio::join!(feed, child.wait_with_output());
         if let Some(error) = fed.err().filter(|error| error.kind() != ErrorKind::BrokenPipe) {
             return Err(fail(error.to_string()));

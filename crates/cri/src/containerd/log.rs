@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The size above which the log is rotated.
 const MAX_SIZE: u64 = 16 << 20;
 /// The number of bytes copied before yielding to other tasks.
-const PIECE: u64 = 256 << 10;
+const CHUNK_SIZE: u64 = 256 << 10;
 /// How often the size is checked.
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -19,7 +19,7 @@ pub(super) async fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Rotates the log as needed while `work` runs.
-pub(super) async fn small_during<T>(path: &Path, work: impl Future<Output = T>) -> T {
+pub(super) async fn rotate_during<T>(path: &Path, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
         match tokio::time::timeout(PERIOD, work.as_mut()).await {
@@ -35,7 +35,7 @@ async fn trim(path: &Path) {
     if !fs::metadata(path).is_ok_and(|meta| meta.len() > MAX_SIZE) {
         return;
     }
-    let copied = copy_aside(path).await;
+    let copied = copy_to_backup(path).await;
     // Truncate even if the copy failed: the disk may be full.
     let emptied = File::options().write(true).open(path).and_then(|file| file.set_len(0));
     if let Err(error) = copied.and(emptied) {
@@ -43,11 +43,11 @@ async fn trim(path: &Path) {
     }
 }
 
-async fn copy_aside(path: &Path) -> io::Result<()> {
+async fn copy_to_backup(path: &Path) -> io::Result<()> {
     // The log can have any size after containerd ran unsupervised.
     let mut end = last(path, 2 * MAX_SIZE)?;
     let mut copy = File::create(path.with_extension("log.1"))?;
-    while io::copy(&mut end.by_ref().take(PIECE), &mut copy)? == PIECE {
+    while io::copy(&mut end.by_ref().take(CHUNK_SIZE), &mut copy)? == CHUNK_SIZE {
         tokio::task::yield_now().await;
     }
     Ok(())
@@ -99,7 +99,7 @@ mod tests {
                 tokio::time::sleep(PERIOD * 3 / 2).await;
             }
         };
-        small_during(&path, work).await;
+        rotate_during(&path, work).await;
         assert_eq!(fs::metadata(&path).unwrap().len(), 4);
         assert_eq!(tail(&path), "d | e");
         assert_eq!(tail(&directory.path().join("containerd.log.1")), "a | b | c");
@@ -112,6 +112,6 @@ mod tests {
         File::create(&path).unwrap().set_len(MAX_SIZE + 1).unwrap();
         let copied = || fs::metadata(&aside).unwrap().len();
         let ((), meanwhile) = tokio::join!(trim(&path), async { copied() });
-        assert_eq!((meanwhile, copied()), (PIECE, MAX_SIZE + 1));
+        assert_eq!((meanwhile, copied()), (CHUNK_SIZE, MAX_SIZE + 1));
     }
 }

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use super::Config;
 
 /// Writes the PID file by a rename, so that a reader sees the old PID or the new one, never an empty file.
-pub(super) fn write_down(config: &Config, pid: Pid) -> io::Result<()> {
+pub(super) fn write_pid_file(config: &Config, pid: Pid) -> io::Result<()> {
     let path = config.pid_file();
     let new = path.with_extension("pid.new");
     fs::write(&new, pid.to_string())?;
@@ -16,7 +16,7 @@ pub(super) fn write_down(config: &Config, pid: Pid) -> io::Result<()> {
 }
 
 /// Finds a running containerd that an earlier run started with the same configuration file.
-pub(super) async fn left_over(config: &Config) -> Option<Pid> {
+pub(super) async fn find_running(config: &Config) -> Option<Pid> {
     let written = fs::read_to_string(config.pid_file()).ok().and_then(|text| text.trim().parse::<i32>().ok());
     if let Some(pid) = written.and_then(|pid| ours(config, pid)) {
         return Some(pid);
@@ -25,7 +25,7 @@ pub(super) async fn left_over(config: &Config) -> Option<Pid> {
     let connection = UnixStream::connect(&config.socket).await.ok()?;
     let pid = ours(config, connection.peer_cred().ok()?.pid()?)?;
     // If this fails, the next run finds the process through the socket again.
-    let _ = write_down(config, pid);
+    let _ = write_pid_file(config, pid);
     Some(pid)
 }
 

@@ -14,17 +14,17 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::log::{self, tail};
-use super::pid::{alive, left_over, write_down};
+use super::pid::{alive, find_running, write_pid_file};
 use super::{Config, Error, hosts};
 use crate::Client;
 
 /// How long [`run_during`] waits for containerd to become ready. The supervisor waits as long as the process
 /// is alive.
-const READY_WITHIN: Duration = Duration::from_secs(600);
+const READY_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often a slow start is logged.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// How long containerd may take to stop before it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 enum State {
@@ -179,13 +179,13 @@ impl Containerd {
                 let _ = fs::remove_file(self.config.pid_file());
                 "shut down".to_owned()
             }
-            how = log::small_during(&self.config.log, ended(&mut process, &self.config.socket)) => how,
+            how = log::rotate_during(&self.config.log, ended(&mut process, &self.config.socket)) => how,
         };
         Ok(how)
     }
 
     async fn start(&mut self) -> Result<Process, Error> {
-        if let Some(pid) = left_over(&self.config).await {
+        if let Some(pid) = find_running(&self.config).await {
             if !self.changed {
                 tracing::info!(pid = pid.as_raw(), "taking over the containerd of an earlier run");
                 return Ok(Process::Adopted(pid));
@@ -211,7 +211,7 @@ impl Containerd {
         let _ = fs::remove_file(&config.socket);
         let mut command = program::command(&self.binary);
         // With a stricter umask, only root could read a container's files.
-        linux::process::usual_umask(command.as_std_mut());
+        linux::process::set_default_umask(command.as_std_mut());
         // Otherwise containerd would notify systemd that our service is ready, and later that it is stopping.
         command.env_remove("NOTIFY_SOCKET");
         // A separate process group keeps a terminal's Ctrl-C from reaching containerd, so that it is stopped
@@ -226,7 +226,7 @@ impl Containerd {
             .spawn()
             .map_err(|source| Error::Io { doing: "starting", path: self.binary.clone(), source })?;
         let mut process = Process::Child(child);
-        if let Some(Err(source)) = process.pid().map(|pid| write_down(config, pid)) {
+        if let Some(Err(source)) = process.pid().map(|pid| write_pid_file(config, pid)) {
             // Without a PID file the process cannot be found until it listens, and a second one would block
             // on its database.
             stop(&mut process).await;
@@ -295,8 +295,8 @@ pub async fn run_during<T, F: Future<Output = T>>(
     let handle = containerd.handle();
     let work = async {
         let _stop = shutdown.drop_guard_ref();
-        let late = |_| Error::NotReady { seconds: READY_WITHIN.as_secs(), log: config.log.clone() };
-        tokio::time::timeout(READY_WITHIN, handle.ready()).await.map_err(late)??;
+        let late = |_| Error::NotReady { seconds: READY_TIMEOUT.as_secs(), log: config.log.clone() };
+        tokio::time::timeout(READY_TIMEOUT, handle.ready()).await.map_err(late)??;
         Ok(work(handle.client()).await)
     };
     let (ran, worked) = tokio::join!(containerd.run(shutdown.clone()), work);
@@ -366,7 +366,7 @@ async fn stop(process: &mut Process) {
                 }
             }
         };
-        if tokio::time::timeout(STOP_WITHIN, gone).await.is_ok() {
+        if tokio::time::timeout(STOP_TIMEOUT, gone).await.is_ok() {
             return;
         }
     }
@@ -386,7 +386,7 @@ mod tests {
         let containerd = Containerd::build(config).unwrap();
         let slow = program::command("sleep").arg("600").kill_on_drop(true).spawn().unwrap();
         let mut process = Process::Child(slow);
-        let waited = tokio::time::timeout(READY_WITHIN * 2, containerd.await_ready(&mut process)).await;
+        let waited = tokio::time::timeout(READY_TIMEOUT * 2, containerd.await_ready(&mut process)).await;
         assert!(waited.is_err(), "{waited:?}");
     }
 

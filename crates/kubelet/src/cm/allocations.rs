@@ -2,7 +2,7 @@
 //! counterpart is the allocation manager.
 //!
 //! A pod has an entry from when the kubelet first sees it until the scheduler may consider it gone, and no
-//! longer. Otherwise the next pod would be rejected. Only [`Allocations::arrive`] creates entries, so a
+//! longer. Otherwise the next pod would be rejected. Only [`Allocations::register`] creates entries, so a
 //! worker that lags cannot bring one back.
 
 use std::collections::BTreeMap;
@@ -13,60 +13,60 @@ use jiff::Timestamp;
 use tokio::sync::Notify;
 
 use crate::eviction::Pressure;
-use crate::pod::admission::{self, Decision, Holding, Node, Standing};
+use crate::pod::admission::{self, AdmissionState, Allocation, Decision, Node};
 use crate::pod::spec;
 
 /// A pod's requests: CPU in millicores, and memory in bytes.
 pub type Requests = [i64; 2];
 
-const NAMES: [&str; 2] = ["cpu", "memory"];
+const RESOURCE_NAMES: [&str; 2] = ["cpu", "memory"];
 
 /// A pod's place in the admission order: its creation time, then its arrival number.
-type Turn = (Option<Timestamp>, u64);
+type AdmissionOrder = (Option<Timestamp>, u64);
 
-struct Seat {
-    holds: Holding,
+struct Entry {
+    holds: Allocation,
     /// `None` once the pod is admitted.
-    turn: Option<Turn>,
+    turn: Option<AdmissionOrder>,
 }
 
 #[derive(Default)]
 struct Table {
-    seats: BTreeMap<String, Seat>,
+    entries: BTreeMap<String, Entry>,
     arrivals: u64,
     waiting: BTreeMap<String, Arc<Notify>>,
 }
 
 impl Table {
     /// The allocations of the pods other than `uid` whose place in the admission order matches `wanted`.
-    fn others(&self, uid: &str, wanted: impl Fn(Option<Turn>) -> bool) -> Vec<&Holding> {
-        let others = self.seats.iter().filter(|(u, seat)| u.as_str() != uid && wanted(seat.turn));
-        others.map(|(_, seat)| &seat.holds).collect()
+    fn others(&self, uid: &str, wanted: impl Fn(Option<AdmissionOrder>) -> bool) -> Vec<&Allocation> {
+        let others = self.entries.iter().filter(|(u, entry)| u.as_str() != uid && wanted(entry.turn));
+        others.map(|(_, entry)| &entry.holds).collect()
     }
 
     /// Decides on a pod's admission, and allocates its requests if it is admitted. A rejected pod keeps its
     /// entry.
-    fn judge(&mut self, pod: &Arc<Pod>, wants: Holding, node: &Node, pressure: Pressure) -> Decision {
+    fn judge(&mut self, pod: &Arc<Pod>, wants: Allocation, node: &Node, pressure: Pressure) -> Decision {
         let uid = spec::uid(pod);
-        let own = self.seats.get(uid).and_then(|seat| seat.turn);
+        let own = self.entries.get(uid).and_then(|entry| entry.turn);
         let taken = self.others(uid, |turn| turn.is_none());
         let ahead = self.others(uid, |turn| turn.is_some() && turn < own);
         let decision = admission::decide(pod, &wants, node, pressure, &taken, &ahead);
-        if decision == Decision::Take {
+        if decision == Decision::Admit {
             self.take(uid, wants);
         }
         decision
     }
 
-    fn take(&mut self, uid: &str, holds: Holding) {
-        if let Some(seat) = self.seats.get_mut(uid) {
-            *seat = Seat { holds, turn: None };
+    fn take(&mut self, uid: &str, holds: Allocation) {
+        if let Some(entry) = self.entries.get_mut(uid) {
+            *entry = Entry { holds, turn: None };
         }
     }
 
     fn free(&mut self, uid: &str) {
         self.waiting.remove(uid);
-        if self.seats.remove(uid).is_some() {
+        if self.entries.remove(uid).is_some() {
             self.waiting.values().for_each(|wake| wake.notify_one());
         }
     }
@@ -84,21 +84,22 @@ impl Allocations {
 
     /// Registers a pod before its worker runs, so that admission does not depend on the order in which
     /// workers run.
-    pub fn arrive(&self, pod: &Arc<Pod>) {
-        let standing = admission::standing(pod, false);
-        if standing == Standing::Apart {
+    pub fn register(&self, pod: &Arc<Pod>) {
+        let standing = admission::state(pod, false);
+        if standing == AdmissionState::Exempt {
             return;
         }
-        let (holds, made) = (Holding::of(pod), pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
+        let (holds, made) =
+            (Allocation::of(pod), pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
         let mut table = self.table();
         table.arrivals += 1;
-        let turn = (standing == Standing::New).then_some((made, table.arrivals));
-        table.seats.entry(spec::uid(pod).to_owned()).or_insert(Seat { holds, turn });
+        let turn = (standing == AdmissionState::New).then_some((made, table.arrivals));
+        table.entries.entry(spec::uid(pod).to_owned()).or_insert(Entry { holds, turn });
     }
 
     /// Decides on a new pod's admission, and allocates its requests if it is admitted.
     pub fn admit(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Decision {
-        let wants = Holding::of(pod);
+        let wants = Allocation::of(pod);
         let mut table = self.table();
         let decision = table.judge(pod, wants, node, pressure);
         if matches!(decision, Decision::Reject(_)) {
@@ -110,7 +111,7 @@ impl Allocations {
     /// Like [`Allocations::admit`], but with a cached Node that may be stale, so it never rejects. On `None`
     /// the pod keeps its place until the Node has been read again.
     pub fn admit_by_cached(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Option<Decision> {
-        let wants = Holding::of(pod);
+        let wants = Allocation::of(pod);
         match self.table().judge(pod, wants, node, pressure) {
             Decision::Reject(_) => None,
             decision => Some(decision),
@@ -118,14 +119,14 @@ impl Allocations {
     }
 
     /// Allocates the requests of a pod that an earlier kubelet admitted, whether they fit or not.
-    pub fn keep(&self, pod: &Arc<Pod>) {
-        let holds = Holding::of(pod);
+    pub fn restore(&self, pod: &Arc<Pod>) {
+        let holds = Allocation::of(pod);
         self.table().take(spec::uid(pod), holds);
     }
 
     /// Changes a pod's allocation to `requests`. If that does not fit into `capacity` beside the other pods,
     /// nothing changes, the error is upstream's message, and `wake` is notified when resources are freed.
-    pub fn change(
+    pub fn resize(
         &self,
         uid: &str,
         requests: Requests,
@@ -135,17 +136,17 @@ impl Allocations {
         let mut table = self.table();
         // Pods that await admission count too: a resize can wait, but a rejection is final.
         let others = table.others(uid, |_| true);
-        let fits = (0..NAMES.len())
-            .try_for_each(|at| admission::room(NAMES[at], requests[at], capacity[at], &others));
+        let fits = (0..RESOURCE_NAMES.len())
+            .try_for_each(|at| admission::check_fit(RESOURCE_NAMES[at], requests[at], capacity[at], &others));
         if fits.is_err() {
             table.waiting.insert(uid.to_owned(), wake.clone());
             return fits;
         }
         table.waiting.remove(uid);
         let mut shrinks = false;
-        if let Some(seat) = table.seats.get_mut(uid) {
-            for (name, now) in NAMES.into_iter().zip(requests) {
-                shrinks |= seat.holds.requests.insert(name.into(), now).is_some_and(|before| now < before);
+        if let Some(entry) = table.entries.get_mut(uid) {
+            for (name, now) in RESOURCE_NAMES.into_iter().zip(requests) {
+                shrinks |= entry.holds.requests.insert(name.into(), now).is_some_and(|before| now < before);
             }
         }
         if shrinks {
@@ -166,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    const CALM: Pressure = Pressure { memory: false, disk: false, pids: false };
+    const NO_PRESSURE: Pressure = Pressure { memory: false, disk: false, pids: false };
 
     /// A pod created in the year `made`. With a phase, it counts as already admitted.
     fn pod(uid: &str, made: i32, milli_cpu: i64, phase: Option<&str>) -> Arc<Pod> {
@@ -192,25 +193,25 @@ mod tests {
         let (runs, ended) =
             (pod("runs", 2004, 500, Some("Running")), pod("ended", 2000, 900, Some("Failed")));
         for pod in [&young, &old, &huge, &runs, &ended] {
-            all.arrive(pod);
+            all.register(pod);
         }
-        assert_eq!(all.admit(&old, &node(), CALM), Decision::Later);
-        assert!(matches!(all.admit(&huge, &node(), CALM), Decision::Reject(_)));
-        assert_eq!(all.admit(&young, &node(), CALM), Decision::Later);
-        assert_eq!(all.admit(&old, &node(), CALM), Decision::Take);
-        assert!(matches!(all.admit(&young, &node(), CALM), Decision::Reject(_)));
+        assert_eq!(all.admit(&old, &node(), NO_PRESSURE), Decision::Later);
+        assert!(matches!(all.admit(&huge, &node(), NO_PRESSURE), Decision::Reject(_)));
+        assert_eq!(all.admit(&young, &node(), NO_PRESSURE), Decision::Later);
+        assert_eq!(all.admit(&old, &node(), NO_PRESSURE), Decision::Admit);
+        assert!(matches!(all.admit(&young, &node(), NO_PRESSURE), Decision::Reject(_)));
     }
 
     #[test]
     fn a_cached_node_costs_no_pod_its_turn() {
         let all = Allocations::default();
         let (old, young) = (pod("old", 2001, 600, None), pod("young", 2002, 600, None));
-        all.arrive(&old);
-        all.arrive(&young);
+        all.register(&old);
+        all.register(&young);
         let stale = Node { allocatable: [("cpu".to_owned(), 500)].into(), ..Node::default() };
         assert_eq!(all.admit_by_cached(&old, &stale, Pressure::default()), None);
         assert_eq!(all.admit(&young, &node(), Pressure::default()), Decision::Later);
-        assert_eq!(all.admit(&old, &node(), Pressure::default()), Decision::Take);
+        assert_eq!(all.admit(&old, &node(), Pressure::default()), Decision::Admit);
         assert!(matches!(all.admit(&young, &node(), Pressure::default()), Decision::Reject(_)));
     }
 
@@ -218,13 +219,13 @@ mod tests {
     fn a_worker_that_is_behind_takes_no_room_again() {
         let all = Allocations::default();
         let (gone, next) = (pod("gone", 2001, 1000, None), pod("next", 2002, 1000, None));
-        all.arrive(&gone);
+        all.register(&gone);
         all.release("gone");
-        all.admit(&gone, &node(), CALM);
-        all.keep(&gone);
-        assert_eq!(all.change("gone", [900, 10], [1000, 100], &Arc::default()), Ok(()));
-        all.arrive(&next);
-        assert_eq!(all.admit(&next, &node(), CALM), Decision::Take);
+        all.admit(&gone, &node(), NO_PRESSURE);
+        all.restore(&gone);
+        assert_eq!(all.resize("gone", [900, 10], [1000, 100], &Arc::default()), Ok(()));
+        all.register(&next);
+        assert_eq!(all.admit(&next, &node(), NO_PRESSURE), Decision::Admit);
     }
 
     #[test]
@@ -233,43 +234,43 @@ mod tests {
 
         let (all, wake) = (Allocations::default(), Arc::new(Notify::new()));
         let (placed, huge) = (pod("placed", 2002, 500, None), pod("huge", 2003, 9000, None));
-        all.arrive(&pod("runs", 2001, 400, Some("Running")));
-        all.arrive(&placed);
-        assert!(all.change("runs", [600, 10], [1000, 100], &wake).is_err());
-        assert_eq!(all.admit(&placed, &node(), CALM), Decision::Take);
+        all.register(&pod("runs", 2001, 400, Some("Running")));
+        all.register(&placed);
+        assert!(all.resize("runs", [600, 10], [1000, 100], &wake).is_err());
+        assert_eq!(all.admit(&placed, &node(), NO_PRESSURE), Decision::Admit);
 
-        all.arrive(&huge);
-        assert!(all.change("runs", [500, 10], [1000, 100], &wake).is_err());
-        assert!(matches!(all.admit(&huge, &node(), CALM), Decision::Reject(_)));
+        all.register(&huge);
+        assert!(all.resize("runs", [500, 10], [1000, 100], &wake).is_err());
+        assert!(matches!(all.admit(&huge, &node(), NO_PRESSURE), Decision::Reject(_)));
         assert!(wake.notified().now_or_never().is_some());
-        assert_eq!(all.change("runs", [500, 10], [1000, 100], &wake), Ok(()));
+        assert_eq!(all.resize("runs", [500, 10], [1000, 100], &wake), Ok(()));
     }
 
     #[tokio::test]
     async fn who_waits_is_told() {
         let all = Allocations::default();
         let wake = Arc::new(Notify::new());
-        let change = |uid: &str, requests| all.change(uid, requests, [1000, 100], &wake);
+        let resize = |uid: &str, requests| all.resize(uid, requests, [1000, 100], &wake);
         let woken = || async {
             tokio::time::timeout(std::time::Duration::from_millis(1), wake.notified()).await.is_ok()
         };
-        all.arrive(&pod("a", 2001, 600, Some("Running")));
-        all.arrive(&pod("b", 2001, 300, Some("Running")));
-        assert_eq!(change("b", [400, 90]), Ok(()));
+        all.register(&pod("a", 2001, 600, Some("Running")));
+        all.register(&pod("b", 2001, 300, Some("Running")));
+        assert_eq!(resize("b", [400, 90]), Ok(()));
         let short = |name: &str, requested: i64, used: i64, capacity: i64| {
             Err(format!(
                 "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
             ))
         };
-        assert_eq!(change("b", [401, 90]), short("cpu", 401, 600, 1000));
-        assert_eq!(change("b", [400, 91]), short("memory", 91, 10, 100));
+        assert_eq!(resize("b", [401, 90]), short("cpu", 401, 600, 1000));
+        assert_eq!(resize("b", [400, 91]), short("memory", 91, 10, 100));
         assert!(!woken().await);
-        assert_eq!(change("a", [500, 10]), Ok(()));
+        assert_eq!(resize("a", [500, 10]), Ok(()));
         assert!(woken().await);
-        assert_eq!(change("b", [500, 90]), Ok(()));
-        assert_eq!(change("a", [501, 10]), short("cpu", 501, 500, 1000));
+        assert_eq!(resize("b", [500, 90]), Ok(()));
+        assert_eq!(resize("a", [501, 10]), short("cpu", 501, 500, 1000));
         all.release("b");
         assert!(woken().await);
-        assert_eq!(change("a", [1000, 100]), Ok(()));
+        assert_eq!(resize("a", [1000, 100]), Ok(()));
     }
 }

@@ -56,8 +56,8 @@ async fn create(context: &Context) -> Result<(), String> {
     manager.confirm_driver(&context.runtime.client).await.map_err(|e| e.to_string())?;
     let [cpu, memory, _] = context.allocatable;
     // Between allocatable and this limit, pods are evicted before the kernel kills any.
-    let memory = memory + context.config.eviction.held(Signal::Memory, context.machine.memory);
-    let tasks = linux::sysinfo::most_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));
+    let memory = memory + context.config.eviction.hard_threshold(Signal::Memory, context.machine.memory);
+    let tasks = linux::sysinfo::max_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));
     let all = Resources {
         cpu_shares: Some(resources::shares(cpu)),
         memory_limit: Some(memory),

@@ -15,7 +15,8 @@ pub async fn create(files: &Cgroups, group: &str, resources: &Resources) -> Resu
     let resources = round_quota(resources);
     let started = async {
         let manager = Manager::connect().await?;
-        // systemd would add missing parents by itself, but not as transient units: their limits would outlive them.
+        // systemd would add missing parents by itself, but not as transient units: their limits would outlive
+        // them.
         let parents = group.match_indices('/').skip(1).map(|(end, _)| &group[..end]);
         for parent in parents.filter(|parent| !files.exists(parent)).collect::<Vec<_>>() {
             manager.start_slice(unit(parent), &[]).await?;

@@ -6,15 +6,15 @@ use api::core::v1::{Container, Pod, Volume};
 use apimachinery::quantity::Quantity;
 
 use crate::pod::spec;
-use crate::volumes::size::{DEEPEST, Size};
+use crate::volumes::size::{MAX_DEPTH, Size};
 
 const STORAGE: &str = "ephemeral-storage";
 
 /// A pod's ephemeral storage usage.
 #[derive(Debug, Clone, Default)]
-pub struct Written {
+pub struct StorageUsage {
     /// Running containers, by name.
-    pub containers: BTreeMap<String, OfContainer>,
+    pub containers: BTreeMap<String, ContainerStorageUsage>,
     /// Volumes, by name.
     pub volumes: BTreeMap<String, Size>,
     /// The kubelet's files that containers can write to: `/etc/hosts`, termination messages.
@@ -22,19 +22,19 @@ pub struct Written {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct OfContainer {
+pub struct ContainerStorageUsage {
     /// The container's writable layer.
     pub layer: Size,
     pub logs: Size,
 }
 
-impl OfContainer {
+impl ContainerStorageUsage {
     pub fn bytes(&self) -> u64 {
         self.layer.plus(self.logs).bytes
     }
 }
 
-impl Written {
+impl StorageUsage {
     /// The usage on the image file system (`imagefs`).
     pub fn layers(&self) -> Size {
         self.containers.values().map(|c| c.layer).fold(Size::default(), Size::plus)
@@ -74,15 +74,15 @@ fn of_container(container: &Container) -> Option<Quantity> {
 }
 
 /// Returns the eviction message if the pod exceeds one of its limits.
-pub fn exceeded(pod: &Pod, written: &Written) -> Option<String> {
+pub fn exceeded(pod: &Pod, written: &StorageUsage) -> Option<String> {
     let mut message = first_exceeded(pod, written)?;
     if written.all() == Size::ENDLESS {
-        message.push_str(&format!("More than {DEEPEST} levels of directories count as too much. "));
+        message.push_str(&format!("More than {MAX_DEPTH} levels of directories count as too much. "));
     }
     Some(message)
 }
 
-fn first_exceeded(pod: &Pod, written: &Written) -> Option<String> {
+fn first_exceeded(pod: &Pod, written: &StorageUsage) -> Option<String> {
     let over = |bytes: u64, limit: Option<Quantity>| {
         limit.filter(|limit| i128::from(bytes) > i128::from(limit.value())).map(|limit| limit.canonical())
     };
@@ -122,21 +122,27 @@ mod tests {
         let whole = "Pod ephemeral local storage usage exceeds the total limit of containers 4Ki. ";
         let container = "Container a exceeded its local ephemeral storage limit \"1Ki\". ";
         let size = |bytes: u64| Size { bytes, inodes: 1 };
-        for ([layer, logs, limited, free, files], expect) in [
+        for ([layer, logs, usage_with_limits, free, files], expect) in [
             ([1000, 24, 2048, 1000, 24], None),
             ([1000, 24, 2049, 1000, 24], Some(volume)),
             ([1000, 24, 2048, 1000, 25], Some(whole)),
             ([0, 0, 0, 4097, 0], Some(whole)),
             ([1000, 25, 0, 0, 0], Some(container)),
         ] {
-            let written = Written {
-                containers: [("a".to_owned(), OfContainer { layer: size(layer), logs: size(logs) })].into(),
-                volumes: [("limited".to_owned(), size(limited)), ("free".to_owned(), size(free))].into(),
+            let written = StorageUsage {
+                containers: [(
+                    "a".to_owned(),
+                    ContainerStorageUsage { layer: size(layer), logs: size(logs) },
+                )]
+                .into(),
+                volumes: [("limited".to_owned(), size(usage_with_limits)), ("free".to_owned(), size(free))]
+                    .into(),
                 files: size(files),
             };
             assert_eq!(exceeded(&pod, &written).as_deref(), expect, "{written:?}");
         }
-        let deep = Written { volumes: [("free".to_owned(), Size::ENDLESS)].into(), ..Written::default() };
+        let deep =
+            StorageUsage { volumes: [("free".to_owned(), Size::ENDLESS)].into(), ..StorageUsage::default() };
         assert!(exceeded(&pod, &deep).is_some_and(|message| message.contains("levels of directories")));
         assert_eq!(exceeded(&Pod::default(), &deep), None);
     }

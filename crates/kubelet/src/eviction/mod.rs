@@ -24,7 +24,7 @@ use crate::pod::{spec, status};
 use crate::pods::Pods;
 use crate::worker::Handle;
 use observe::ImageDisk;
-use plan::{History, Part, Reading, Relief, Shortage};
+use plan::{EvictionAction, History, Observation, Shortage, SignalGroup};
 pub use plan::{Pressure, refusal};
 use settings::{Eviction, Signal};
 
@@ -32,9 +32,9 @@ use settings::{Eviction, Signal};
 pub const REASON: &str = "Evicted";
 /// How long to wait for an evicted pod beyond its grace period, before the next one is evicted. The value is
 /// upstream's.
-const GONE_WITHIN: Duration = Duration::from_secs(30);
+const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for measuring one pod's files, and the longest pause after measuring all pods.
-const LONGEST: Duration = Duration::from_secs(60);
+const MAX_SCAN_TIME: Duration = Duration::from_secs(60);
 
 /// The eviction state that other parts of the kubelet read.
 #[derive(Default)]
@@ -77,7 +77,7 @@ pub struct Notice {
 impl Notice {
     fn new(message: String, grace: i64, condition: Option<PodCondition>) -> Notice {
         let seconds = u64::from(u32::try_from(grace).unwrap_or(u32::MAX));
-        let until = Instant::now() + Duration::from_secs(seconds) + GONE_WITHIN;
+        let until = Instant::now() + Duration::from_secs(seconds) + POD_CLEANUP_TIMEOUT;
         Notice { message, grace, condition, freed: CancellationToken::new(), until }
     }
 
@@ -101,9 +101,9 @@ pub(crate) async fn run(context: Arc<Context>, pods: Pods, shutdown: Cancellatio
 
 async fn watch_node(context: &Context, pods: &Pods) {
     let images = &OnceLock::<ImageDisk>::new();
-    let look = move |part: Part| async move {
+    let look = move |part: SignalGroup| async move {
         let answers = context.readiness.borrow().runtime.is_ok();
-        let asks = part == Part::Disk && answers && images.get().is_none();
+        let asks = part == SignalGroup::Disk && answers && images.get().is_none();
         if asks && let Some(found) = observe::image_disk(context).await {
             let _ = images.set(found);
         }
@@ -118,26 +118,26 @@ async fn watch_node(context: &Context, pods: &Pods) {
 async fn rounds<L, A>(
     settings: &Eviction,
     state: &State,
-    look: impl Fn(Part) -> L,
+    look: impl Fn(SignalGroup) -> L,
     act: impl Fn(Shortage) -> A,
 ) where
-    L: Future<Output = BTreeMap<Signal, Reading>>,
+    L: Future<Output = BTreeMap<Signal, Observation>>,
     A: Future<Output = Option<Arc<Notice>>>,
 {
     tokio::join!(
-        rounds_of(Part::MemoryAndPids, settings, state, &look, &act),
-        rounds_of(Part::Disk, settings, state, &look, &act),
+        rounds_of(SignalGroup::MemoryAndPids, settings, state, &look, &act),
+        rounds_of(SignalGroup::Disk, settings, state, &look, &act),
     );
 }
 
 async fn rounds_of<L, A>(
-    part: Part,
+    part: SignalGroup,
     settings: &Eviction,
     state: &State,
-    look: &impl Fn(Part) -> L,
+    look: &impl Fn(SignalGroup) -> L,
     act: &impl Fn(Shortage) -> A,
 ) where
-    L: Future<Output = BTreeMap<Signal, Reading>>,
+    L: Future<Output = BTreeMap<Signal, Observation>>,
     A: Future<Output = Option<Arc<Notice>>>,
 {
     let began = Instant::now();
@@ -176,22 +176,22 @@ async fn relieve(
     let signal = shortage.signal;
     let attempt = format!("Attempting to reclaim {}", signal.resource());
     context.events.node(true, "EvictionThresholdMet", &attempt);
-    let apart = images.is_some_and(|disk| disk.apart);
-    if shortage.cleans_first(apart) {
+    let separate_image_fs = images.is_some_and(|disk| disk.separate_image_fs);
+    if shortage.cleans_first(separate_image_fs) {
         free_disk(context, pods).await;
         shortage = shortage.after(observe::reading(context, images, signal))?;
     }
     let mut candidates = Vec::new();
     for handle in evictable(pods) {
-        let candidate = observe::candidate(context, &handle, signal, apart).await;
+        let candidate = observe::candidate(context, &handle, signal, separate_image_fs).await;
         candidates.push(candidate);
     }
     let coming = if signal.is_disk() { 0 } else { coming(context, pods, signal).await };
     let (going, reading) = (awaited(pods), observe::reading(context, images, signal));
     match plan::relief(&context.config.eviction, shortage, reading, going.is_some(), coming, &candidates) {
-        Relief::Nothing => None,
-        Relief::Wait => going,
-        Relief::Evict(victim) => {
+        EvictionAction::Nothing => None,
+        EvictionAction::Wait => going,
+        EvictionAction::Evict(victim) => {
             let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
             evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
         }
@@ -203,7 +203,7 @@ async fn coming(context: &Context, pods: &Pods, signal: Signal) -> u64 {
     let mut sum: u64 = 0;
     for handle in pods.list() {
         let notice = handle.desired.borrow().evicted.clone();
-        if notice.is_some_and(|notice| notice.grace <= plan::AT_ONCE && notice.is_awaited()) {
+        if notice.is_some_and(|notice| notice.grace <= plan::IMMEDIATE_GRACE_SECONDS && notice.is_awaited()) {
             let has = observe::candidate(context, &handle, signal, false).await.used;
             sum = sum.saturating_add(has.unwrap_or_default());
         }
@@ -238,14 +238,14 @@ async fn watch_limits(context: &Context, pods: &Pods) {
         tokio::time::sleep(rest).await;
         let began = Instant::now();
         for handle in evictable(pods) {
-            let written = observe::limited(context, &handle, Instant::now() + LONGEST).await;
+            let written = observe::usage_with_limits(context, &handle, Instant::now() + MAX_SCAN_TIME).await;
             let pod = handle.pod();
             if let Some(message) = limits::exceeded(&pod, &written) {
-                evict(context, pods, &pod, message, plan::AT_ONCE, None);
+                evict(context, pods, &pod, message, plan::IMMEDIATE_GRACE_SECONDS, None);
             }
         }
         // The longer measuring takes, the less often it runs.
-        rest = (began.elapsed() * 20).min(LONGEST).max(period);
+        rest = (began.elapsed() * 20).min(MAX_SCAN_TIME).max(period);
     }
 }
 
@@ -284,7 +284,7 @@ fn evict(
     if !first {
         return None;
     }
-    tracing::warn!(pod = spec::full(pod), "evicted: {}", notice.message);
+    tracing::warn!(pod = spec::full_name(pod), "evicted: {}", notice.message);
     context.events.pod(pod, true, REASON, &notice.message);
     Some(notice)
 }
@@ -304,10 +304,10 @@ mod tests {
             state.begin();
             // The disk round never finishes, and another resource becomes short only after it has started.
             let (counting, relieved) = (&Cell::new(false), &Cell::new(None));
-            let look = move |part: Part| {
+            let look = move |part: SignalGroup| {
                 let all = [(Signal::NodeBytes, 0), (signal, if counting.get() { 0 } else { 10 })];
                 let own = all.into_iter().filter(|(signal, _)| part.has(*signal));
-                let own = own.map(|(signal, available)| (signal, Reading { available, capacity: 100 }));
+                let own = own.map(|(signal, available)| (signal, Observation { available, capacity: 100 }));
                 std::future::ready(own.collect::<BTreeMap<_, _>>())
             };
             let act = move |shortage: Shortage| async move {
@@ -327,11 +327,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pod_that_is_going_is_waited_for_but_not_for_ever() {
-        let notice = || Notice::new(String::new(), plan::AT_ONCE, None);
+        let notice = || Notice::new(String::new(), plan::IMMEDIATE_GRACE_SECONDS, None);
         let (gone, stuck) = (notice(), notice());
         gone.freed.cancel();
         assert!(!gone.is_awaited() && stuck.is_awaited());
-        tokio::time::sleep(GONE_WITHIN * 2).await;
+        tokio::time::sleep(POD_CLEANUP_TIMEOUT * 2).await;
         assert!(!stuck.is_awaited());
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use api::core::v1::{Pod, Volume};
 use tokio::time::Instant;
 
-use super::limits::{self, OfContainer, Written};
-use super::plan::{self, Candidate, Part, Reading};
+use super::limits::{self, ContainerStorageUsage, StorageUsage};
+use super::plan::{self, Candidate, Observation, SignalGroup};
 use super::settings::Signal;
 use crate::context::Context;
 use crate::pod::{labels, spec};
@@ -17,39 +17,43 @@ use crate::volumes::size::{self, Size};
 use crate::worker::Handle;
 
 /// The timeout of runtime calls, so that an unresponsive runtime does not block eviction.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for measuring one pod's files under disk pressure.
-const RANKED_WITHIN: Duration = Duration::from_secs(5);
+const RANKING_SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The image file system (`imagefs`), which holds images and writable layers.
 pub struct ImageDisk {
     path: PathBuf,
     /// Whether it is separate from the file system of the kubelet's root directory.
-    pub apart: bool,
+    pub separate_image_fs: bool,
 }
 
 pub async fn image_disk(context: &Context) -> Option<ImageDisk> {
-    let path = tokio::time::timeout(ANSWER_WITHIN, context.runtime.image_fs()).await.ok()?.ok()?;
+    let path = tokio::time::timeout(RUNTIME_TIMEOUT, context.runtime.image_fs()).await.ok()?.ok()?;
     let device = |path: &Path| std::fs::metadata(path).ok().map(|meta| meta.dev());
-    Some(ImageDisk { apart: device(&path)? != device(&context.config.root_dir)?, path })
+    Some(ImageDisk { separate_image_fs: device(&path)? != device(&context.config.root_dir)?, path })
 }
 
 /// Reads the signals of `part` that have a threshold.
-pub fn readings(context: &Context, images: Option<&ImageDisk>, part: Part) -> BTreeMap<Signal, Reading> {
+pub fn readings(
+    context: &Context,
+    images: Option<&ImageDisk>,
+    part: SignalGroup,
+) -> BTreeMap<Signal, Observation> {
     let signals = plan::rules(&context.config.eviction).into_iter().map(|rule| rule.signal);
     let own = signals.filter(|signal| part.has(*signal));
     own.filter_map(|signal| Some((signal, reading(context, images, signal)?))).collect()
 }
 
-pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Reading> {
-    let left = |capacity: u64, used: u64| Reading { available: capacity.saturating_sub(used), capacity };
+pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Observation> {
+    let left = |capacity: u64, used: u64| Observation { available: capacity.saturating_sub(used), capacity };
     let found = match signal {
         // This uses `MemAvailable`. Upstream uses the working set, which includes active page cache, so that
         // a build or a database can get pods evicted for memory that the kernel could reclaim
         // (kubernetes/kubernetes#43916).
         Signal::Memory => {
             let memory = linux::sysinfo::memory().ok()?;
-            Reading { available: memory.available, capacity: memory.total }
+            Observation { available: memory.available, capacity: memory.total }
         }
         Signal::PodsMemory => {
             let stats = context.cgroups.stats(&context.cgroups.tree().kubepods())?;
@@ -61,8 +65,8 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
             let path = if signal.is_of_images() { &images?.path } else { &context.config.root_dir };
             let disk = linux::mount::usage(path).ok()?;
             match signal.is_bytes() {
-                true => Reading { available: disk.available, capacity: disk.capacity },
-                false => Reading { available: disk.inodes_free, capacity: disk.inodes },
+                true => Observation { available: disk.available, capacity: disk.capacity },
+                false => Observation { available: disk.inodes_free, capacity: disk.inodes },
             }
         }
         Signal::Pids => {
@@ -70,21 +74,26 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
                 let text = std::fs::read_to_string(path).ok()?;
                 text.split([' ', '/', '\n']).nth(field)?.parse().ok()
             };
-            left(linux::sysinfo::most_tasks()?, number("/proc/loadavg", 4)?)
+            left(linux::sysinfo::max_tasks()?, number("/proc/loadavg", 4)?)
         }
     };
     // Some file systems do not count inodes.
     (found.capacity > 0).then_some(found)
 }
 
-/// Measures a pod's usage of the resource of `signal`. For `apart`, see [`ImageDisk`].
-pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart: bool) -> Candidate {
+/// Measures a pod's usage of the resource of `signal`. For `separate_image_fs`, see [`ImageDisk`].
+pub async fn candidate(
+    context: &Context,
+    handle: &Handle,
+    signal: Signal,
+    separate_image_fs: bool,
+) -> Candidate {
     let pod = handle.pod();
     let mut containers = Vec::new();
     let group = context.cgroups.tree().pod(&pod);
     let used = if signal.is_disk() {
-        let written = written(context, handle, Instant::now() + RANKED_WITHIN).await;
-        let size = match (apart, signal.is_of_images()) {
+        let written = written(context, handle, Instant::now() + RANKING_SCAN_TIMEOUT).await;
+        let size = match (separate_image_fs, signal.is_of_images()) {
             (false, _) => written.all(),
             (true, true) => written.layers(),
             (true, false) => written.others(),
@@ -108,26 +117,26 @@ pub async fn candidate(context: &Context, handle: &Handle, signal: Signal, apart
 }
 
 /// Measures only the storage that the pod has limits for. For most pods nothing is read.
-pub async fn limited(context: &Context, handle: &Handle, until: Instant) -> Written {
+pub async fn usage_with_limits(context: &Context, handle: &Handle, until: Instant) -> StorageUsage {
     let pod = handle.pod();
     if limits::of_pod(&pod).is_some() {
         return written(context, handle, until).await;
     }
     let volumes = volumes(context, &pod, |volume| limits::of_volume(volume).is_some(), until).await;
-    Written { volumes, ..Written::default() }
+    StorageUsage { volumes, ..StorageUsage::default() }
 }
 
-async fn written(context: &Context, handle: &Handle, until: Instant) -> Written {
+async fn written(context: &Context, handle: &Handle, until: Instant) -> StorageUsage {
     let pod = handle.pod();
     let layers = layers(context, &pod).await;
     let (dir, log_dir) = (context.pod_dir(spec::uid(&pod)), context.log_dir(&pod));
-    let mut out = Written::default();
+    let mut out = StorageUsage::default();
     let status = handle.status();
     let containers: Vec<_> = spec::running(&status).collect();
     for (container, id) in containers {
         let logs = size::of(&log_dir.join(&container.name), until).await;
         let layer = layers.get(id).copied().unwrap_or_default();
-        out.containers.insert(container.name.clone(), OfContainer { layer, logs });
+        out.containers.insert(container.name.clone(), ContainerStorageUsage { layer, logs });
     }
     for part in ["etc-hosts", "containers"] {
         let more = size::of(&dir.join(part), until).await;
@@ -159,9 +168,9 @@ async fn volumes(
 async fn layers(context: &Context, pod: &Pod) -> BTreeMap<String, Size> {
     let selector = BTreeMap::from([(labels::POD_UID.to_owned(), spec::uid(pod).to_owned())]);
     let asked = context.runtime.client.container_stats_by_labels(selector);
-    let Ok(Ok(all)) = tokio::time::timeout(ANSWER_WITHIN, asked).await else {
+    let Ok(Ok(all)) = tokio::time::timeout(RUNTIME_TIMEOUT, asked).await else {
         tracing::warn!(
-            pod = spec::full(pod),
+            pod = spec::full_name(pod),
             "cannot get the size of writable layers from the container runtime"
         );
         return BTreeMap::new();

@@ -12,10 +12,10 @@ use super::settings::{Eviction, Signal, Threshold};
 use crate::pod::{resources, spec};
 
 /// The grace period in seconds for an immediate eviction.
-pub const AT_ONCE: i64 = 1;
+pub const IMMEDIATE_GRACE_SECONDS: i64 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
+pub struct Observation {
     pub available: u64,
     pub capacity: u64,
 }
@@ -30,21 +30,21 @@ pub struct Pressure {
 
 /// A group of signals that one loop watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum SignalGroup {
     MemoryAndPids,
     Disk,
 }
 
-impl Part {
+impl SignalGroup {
     pub fn has(self, signal: Signal) -> bool {
-        signal.is_disk() == (self == Part::Disk)
+        signal.is_disk() == (self == SignalGroup::Disk)
     }
 
     /// Takes this group's conditions from `seen`, and the others from `old`.
     pub fn pressure(self, seen: Pressure, old: Pressure) -> Pressure {
         match self {
-            Part::MemoryAndPids => Pressure { disk: old.disk, ..seen },
-            Part::Disk => Pressure { disk: seen.disk, ..old },
+            SignalGroup::MemoryAndPids => Pressure { disk: old.disk, ..seen },
+            SignalGroup::Disk => Pressure { disk: seen.disk, ..old },
         }
     }
 }
@@ -100,14 +100,14 @@ pub struct Shortage {
 }
 
 impl Shortage {
-    /// Whether dead containers and unused images are removed before any pod is evicted. `apart` means that
-    /// images have a separate file system.
-    pub fn cleans_first(self, apart: bool) -> bool {
-        self.signal.is_disk() && (self.signal.is_of_images() || !apart)
+    /// Whether dead containers and unused images are removed before any pod is evicted. `separate_image_fs`
+    /// means that images have a separate file system.
+    pub fn cleans_first(self, separate_image_fs: bool) -> bool {
+        self.signal.is_disk() && (self.signal.is_of_images() || !separate_image_fs)
     }
 
     /// Updates the shortage with a later reading. Returns `None` if it has ended or there is no reading.
-    pub fn after(self, reading: Option<Reading>) -> Option<Shortage> {
+    pub fn after(self, reading: Option<Observation>) -> Option<Shortage> {
         let available = reading?.available;
         (available < self.enough).then_some(Shortage { available, ..self })
     }
@@ -123,7 +123,7 @@ pub struct Plan {
 /// Evaluates the thresholds. A signal without a reading meets none.
 pub fn plan(
     settings: &Eviction,
-    readings: &BTreeMap<Signal, Reading>,
+    readings: &BTreeMap<Signal, Observation>,
     before: &History,
     now: Duration,
 ) -> Plan {
@@ -131,7 +131,7 @@ pub fn plan(
     history.last.retain(|_, at| now.saturating_sub(*at) < settings.transition);
     let mut shortage = None;
     for (place, rule) in rules(settings).into_iter().enumerate() {
-        let Some(&Reading { available, capacity }) = readings.get(&rule.signal) else { continue };
+        let Some(&Observation { available, capacity }) = readings.get(&rule.signal) else { continue };
         let (since, was_due) = before.broken.get(&place).copied().unwrap_or((now, false));
         let threshold = rule.threshold.of(capacity);
         let enough = threshold.saturating_add(rule.reclaim.map_or(0, |more| more.of(capacity)));
@@ -173,7 +173,7 @@ pub struct Victim<'a> {
 }
 
 /// The action to take on a shortage once the pods have been measured.
-pub enum Relief<'a> {
+pub enum EvictionAction<'a> {
     Nothing,
     /// Wait for an eviction that is in progress.
     Wait,
@@ -181,26 +181,26 @@ pub enum Relief<'a> {
 }
 
 /// Decides what to do about a shortage. `reading` is taken after the pods were measured, which can be slow.
-/// `one_is_going` means that an eviction is in progress. `coming` is how much of the resource is still used
-/// by pods that are being evicted without a grace period.
+/// `eviction_in_progress` means that an eviction is in progress. `coming` is how much of the resource is
+/// still used by pods that are being evicted without a grace period.
 pub fn relief<'a>(
     settings: &Eviction,
     shortage: Shortage,
-    reading: Option<Reading>,
-    one_is_going: bool,
+    reading: Option<Observation>,
+    eviction_in_progress: bool,
     coming: u64,
     all: &'a [Candidate],
-) -> Relief<'a> {
+) -> EvictionAction<'a> {
     // A pod that is being evicted for its limits is not a candidate, and may well be the one that filled the
     // disk.
-    if one_is_going && shortage.signal.is_disk() {
-        return Relief::Wait;
+    if eviction_in_progress && shortage.signal.is_disk() {
+        return EvictionAction::Wait;
     }
     // A pod that was just evicted for disk usage may have used the memory too. No other pod is evicted in its
     // place.
     let lasting = shortage.after(reading).filter(|left| left.available.saturating_add(coming) < left.enough);
     let chosen = lasting.and_then(|shortage| victim(settings, &shortage, all));
-    chosen.map_or(Relief::Nothing, Relief::Evict)
+    chosen.map_or(EvictionAction::Nothing, EvictionAction::Evict)
 }
 
 fn priority(pod: &Pod) -> i32 {
@@ -225,7 +225,11 @@ fn victim<'a>(settings: &Eviction, shortage: &Shortage, all: &'a [Candidate]) ->
         (within, priority(&c.pod), beyond.map(Reverse))
     })?;
     let own = spec::spec(&chosen.pod).termination_grace_period_seconds.unwrap_or(i64::MAX);
-    let grace = if shortage.hard { AT_ONCE } else { settings.max_pod_grace.min(own).max(AT_ONCE) };
+    let grace = if shortage.hard {
+        IMMEDIATE_GRACE_SECONDS
+    } else {
+        settings.max_pod_grace.min(own).max(IMMEDIATE_GRACE_SECONDS)
+    };
     Some(Victim { pod: &chosen.pod, message: message(shortage, chosen), grace })
 }
 

@@ -6,8 +6,8 @@ fn pod(name: &str, pod_spec: Value) -> Pod {
     tree::from_value(json!({"metadata": {"name": name}, "spec": pod_spec})).expect("a pod")
 }
 
-fn readings(all: &[(Signal, u64)]) -> BTreeMap<Signal, Reading> {
-    all.iter().map(|&(signal, available)| (signal, Reading { available, capacity: 1000 })).collect()
+fn readings(all: &[(Signal, u64)]) -> BTreeMap<Signal, Observation> {
+    all.iter().map(|&(signal, available)| (signal, Observation { available, capacity: 1000 })).collect()
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn next(settings: &Eviction, short: &Shortage, all: &[Candidate]) -> Option<Stri
 }
 
 #[test]
-fn nobody_goes_for_what_others_have_taken() {
+fn no_pod_is_evicted_for_usage_outside_pods() {
     // 50 MiB are missing.
     for (only_if_it_helps, each, expect) in [(true, 24, false), (true, 25, true), (false, 24, true)] {
         let all = [
@@ -131,7 +131,8 @@ fn cleaning_comes_first_where_it_frees_what_is_short() {
         (Signal::Memory, [false, false]),
         (Signal::Pids, [false, false]),
     ] {
-        let cleans = [false, true].map(|apart| shortage(signal, true).cleans_first(apart));
+        let cleans =
+            [false, true].map(|separate_image_fs| shortage(signal, true).cleans_first(separate_image_fs));
         assert_eq!(cleans, expect, "{signal:?}");
     }
 }
@@ -140,7 +141,7 @@ fn cleaning_comes_first_where_it_frees_what_is_short() {
 fn the_last_reading_decides() {
     let all = [candidate("p", 0, "0", Some(1))];
     // Columns include the MiB left after measuring, and whether an eviction is in progress.
-    for (signal, left, one_is_going, expect) in [
+    for (signal, left, eviction_in_progress, expect) in [
         (Signal::NodeBytes, Some(109_u64), false, "available: 109Mi"),
         (Signal::NodeBytes, Some(110), false, "nothing"),
         (Signal::NodeBytes, None, false, "nothing"),
@@ -148,25 +149,25 @@ fn the_last_reading_decides() {
         (Signal::Memory, Some(7), true, "available: 7Mi"),
     ] {
         let short = Shortage { enough: 110 << 20, ..shortage(signal, true) };
-        let reading = left.map(|left| Reading { available: left << 20, capacity: 1 << 30 });
-        let got = match relief(&Eviction::default(), short, reading, one_is_going, 0, &all) {
-            Relief::Nothing => "nothing".to_owned(),
-            Relief::Wait => "wait".to_owned(),
-            Relief::Evict(victim) => victim.message,
+        let reading = left.map(|left| Observation { available: left << 20, capacity: 1 << 30 });
+        let got = match relief(&Eviction::default(), short, reading, eviction_in_progress, 0, &all) {
+            EvictionAction::Nothing => "nothing".to_owned(),
+            EvictionAction::Wait => "wait".to_owned(),
+            EvictionAction::Evict(victim) => victim.message,
         };
-        assert!(got.contains(expect), "{signal:?} {left:?} {one_is_going}: {got}");
+        assert!(got.contains(expect), "{signal:?} {left:?} {eviction_in_progress}: {got}");
     }
 }
 
 #[test]
-fn nobody_goes_in_place_of_a_pod_that_is_going() {
+fn no_pod_is_evicted_in_place_of_one_being_evicted() {
     let all = [candidate("p", 0, "0", Some(1))];
     // 50 MiB are missing.
-    let reading = Some(Reading { available: 50 << 20, capacity: 1 << 30 });
+    let reading = Some(Observation { available: 50 << 20, capacity: 1 << 30 });
     for (coming, expect) in [(49_u64, true), (50, false)] {
         let short = shortage(Signal::Memory, true);
         let got = relief(&Eviction::default(), short, reading, true, coming << 20, &all);
-        assert_eq!(matches!(got, Relief::Evict(_)), expect, "{coming}");
+        assert_eq!(matches!(got, EvictionAction::Evict(_)), expect, "{coming}");
     }
 }
 

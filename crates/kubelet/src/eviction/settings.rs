@@ -97,7 +97,7 @@ impl Threshold {
 }
 
 /// Unparsed values by signal name.
-pub type Statements = BTreeMap<String, String>;
+pub type SignalValues = BTreeMap<String, String>;
 
 /// Eviction settings. The defaults are upstream's.
 #[derive(Debug, Clone, PartialEq)]
@@ -143,17 +143,17 @@ impl Default for Eviction {
 
 impl Eviction {
     /// Sets hard thresholds. Signals that are not named keep theirs.
-    pub fn merge_hard(&mut self, given: &Statements) -> Result<(), String> {
+    pub fn merge_hard(&mut self, given: &SignalValues) -> Result<(), String> {
         self.hard = thresholds(given, self.hard.clone())?;
         Ok(())
     }
 
-    pub fn set_soft(&mut self, given: &Statements) -> Result<(), String> {
+    pub fn set_soft(&mut self, given: &SignalValues) -> Result<(), String> {
         self.soft = thresholds(given, BTreeMap::new())?;
         Ok(())
     }
 
-    pub fn set_soft_grace(&mut self, given: &Statements) -> Result<(), String> {
+    pub fn set_soft_grace(&mut self, given: &SignalValues) -> Result<(), String> {
         self.soft_grace = by_signal(given, |text| {
             let nanos = apimachinery::time::parse_duration(text).ok().and_then(|n| u64::try_from(n).ok());
             nanos.map(Duration::from_nanos).ok_or_else(|| format!("invalid eviction grace period {text:?}"))
@@ -161,7 +161,7 @@ impl Eviction {
         Ok(())
     }
 
-    pub fn set_minimum_reclaim(&mut self, given: &Statements) -> Result<(), String> {
+    pub fn set_minimum_reclaim(&mut self, given: &SignalValues) -> Result<(), String> {
         self.minimum_reclaim = by_signal(given, Threshold::parse)?;
         Ok(())
     }
@@ -177,13 +177,13 @@ impl Eviction {
     }
 
     /// The amount that the signal's hard threshold subtracts from Allocatable.
-    pub fn held(&self, signal: Signal, capacity: i64) -> i64 {
+    pub fn hard_threshold(&self, signal: Signal, capacity: i64) -> i64 {
         self.hard.get(&signal).map_or(0, |threshold| threshold.of(capacity as u64) as i64)
     }
 }
 
 fn by_signal<T>(
-    given: &Statements,
+    given: &SignalValues,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<BTreeMap<Signal, T>, String> {
     let mut out = BTreeMap::new();
@@ -198,7 +198,7 @@ fn by_signal<T>(
 
 /// Merges `given` into `out`. `0%` and `100%` disable a signal.
 fn thresholds(
-    given: &Statements,
+    given: &SignalValues,
     mut out: BTreeMap<Signal, Threshold>,
 ) -> Result<BTreeMap<Signal, Threshold>, String> {
     let parse = |text: &str| -> Result<Option<Threshold>, String> {
@@ -220,8 +220,8 @@ fn thresholds(
 mod tests {
     use super::*;
 
-    fn one(name: &str, text: &str) -> Statements {
-        Statements::from([(name.to_owned(), text.to_owned())])
+    fn one(name: &str, text: &str) -> SignalValues {
+        SignalValues::from([(name.to_owned(), text.to_owned())])
     }
 
     #[test]
@@ -241,7 +241,8 @@ mod tests {
         ] {
             let mut all = Eviction::default();
             let set = all.merge_hard(&one(name, text)).ok();
-            let held = (all.held(Signal::Memory, 1000), all.held(Signal::NodeBytes, 1000));
+            let held =
+                (all.hard_threshold(Signal::Memory, 1000), all.hard_threshold(Signal::NodeBytes, 1000));
             assert_eq!(set.map(|()| held), expect, "{name} {text}");
         }
     }

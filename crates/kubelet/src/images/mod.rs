@@ -12,15 +12,15 @@ use api::core::v1::{Container, Pod, Secret};
 use apimachinery::clock::Clock;
 use cri::v1;
 
-use self::access::plan::{Claim, Verdict};
-use self::access::{Access, Pulling};
+use self::access::plan::{ImageRequest, Verdict};
+use self::access::{Access, PullGuard};
 use self::credentials::{credentials, of_node};
 use self::gc::uses::Uses;
 use self::origins::Grant;
 use crate::config::Config;
 use crate::events::Events;
 use crate::pod::backoff::Backoff;
-use crate::pod::observed::Observed;
+use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::spec;
 use crate::pod::start_error::{Reason, StartError};
 
@@ -77,7 +77,7 @@ impl Images {
         container: &Container,
         secrets: &[Arc<Secret>],
         sandbox: &v1::PodSandboxConfig,
-        observed: &Observed,
+        observed: &PodRuntimeState,
     ) -> Result<String, StartError> {
         let asked = container.image.as_deref().unwrap_or_default();
         let image = with_default_tag(asked).map_err(|e| {
@@ -101,7 +101,7 @@ impl Images {
             let has_run = found
                 .as_ref()
                 .is_some_and(|found| observed.containers.iter().any(|c| is_of(found, &c.image_ref)));
-            let claim = Claim { name: &image, grants: &grants, has_run, may_pull: policy != "Never" };
+            let claim = ImageRequest { name: &image, grants: &grants, has_run, may_pull: policy != "Never" };
             let verdict = found.as_ref().map_or(claim.denied(), |found| self.access.judge(found, &claim));
             if let (Some(found), Verdict::Use) = (found, verdict) {
                 let message = format!(
@@ -127,7 +127,7 @@ impl Images {
         container: &Container,
         secrets: &[Arc<Secret>],
         sandbox: &v1::PodSandboxConfig,
-        observed: &Observed,
+        observed: &PodRuntimeState,
     ) -> Result<BTreeMap<String, v1::ImageSpec>, StartError> {
         let mut images = BTreeMap::new();
         let mounted = |name: &str| container.volume_mounts.iter().flatten().any(|mount| mount.name == name);
@@ -241,7 +241,7 @@ impl Images {
     }
 
     /// Writes the intent for a pull with a secret, and returns the runtime's images before the pull.
-    async fn announce(&self, image: &str) -> Result<(Vec<v1::Image>, Pulling), String> {
+    async fn announce(&self, image: &str) -> Result<(Vec<v1::Image>, PullGuard), String> {
         self.settle().await;
         let before = self.client.list_images().await.map_err(|e| describe(&e))?;
         let pulling = self

@@ -38,7 +38,8 @@ pub enum Location {
     Own(PathBuf),
     /// Neither use nor remove it: it belongs to this other data directory.
     Foreign(PathBuf),
-    /// Use it at the path in the PersistentVolume, and never remove it. A snapshot restored elsewhere has such volumes.
+    /// Use it at the path in the PersistentVolume, and never remove it. A snapshot restored elsewhere has
+    /// such volumes.
     Unrecorded,
 }
 
@@ -155,7 +156,8 @@ impl Locations {
         })
     }
 
-    /// Creates a volume in `wanted`, unless an earlier attempt has put it elsewhere. Returns the directory that holds it.
+    /// Creates a volume in `wanted`, unless an earlier attempt has put it elsewhere. Returns the directory
+    /// that holds it.
     pub fn create(&self, name: &str, wanted: &Path) -> io::Result<PathBuf> {
         let path = directory::within(wanted, name)?;
         if let Location::Own(directory) = self.locate(name, Path::new(""))? {

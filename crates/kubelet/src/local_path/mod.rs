@@ -259,7 +259,7 @@ impl Worker {
             let (locations, name, wanted) = (locations.clone(), name.clone(), wanted.to_owned());
             move || locations.create(&name, &wanted)
         };
-        let directory = &match linux::aside(create).await {
+        let directory = &match linux::run_blocking(create).await {
             Ok(directory) => directory,
             Err(error) => {
                 let why = failed(&format!("creating a directory in {}: {error}", wanted.display()));
@@ -329,7 +329,7 @@ impl Worker {
             Location::Own(_) => Ok::<_, std::io::Error>(false),
             Location::Foreign(_) | Location::Unrecorded => Ok(path.exists()),
         };
-        match linux::aside(is_left).await {
+        match linux::run_blocking(is_left).await {
             Ok(false) => Ok(()),
             Ok(true) => {
                 let message = format!(
@@ -348,7 +348,7 @@ impl Worker {
 
     async fn volume(&self, volume: &PersistentVolume) -> Result<(), String> {
         let name = volume.metadata.name.clone().unwrap_or_default();
-        if plan::end(volume, &self.config) == plan::End::No {
+        if plan::end(volume, &self.config) == plan::ReclaimAction::No {
             return Ok(());
         }
         // Removal is irreversible, and the user may have changed the volume to keep it since it was cached.
@@ -357,10 +357,10 @@ impl Worker {
             answer => answer.map_err(|error| format!("reading volume {name}: {}", error.chain()))?,
         };
         let end = plan::end(volume, &self.config);
-        if end == plan::End::No {
+        if end == plan::ReclaimAction::No {
             return Ok(());
         }
-        if end == plan::End::Remove {
+        if end == plan::ReclaimAction::Remove {
             self.remove_data(volume).await?;
             let uid = volume.metadata.uid.as_deref().unwrap_or_default();
             let options = client::with_uid(DeleteOptions::default(), uid);

@@ -114,7 +114,7 @@ pub fn volume(
 
 /// The reclaim action for a volume.
 #[derive(Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ReclaimAction {
     /// Keep the volume. This also applies to volumes of other nodes.
     No,
     /// Let the object be deleted, and keep the directory, as the reclaim policy says.
@@ -137,23 +137,23 @@ pub fn is_here(volume: &PersistentVolume, config: &Config) -> bool {
     provisioned(volume).is_some() && nodes == Some(&affinity(config))
 }
 
-pub fn end(volume: &PersistentVolume, config: &Config) -> End {
+pub fn end(volume: &PersistentVolume, config: &Config) -> ReclaimAction {
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let held = volume.metadata.finalizers.iter().flatten().any(|name| name == PROVISIONER_FINALIZER);
     let deleted = volume.metadata.deletion_timestamp.is_some();
     // A user who removes the finalizer wants to keep the directory.
     if !is_here(volume, config) || !held || phase(volume) == "Bound" {
-        return End::No;
+        return ReclaimAction::No;
     }
     // A volume whose `claimRef` was cleared is available for the next claim, though its phase does not show
     // that yet.
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
     let released = phase(volume) == "Released" && claim.is_some_and(|uid| !uid.is_empty());
     match policy {
-        Some("Delete") if deleted || released => End::Remove,
-        Some("Delete") => End::No,
-        _ if deleted => End::Forget,
-        _ => End::No,
+        Some("Delete") if deleted || released => ReclaimAction::Remove,
+        Some("Delete") => ReclaimAction::No,
+        _ if deleted => ReclaimAction::Forget,
+        _ => ReclaimAction::No,
     }
 }
 
@@ -256,17 +256,20 @@ mod tests {
         };
         let same = |_: &mut Value| {};
         for (phase, policy, deleted, expect) in [
-            ("Bound", "Delete", false, End::No),
-            ("Bound", "Delete", true, End::No),
-            ("Pending", "Delete", false, End::No),
-            ("Released", "Delete", false, End::Remove),
-            ("Available", "Delete", true, End::Remove),
-            ("Released", "Retain", false, End::No),
-            ("Released", "Retain", true, End::Forget),
+            ("Bound", "Delete", false, ReclaimAction::No),
+            ("Bound", "Delete", true, ReclaimAction::No),
+            ("Pending", "Delete", false, ReclaimAction::No),
+            ("Released", "Delete", false, ReclaimAction::Remove),
+            ("Available", "Delete", true, ReclaimAction::Remove),
+            ("Released", "Retain", false, ReclaimAction::No),
+            ("Released", "Retain", true, ReclaimAction::Forget),
         ] {
             assert_eq!(made(phase, policy, deleted, same), expect, "{phase} {policy} {deleted}");
         }
-        assert_eq!(made("Released", "Delete", false, |v| v["spec"]["claimRef"] = Value::Null), End::No);
+        assert_eq!(
+            made("Released", "Delete", false, |v| v["spec"]["claimRef"] = Value::Null),
+            ReclaimAction::No
+        );
         // Volumes of other provisioners, and paths that are not this node's, are left alone.
         for edit in [
             |v: &mut Value| v["spec"]["local"]["path"] = json!("/etc"),
@@ -278,7 +281,7 @@ mod tests {
             |v: &mut Value| v["metadata"]["annotations"] = json!({PROVISIONED_BY: "example.com/x"}),
             |v: &mut Value| v["metadata"]["finalizers"] = json!([]),
         ] {
-            assert_eq!(made("Released", "Delete", true, edit), End::No);
+            assert_eq!(made("Released", "Delete", true, edit), ReclaimAction::No);
         }
     }
 

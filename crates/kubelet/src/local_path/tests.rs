@@ -27,9 +27,9 @@ impl Transport for Server {
     }
 }
 
-struct Still;
+struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> jiff::Timestamp {
         jiff::Timestamp::UNIX_EPOCH
     }
@@ -59,7 +59,7 @@ fn worker(directory: &Path, server: Server) -> Worker {
     let worker = Worker {
         config: config(directory),
         client: Client::new(Arc::new(server), "test"),
-        recorder: Recorder::idle(Arc::new(Still)),
+        recorder: Recorder::idle(Arc::new(FixedClock)),
         claims: Store::new(),
         volumes: Store::new(),
         classes: Store::new(),

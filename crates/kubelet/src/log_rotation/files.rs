@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::plan::{COMPRESSED, Plan, UNFINISHED};
-use crate::volumes::held::Held;
+use crate::volumes::pinned_path::PinnedPath;
 
 /// The number of bytes compressed before yielding to other tasks.
 const BLOCK: usize = 32 << 10;
@@ -70,7 +70,7 @@ pub async fn compress(path: &Path) -> io::Result<()> {
 
 async fn write_compressed(from: &Path, to: &Path) -> io::Result<()> {
     // Log collectors mount this directory, so symlinks are followed neither for reading nor for writing.
-    let held = Held::new(from)?;
+    let held = PinnedPath::new(from)?;
     if !held.meta.is_file() {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::pod::observed::{State, state};
+use crate::pod::runtime_state::{State, state};
 use crate::pod::spec;
 use crate::pods::Pods;
 

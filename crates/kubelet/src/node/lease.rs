@@ -33,7 +33,7 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
             }
             Err(error) => {
                 tracing::debug!("renewing the node's lease: {}", error.chain());
-                context.node.doubt();
+                context.node.record_failure();
                 Duration::from_secs(1)
             }
         };
@@ -104,9 +104,9 @@ mod tests {
         Some(lease)
     }
 
-    struct Silent;
+    struct UnresponsiveServer;
 
-    impl Transport for Silent {
+    impl Transport for UnresponsiveServer {
         fn send(&self, _: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
             Box::pin(std::future::pending())
         }
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_that_hangs_is_given_up_while_the_lease_holds() {
-        let client = Client::new(Arc::new(Silent), "test");
+        let client = Client::new(Arc::new(UnresponsiveServer), "test");
         for lease in [None, held()] {
             let renewing = renew(&client, "n", lease, LeaseSpec::default());
             let outcome = tokio::time::timeout(Duration::from_secs(30), renewing).await;

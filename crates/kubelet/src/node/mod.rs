@@ -1,7 +1,7 @@
 //! Node registration, status updates and the node's Lease.
 
+mod cache;
 mod lease;
-mod own;
 mod report;
 pub mod status;
 
@@ -19,20 +19,20 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Config, Signal};
 use crate::context::{Context, Machine};
 use crate::pod::{admission, spec};
-pub use own::Own;
+pub use cache::NodeCache;
 
 const RETRY: Duration = Duration::from_millis(200);
-const LONGEST_RETRY: Duration = Duration::from_secs(7);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(7);
 /// The timeout of runtime calls, so that an unresponsive runtime does not block the status that reports it.
-const REFRESH_WITHIN: Duration = Duration::from_secs(5);
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for reading the Node, so that an unresponsive API server does not block static pods.
-const NODE_WITHIN: Duration = Duration::from_secs(5);
+const NODE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a heartbeat. It leaves time for a retry before the node is considered unreachable.
-const HEARTBEAT_WITHIN: Duration = Duration::from_secs(10);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a lease or status request, with a shorter timeout than other requests have.
 async fn heartbeat<T>(request: impl Future<Output = client::Result<T>>) -> client::Result<T> {
-    match tokio::time::timeout(HEARTBEAT_WITHIN, request).await {
+    match tokio::time::timeout(HEARTBEAT_TIMEOUT, request).await {
         Ok(answer) => answer,
         Err(late) => Err(TransportError::Exchange { source: late.into() }.into()),
     }
@@ -67,8 +67,8 @@ pub fn allocatable(config: &Config, machine: &Machine) -> [i64; 3] {
     let cpu = reserved("cpu").map_or(0, |q| q.milli_value());
     let memory = reserved("memory").map_or(0, |q| q.value());
     let disk = reserved("ephemeral-storage").map_or(0, |q| q.value());
-    let held = config.eviction.held(Signal::Memory, machine.memory);
-    let held_disk = config.eviction.held(Signal::NodeBytes, machine.disk);
+    let held = config.eviction.hard_threshold(Signal::Memory, machine.memory);
+    let held_disk = config.eviction.hard_threshold(Signal::NodeBytes, machine.disk);
     [
         (machine.milli_cpu - cpu).max(0),
         (machine.memory - memory - held).max(0),
@@ -84,7 +84,7 @@ pub fn allocatable_tasks(config: &Config, most: u64) -> Option<i64> {
 
 /// Rejects reservations above the node's capacity, because the resulting limits would kill running pods.
 pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) -> Result<(), String> {
-    let rest = |signal: Signal, all: i64| all - config.eviction.held(signal, all);
+    let rest = |signal: Signal, all: i64| all - config.eviction.hard_threshold(signal, all);
     let tasks = tasks.and_then(|tasks| i64::try_from(tasks).ok()).unwrap_or(i64::MAX);
     for (name, most) in [
         ("cpu", machine.milli_cpu / 1000),
@@ -112,7 +112,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         // The runtime usually responds at once, and the node then registers as Ready.
         let all = |r: &crate::context::Readiness| r.runtime.is_ok() && r.network.is_ok();
         let _ = tokio::time::timeout(Duration::from_secs(1), readiness.wait_for(all)).await;
-        let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
+        let _ = tokio::time::timeout(RUNTIME_TIMEOUT, identity.refresh(&context)).await;
         let mut pause = RETRY;
         loop {
             let first = status::status(&context, &identity, &Default::default());
@@ -125,16 +125,16 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
             }
-            pause = (pause * 2).min(LONGEST_RETRY);
+            pause = (pause * 2).min(MAX_RETRY_DELAY);
         }
     }
     let _lease = tokio::spawn(lease::run(context.clone(), shutdown.clone()));
     let mut reported = None;
     loop {
-        let _ = tokio::time::timeout(REFRESH_WITHIN, identity.refresh(&context)).await;
+        let _ = tokio::time::timeout(RUNTIME_TIMEOUT, identity.refresh(&context)).await;
         if let Err(error) = report::report(&context, &identity, &mut reported).await {
             tracing::warn!("reporting the node's status: {error}");
-            context.node.doubt();
+            context.node.record_failure();
         }
         tokio::select! {
             biased;
@@ -174,7 +174,8 @@ pub fn cached_for_admission(context: &Context, pod: &Pod) -> Option<admission::N
 pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::Node, String> {
     let config = &context.config;
     if admission::needs_node(pod) {
-        match tokio::time::timeout(NODE_WITHIN, context.client.get::<Node>("", &config.node_name)).await {
+        match tokio::time::timeout(NODE_READ_TIMEOUT, context.client.get::<Node>("", &config.node_name)).await
+        {
             Ok(Ok(node)) => return Ok(admission::Node::of(node)),
             Ok(Err(error)) if error.is_not_found() => {}
             _ if spec::is_static(pod) => {}

@@ -13,10 +13,10 @@ use super::status::{self, Identity};
 use crate::context::Context;
 
 /// The status that this kubelet last wrote, and when.
-pub type Reported = (NodeStatus, Timestamp);
+pub type LastReport = (NodeStatus, Timestamp);
 
 /// A pending status update.
-struct Write {
+struct StatusUpdate {
     /// The previous status, from which events are derived.
     old: NodeStatus,
     new: NodeStatus,
@@ -27,11 +27,11 @@ struct Write {
 /// `longest`. `status` computes the current status from the previous one.
 fn plan(
     there: &NodeStatus,
-    reported: Option<&Reported>,
+    reported: Option<&LastReport>,
     status: impl FnOnce(&NodeStatus) -> NodeStatus,
     longest: SignedDuration,
     now: Timestamp,
-) -> Option<Write> {
+) -> Option<StatusUpdate> {
     let standing = reported.filter(|(said, _)| !is_contradicted(said, there));
     let old = standing.map_or(there, |(said, _)| said);
     let new = status(old);
@@ -40,7 +40,7 @@ fn plan(
         return None;
     }
     let rebooted = standing.is_none() && !boot_id(old).is_empty() && boot_id(old) != boot_id(&new);
-    Some(Write { old: old.clone(), new, rebooted })
+    Some(StatusUpdate { old: old.clone(), new, rebooted })
 }
 
 fn boot_id(status: &NodeStatus) -> &str {
@@ -103,7 +103,7 @@ fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
 pub async fn report(
     context: &Context,
     identity: &Identity,
-    reported: &mut Option<Reported>,
+    reported: &mut Option<LastReport>,
 ) -> Result<(), String> {
     let name = &context.config.node_name;
     let longest = SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
@@ -117,14 +117,15 @@ pub async fn report(
     }
     let node: Node = heartbeat(context.client.get::<Node>("", name)).await.map_err(|e| e.chain())?;
     let (there, now) = (node.status.unwrap_or_default(), context.clock.now());
-    let Some(Write { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now) else {
+    let Some(StatusUpdate { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now)
+    else {
         return Ok(());
     };
     if rebooted {
         let message = format!("Node {name} has been rebooted, boot id: {}", boot_id(&new));
         context.events.node(true, "Rebooted", &message);
     }
-    tell(context, &old, &new);
+    record_condition_events(context, &old, &new);
     // After a failure, the status in the API is unknown.
     *reported = None;
     let patch = Patch::Strategic(patch(&there, &new)?);
@@ -134,7 +135,7 @@ pub async fn report(
 }
 
 /// Records events for the conditions that changed.
-fn tell(context: &Context, old: &NodeStatus, new: &NodeStatus) {
+fn record_condition_events(context: &Context, old: &NodeStatus, new: &NodeStatus) {
     let before = old.conditions.as_deref().unwrap_or_default();
     for c in new.conditions.iter().flatten() {
         if before.iter().any(|b| b.type_ == c.type_ && b.status == c.status) {
@@ -174,7 +175,7 @@ mod tests {
         let said = status_of("True", "a");
         let reported = (said.clone(), at(0));
         // If the status is written, returns whether it reports a reboot.
-        let written = |there: &NodeStatus, reported: Option<&Reported>, new: &NodeStatus, now: i64| {
+        let written = |there: &NodeStatus, reported: Option<&LastReport>, new: &NodeStatus, now: i64| {
             let longest = SignedDuration::from_secs(300);
             plan(there, reported, |_| new.clone(), longest, at(now)).map(|write| write.rebooted)
         };

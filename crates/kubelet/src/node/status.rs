@@ -66,7 +66,7 @@ impl Identity {
             self.info.container_runtime_version = format!("{}://{}", v.runtime_name, v.runtime_version);
         }
         if let Ok(answer) = client.status().await {
-            self.take_abilities(answer);
+            self.set_features(answer);
         }
         if let Ok(mut images) = client.list_images().await {
             // The largest first, as upstream has them.
@@ -80,7 +80,7 @@ impl Identity {
         }
     }
 
-    fn take_abilities(&mut self, mut answer: cri::v1::StatusResponse) {
+    fn set_features(&mut self, mut answer: cri::v1::StatusResponse) {
         // The runtime's order may differ between responses.
         answer.runtime_handlers.sort_by(|a, b| a.name.cmp(&b.name));
         let handler = |h: cri::v1::RuntimeHandler| NodeRuntimeHandler {
@@ -98,7 +98,7 @@ impl Identity {
     }
 }
 
-fn processors(milli: i64) -> Quantity {
+fn cpu_quantity(milli: i64) -> Quantity {
     Quantity(apimachinery::quantity::Quantity::from_milli(milli).canonical())
 }
 
@@ -108,14 +108,14 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let machine = &context.machine;
     let ki = |bytes: i64| Quantity(format!("{}Ki", bytes / 1024));
     let capacity = BTreeMap::from([
-        ("cpu".to_owned(), processors(machine.milli_cpu)),
+        ("cpu".to_owned(), cpu_quantity(machine.milli_cpu)),
         ("memory".to_owned(), ki(machine.memory)),
         ("ephemeral-storage".to_owned(), ki(machine.disk)),
         ("pods".to_owned(), Quantity(config.max_pods.to_string())),
     ]);
     let [cpu, memory, disk] = context.allocatable;
     let mut allocatable = capacity.clone();
-    allocatable.insert("cpu".into(), processors(cpu));
+    allocatable.insert("cpu".into(), cpu_quantity(cpu));
     allocatable.insert("memory".into(), ki(memory));
     allocatable.insert("ephemeral-storage".into(), Quantity(disk.to_string()));
     let address = |type_: &str, address: &str| NodeAddress { type_: type_.into(), address: address.into() };
@@ -238,7 +238,7 @@ mod tests {
         use cri::v1::{RuntimeFeatures, RuntimeHandler, RuntimeHandlerFeatures, StatusResponse};
         let all = RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces: true };
         let mut identity = Identity::default();
-        identity.take_abilities(StatusResponse {
+        identity.set_features(StatusResponse {
             runtime_handlers: vec![
                 RuntimeHandler { name: "other".into(), features: None },
                 RuntimeHandler { name: String::new(), features: Some(all) },
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(identity.features, Some(NodeFeatures { supplemental_groups_policy: Some(true) }));
 
         // The response of containerd before 2.0.
-        identity.take_abilities(StatusResponse::default());
+        identity.set_features(StatusResponse::default());
         assert_eq!((identity.handlers, identity.features), (Some(Vec::new()), None));
     }
 }

@@ -1,9 +1,9 @@
 //! Pod admission: decides whether the node accepts a pod that is bound to it. This is needed because no
 //! scheduler has checked a pod that sets `nodeName` itself, and two schedulers do not coordinate.
 //!
-//! [`standing`] says whether a pod needs admission at all, and [`decide`] admits or rejects it, once in its
-//! lifetime. `cm::allocations` tracks the resources of admitted pods, and `worker/admit.rs` is the caller. The
-//! checks that are repeated for each sandbox are in [`super::refusal`].
+//! [`state`] says whether a pod needs admission at all, and [`decide`] admits or rejects it, once in its
+//! lifetime. `cm::allocations` tracks the resources of admitted pods, and `worker/admit.rs` is the caller.
+//! The checks that are repeated for each sandbox are in [`super::refusal`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use api::core::v1::{Pod, Taint};
 use kinds::pod::resources::{self as sums, Amounts};
 use kinds::pod::scheduling::{self, Labels};
 
-use super::resize::{self, Resizing};
+use super::resize::{self, ResizeState};
 use super::spec;
 use super::status::Verdict;
 use crate::eviction::{self, Pressure};
@@ -59,17 +59,17 @@ impl Node {
 
 /// The resources and host ports allocated to a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Holding {
+pub struct Allocation {
     /// Includes one unit of `pods`.
     pub requests: Counts,
     pub ports: Vec<HostPort>,
 }
 
-impl Holding {
+impl Allocation {
     /// The allocation of a pod that the kubelet sees for the first time. With a pending resize, it is the
     /// amount granted before.
-    pub fn of(pod: &Arc<Pod>) -> Holding {
-        let pod = &resize::with(pod, &Resizing::of(pod).allocated);
+    pub fn of(pod: &Arc<Pod>) -> Allocation {
+        let pod = &resize::with(pod, &ResizeState::of(pod).allocated);
         let mut requests = counts(sums::requests(spec::spec(pod)));
         if spec::status(pod).extended_resource_claim_status.is_some() {
             // The scheduler has allocated DRA devices for the extended resources.
@@ -84,31 +84,31 @@ impl Holding {
             Some((protocol, port.host_ip.clone().unwrap_or_default(), number))
         });
         let ports: Vec<HostPort> = ports.collect();
-        Holding { requests, ports }
+        Allocation { requests, ports }
     }
 }
 
 /// A pod's admission state when the kubelet first sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum AdmissionState {
     /// The pod needs admission.
     New,
     /// An earlier kubelet admitted the pod. It keeps its resources, even if the node has changed.
-    Taken,
+    Admitted,
     /// The pod needs no resources: it is terminal, or a mirror pod.
-    Apart,
+    Exempt,
 }
 
 /// A pod gets its start time when it is admitted. A static pod has no stored status, so its sandboxes are the
 /// evidence.
-pub fn standing(pod: &Pod, has_had_sandbox: bool) -> Standing {
+pub fn state(pod: &Pod, has_had_sandbox: bool) -> AdmissionState {
     let status = spec::status(pod);
     if spec::is_terminal(status.phase.as_deref()) || spec::is_mirror(pod) {
-        Standing::Apart
+        AdmissionState::Exempt
     } else if status.start_time.is_some() || has_had_sandbox {
-        Standing::Taken
+        AdmissionState::Admitted
     } else {
-        Standing::New
+        AdmissionState::New
     }
 }
 
@@ -125,7 +125,7 @@ pub fn needs_node(pod: &Pod) -> bool {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    Take,
+    Admit,
     /// The result depends on the admission of older pods.
     Later,
     Reject(Verdict),
@@ -135,11 +135,11 @@ pub enum Decision {
 /// that await admission.
 pub fn decide(
     pod: &Pod,
-    wants: &Holding,
+    wants: &Allocation,
     node: &Node,
     pressure: Pressure,
-    taken: &[&Holding],
-    ahead: &[&Holding],
+    taken: &[&Allocation],
+    ahead: &[&Allocation],
 ) -> Decision {
     if let Some(message) = eviction::refusal(pod, pressure) {
         return Decision::Reject(Verdict { reason: eviction::REASON.into(), message });
@@ -147,12 +147,12 @@ pub fn decide(
     match judge(pod, wants, node, taken) {
         Err(verdict) => Decision::Reject(verdict),
         Ok(()) if judge(pod, wants, node, &[taken, ahead].concat()).is_err() => Decision::Later,
-        Ok(()) => Decision::Take,
+        Ok(()) => Decision::Admit,
     }
 }
 
 /// Returns the first reason to reject a pod, in upstream's order and wording.
-fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result<(), Verdict> {
+fn judge(pod: &Pod, wants: &Allocation, node: &Node, others: &[&Allocation]) -> Result<(), Verdict> {
     let pod_spec = spec::spec(pod);
     let failed = |reason: &str, why: &str| -> Result<(), Verdict> {
         Err(Verdict { reason: reason.into(), message: format!("Predicate {reason} failed: node(s) {why}") })
@@ -163,7 +163,7 @@ fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result
         for name in ORDER.into_iter().chain(rest) {
             let Some(&capacity) = node.allocatable.get(name) else { continue };
             let requested = wants.requests.get(name).copied().unwrap_or_default();
-            room(name, requested, capacity, others)
+            check_fit(name, requested, capacity, others)
                 .map_err(|message| Verdict { reason: format!("OutOf{name}"), message })?;
         }
     }
@@ -182,7 +182,7 @@ fn judge(pod: &Pod, wants: &Holding, node: &Node, others: &[&Holding]) -> Result
 }
 
 /// Checks that `others` leave enough of a resource. The error is upstream's message.
-pub fn room(name: &str, requested: i64, capacity: i64, others: &[&Holding]) -> Result<(), String> {
+pub fn check_fit(name: &str, requested: i64, capacity: i64, others: &[&Allocation]) -> Result<(), String> {
     let used =
         others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);
     if requested > 0 && requested > capacity.saturating_sub(used) {

@@ -34,13 +34,13 @@ fn node(effect: &str) -> Node {
     Node::of(tree::from_value(node).expect("a node"))
 }
 
-fn held(pod_spec: Value) -> Holding {
-    Holding::of(&pod(pod_spec))
+fn held(pod_spec: Value) -> Allocation {
+    Allocation::of(&pod(pod_spec))
 }
 
 /// The reason for rejecting a pod; empty if it is admitted.
-fn reason(pod: &Arc<Pod>, node: &Node, others: &[&Holding]) -> String {
-    judge(pod, &Holding::of(pod), node, others).err().map(|verdict| verdict.reason).unwrap_or_default()
+fn reason(pod: &Arc<Pod>, node: &Node, others: &[&Allocation]) -> String {
+    judge(pod, &Allocation::of(pod), node, others).err().map(|verdict| verdict.reason).unwrap_or_default()
 }
 
 #[test]
@@ -78,8 +78,8 @@ fn a_pod_needs_room() {
 fn older_pods_come_first() {
     let calm = Pressure::default();
     let (node, pod) = (node("NoSchedule"), pod(asks(json!({"cpu": "1"}))));
-    let (one, two) = (Holding::of(&pod), held(asks(json!({"cpu": "2"}))));
-    assert_eq!(decide(&pod, &one, &node, calm, &[], &[&one]), Decision::Take);
+    let (one, two) = (Allocation::of(&pod), held(asks(json!({"cpu": "2"}))));
+    assert_eq!(decide(&pod, &one, &node, calm, &[], &[&one]), Decision::Admit);
     assert_eq!(decide(&pod, &one, &node, calm, &[], &[&two]), Decision::Later);
     let message = "Node didn't have enough resource: cpu, requested: 1000, used: 2000, capacity: 2000".into();
     let verdict = Verdict { reason: "OutOfcpu".into(), message };
@@ -92,7 +92,7 @@ fn pressure_is_told_before_all_else() {
     let pressure = Pressure { disk: true, ..Pressure::default() };
     let message = "The node had condition: [DiskPressure]. ".into();
     let verdict = Verdict { reason: "Evicted".into(), message };
-    assert_eq!(decide(&pod, &Holding::of(&pod), &node, pressure, &[], &[]), Decision::Reject(verdict));
+    assert_eq!(decide(&pod, &Allocation::of(&pod), &node, pressure, &[], &[]), Decision::Reject(verdict));
 }
 
 #[test]
@@ -158,15 +158,19 @@ fn a_pod_for_another_node_is_refused() {
 fn a_pod_is_judged_once_in_its_life() {
     let begun = |phase: &str| json!({"status": {"phase": phase, "startTime": "2026-01-01T00:00:00Z"}});
     for (pod, has_had_sandbox, expect) in [
-        (json!({"status": {"phase": "Pending"}}), false, Standing::New),
-        (json!({}), true, Standing::Taken),
-        (begun("Pending"), false, Standing::Taken),
-        (begun("Running"), false, Standing::Taken),
-        (begun("Succeeded"), true, Standing::Apart),
-        (json!({"status": {"phase": "Failed"}}), false, Standing::Apart),
-        (json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "h"}}}), false, Standing::Apart),
+        (json!({"status": {"phase": "Pending"}}), false, AdmissionState::New),
+        (json!({}), true, AdmissionState::Admitted),
+        (begun("Pending"), false, AdmissionState::Admitted),
+        (begun("Running"), false, AdmissionState::Admitted),
+        (begun("Succeeded"), true, AdmissionState::Exempt),
+        (json!({"status": {"phase": "Failed"}}), false, AdmissionState::Exempt),
+        (
+            json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "h"}}}),
+            false,
+            AdmissionState::Exempt,
+        ),
     ] {
         let pod: Pod = tree::from_value(pod).expect("a pod");
-        assert_eq!(standing(&pod, has_had_sandbox), expect, "{pod:?}");
+        assert_eq!(state(&pod, has_had_sandbox), expect, "{pod:?}");
     }
 }

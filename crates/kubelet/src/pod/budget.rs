@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The limit per container, which is more than a runtime accepts in one request.
-pub const OF_CONTAINER: usize = 16 << 20;
+pub const MAX_CONTAINER_BYTES: usize = 16 << 20;
 
 /// A byte budget for one purpose.
 pub struct Budget {
@@ -16,7 +16,7 @@ pub struct Budget {
 impl Budget {
     /// A budget for a container's environment or its command line.
     pub fn of_container(what: &'static str) -> Budget {
-        Budget::new(what, OF_CONTAINER)
+        Budget::new(what, MAX_CONTAINER_BYTES)
     }
 
     pub fn new(what: &'static str, most: usize) -> Budget {

@@ -3,7 +3,7 @@
 use api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use api::meta::v1::Time;
 
-use super::observed::Observed;
+use super::runtime_state::PodRuntimeState;
 use super::{plan, spec};
 
 /// The kubelet's own conditions, in the order in which they are written. Others are kept as they are.
@@ -22,7 +22,7 @@ pub const OWNED: [&str; 8] = [
 pub fn conditions(
     pod: &Pod,
     old: &PodStatus,
-    observed: &Observed,
+    observed: &PodRuntimeState,
     statuses: &[ContainerStatus],
     phase: &str,
     others: &[PodCondition],

@@ -82,7 +82,7 @@ pub fn pod_dns(pod: &Pod, host: Option<&DnsConfig>, cluster: &Cluster) -> (DnsCo
         if wants_cluster {
             warnings.push(format!(
                 "pod: {:?}. kubelet does not have ClusterDNS IP configured and cannot create Pod using \"ClusterFirst\" policy. Falling back to \"Default\" policy.",
-                spec::full(pod)
+                spec::full_name(pod)
             ));
         }
         if host.is_none() {

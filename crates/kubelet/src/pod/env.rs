@@ -12,7 +12,7 @@ use super::spec;
 
 /// The result of looking up a referenced object.
 #[derive(Debug, Clone)]
-pub enum Found<T> {
+pub enum Lookup<T> {
     Yes(Arc<T>),
     No,
     /// The lookup failed.
@@ -22,8 +22,8 @@ pub enum Found<T> {
 /// The objects that a pod refers to, by name.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    pub config_maps: BTreeMap<String, Found<ConfigMap>>,
-    pub secrets: BTreeMap<String, Found<Secret>>,
+    pub config_maps: BTreeMap<String, Lookup<ConfigMap>>,
+    pub secrets: BTreeMap<String, Lookup<Secret>>,
     /// The Service variables of the namespace; see [`service_variables`].
     pub services: BTreeMap<String, String>,
 }
@@ -140,10 +140,10 @@ fn config_map(
     optional: bool,
 ) -> Result<Option<Arc<ConfigMap>>, String> {
     match sources.config_maps.get(name) {
-        Some(Found::Yes(map)) => Ok(Some(map.clone())),
-        Some(Found::Unknown(why)) => Err(format!("couldn't get configMap {namespace}/{name}: {why}")),
-        Some(Found::No) | None if optional => Ok(None),
-        Some(Found::No) | None => Err(format!("configmap {name:?} not found")),
+        Some(Lookup::Yes(map)) => Ok(Some(map.clone())),
+        Some(Lookup::Unknown(why)) => Err(format!("couldn't get configMap {namespace}/{name}: {why}")),
+        Some(Lookup::No) | None if optional => Ok(None),
+        Some(Lookup::No) | None => Err(format!("configmap {name:?} not found")),
     }
 }
 
@@ -154,10 +154,10 @@ fn secret(
     optional: bool,
 ) -> Result<Option<Arc<Secret>>, String> {
     match sources.secrets.get(name) {
-        Some(Found::Yes(secret)) => Ok(Some(secret.clone())),
-        Some(Found::Unknown(why)) => Err(format!("couldn't get secret {namespace}/{name}: {why}")),
-        Some(Found::No) | None if optional => Ok(None),
-        Some(Found::No) | None => Err(format!("secret {name:?} not found")),
+        Some(Lookup::Yes(secret)) => Ok(Some(secret.clone())),
+        Some(Lookup::Unknown(why)) => Err(format!("couldn't get secret {namespace}/{name}: {why}")),
+        Some(Lookup::No) | None if optional => Ok(None),
+        Some(Lookup::No) | None => Err(format!("secret {name:?} not found")),
     }
 }
 
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn references_do_not_multiply_without_end() {
         let data: tree::Map = (0..50_000).map(|n| (tree::Text::from(format!("k{n}")), "".into())).collect();
-        let map = Found::Yes(Arc::new(read(json!({"data": data}))));
+        let map = Lookup::Yes(Arc::new(read(json!({"data": data}))));
         let sources = Sources { config_maps: [("m".into(), map)].into(), ..Sources::default() };
         let doubling = vec![json!({"name": "A", "value": "x$(A)$(A)"}); 40];
         let prefixed = json!([{"prefix": "a".repeat(1 << 20), "configMapRef": {"name": "m"}}]);
@@ -318,8 +318,8 @@ mod tests {
         let map: ConfigMap = read(json!({"data": {"k": "v", "x": "from map"}}));
         let secret: Secret = read(json!({"data": {"s": "aGk="}}));
         let sources = Sources {
-            config_maps: [("m".into(), Found::Yes(Arc::new(map)))].into(),
-            secrets: [("s".into(), Found::Yes(Arc::new(secret))), ("gone".into(), Found::No)].into(),
+            config_maps: [("m".into(), Lookup::Yes(Arc::new(map)))].into(),
+            secrets: [("s".into(), Lookup::Yes(Arc::new(secret))), ("gone".into(), Lookup::No)].into(),
             services: [("SVC".into(), "10.0.0.1".into())].into(),
         };
         let pod: Pod = read(json!({"metadata": {"name": "p", "namespace": "n"}}));

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use api::core::v1::{Container, Pod};
 
 use super::labels;
-use super::observed::{Observed, State};
 use super::resize::Update;
+use super::runtime_state::{PodRuntimeState, State};
 use super::{restart_all, spec};
 
 /// The probe results of a container.
@@ -19,7 +19,7 @@ pub struct Health {
     pub started: bool,
 }
 
-pub type Healths = BTreeMap<String, Health>;
+pub type HealthByContainer = BTreeMap<String, Health>;
 
 /// A container to kill, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,11 +27,11 @@ pub struct Kill {
     pub id: String,
     pub name: String,
     pub message: String,
-    pub why: Why,
+    pub why: KillReason,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
+pub enum KillReason {
     Changed,
     Liveness,
     Startup,
@@ -66,8 +66,9 @@ impl Plan {
         *self == Plan { sandbox_id: self.sandbox_id.clone(), ..Plan::default() }
     }
 
-    /// Whether nothing runs, and nothing ever will. Upstream leaves such a pod `Pending`, and its Job waiting.
-    pub fn is_dead_end(&self, observed: &Observed) -> bool {
+    /// Whether nothing runs, and nothing ever will. Upstream leaves such a pod `Pending`, and its Job
+    /// waiting.
+    pub fn is_dead_end(&self, observed: &PodRuntimeState) -> bool {
         let is_down = observed.ready_sandbox().is_none() && !observed.has_running();
         is_down && self.kill_pod && self.create_sandbox.is_none()
     }
@@ -78,7 +79,7 @@ impl Plan {
     pub fn starts_can_wait(&self, pod: &Pod) -> bool {
         let comes_back = |c: Container| policy(pod, &c) == "Always" && !restart_all::has_rule(&c);
         let always = |name: &str| spec::container(pod, name).is_none_or(comes_back);
-        self.kill.iter().all(|kill| kill.why == Why::Unknown || always(&kill.name))
+        self.kill.iter().all(|kill| kill.why == KillReason::Unknown || always(&kill.name))
     }
 }
 
@@ -88,7 +89,7 @@ fn policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
 }
 
 /// Whether the pod needs a new sandbox, with its attempt number and the one it replaces.
-pub fn sandbox_changed(pod: &Pod, observed: &Observed) -> (bool, u32, Option<String>) {
+pub fn sandbox_changed(pod: &Pod, observed: &PodRuntimeState) -> (bool, u32, Option<String>) {
     let Some(newest) = observed.sandboxes.first() else { return (true, 0, None) };
     let again = newest.attempt + 1;
     let several = observed.sandboxes.iter().filter(|s| s.ready).count() > 1;
@@ -105,7 +106,7 @@ pub fn sandbox_changed(pod: &Pod, observed: &Observed) -> (bool, u32, Option<Str
 }
 
 /// Whether a container that is not running should be started.
-pub fn should_start(pod: &Pod, container: &Container, observed: &Observed) -> bool {
+pub fn should_start(pod: &Pod, container: &Container, observed: &PodRuntimeState) -> bool {
     if pod.metadata.deletion_timestamp.is_some() {
         return false;
     }
@@ -120,7 +121,7 @@ pub fn should_start(pod: &Pod, container: &Container, observed: &Observed) -> bo
 }
 
 /// Computes the plan for a pod that should be running.
-pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
+pub fn plan(pod: &Pod, observed: &PodRuntimeState, health: &HealthByContainer) -> Plan {
     let pod_spec = spec::spec(pod);
     let (create, attempt, sandbox_id) = sandbox_changed(pod, observed);
     let mut plan = Plan { kill_pod: create, sandbox_id, ..Plan::default() };
@@ -173,7 +174,7 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
                         id: unknown.id.clone(),
                         name: container.name.clone(),
                         message: "Container is in \"unknown\" state, try killing it before restart".into(),
-                        why: Why::Unknown,
+                        why: KillReason::Unknown,
                     });
                 }
             }
@@ -184,7 +185,7 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
             continue;
         };
         // A probe failure has no exit code, so any policy but Never restarts.
-        let restart = why == Why::Changed || policy(pod, container) != "Never";
+        let restart = why == KillReason::Changed || policy(pod, container) != "Never";
         let message = if restart { format!("{message}, will be restarted") } else { message };
         if restart {
             plan.start.push(index);
@@ -199,22 +200,26 @@ pub fn plan(pod: &Pod, observed: &Observed, health: &Healths) -> Plan {
     plan
 }
 
-fn why_kill(container: &Container, hash: Option<u64>, health: Option<&Health>) -> Option<(String, Why)> {
+fn why_kill(
+    container: &Container,
+    hash: Option<u64>,
+    health: Option<&Health>,
+) -> Option<(String, KillReason)> {
     let name = &container.name;
     let health = health.copied().unwrap_or_default();
     if hash.is_some_and(|hash| hash != labels::hash(container)) {
-        Some((format!("Container {name} definition changed"), Why::Changed))
+        Some((format!("Container {name} definition changed"), KillReason::Changed))
     } else if health.liveness_failed {
-        Some((format!("Container {name} failed liveness probe"), Why::Liveness))
+        Some((format!("Container {name} failed liveness probe"), KillReason::Liveness))
     } else if health.startup_failed {
-        Some((format!("Container {name} failed startup probe"), Why::Startup))
+        Some((format!("Container {name} failed startup probe"), KillReason::Startup))
     } else {
         None
     }
 }
 
 /// Plans the init containers, and returns whether the regular containers may be started.
-fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) -> bool {
+fn init_done(pod: &Pod, observed: &PodRuntimeState, health: &HealthByContainer, plan: &mut Plan) -> bool {
     let sandbox_id = plan.sandbox_id.clone();
     let find =
         |c: &Container| observed.container(&c.name).filter(|o| Some(&o.sandbox_id) == sandbox_id.as_ref());
@@ -240,7 +245,7 @@ fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) 
                     id: c.id.clone(),
                     name: c.name.clone(),
                     message: "Init container is in \"unknown\" state, try killing it before restart".into(),
-                    why: Why::Unknown,
+                    why: KillReason::Unknown,
                 });
                 plan.start_init.push(index);
             }
@@ -277,7 +282,7 @@ fn init_done(pod: &Pod, observed: &Observed, health: &Healths, plan: &mut Plan) 
 
 #[cfg(test)]
 mod tests {
-    use super::super::observed::{Container as Seen, Sandbox};
+    use super::super::runtime_state::{Container as RuntimeContainer, Sandbox};
     use super::*;
 
     fn pod(policy: &str, inits: &[&str], names: &[&str]) -> Pod {
@@ -300,13 +305,13 @@ mod tests {
 
     /// A container in sandbox s0: `a` is running, `a:0` exited with 0, `a?` is in an unknown state, and `a!`
     /// has another spec.
-    fn seen(text: &str) -> Seen {
+    fn seen(text: &str) -> RuntimeContainer {
         let name: String = text.chars().take_while(|c| c.is_alphanumeric()).collect();
-        let mut c = Seen {
+        let mut c = RuntimeContainer {
             id: format!("id-{name}"),
             sandbox_id: "s0".into(),
             state: State::Running,
-            ..Seen::default()
+            ..RuntimeContainer::default()
         };
         let like = Container { name: name.clone(), image: Some("i".into()), ..Container::default() };
         c.hash = Some(labels::hash(&like));
@@ -384,34 +389,35 @@ mod tests {
             ("Always", &["+i"], &["a"], Some(true), &["i:0", "a"], "init0"),
         ];
         for (policy, inits, names, ready, containers, expect) in cases {
-            let observed = Observed {
+            let observed = PodRuntimeState {
                 sandboxes: ready.map(sandbox).into_iter().collect(),
                 containers: containers.iter().map(|c| seen(c)).collect(),
             };
-            let got = text(&plan(&pod(policy, inits, names), &observed, &Healths::new()));
+            let got = text(&plan(&pod(policy, inits, names), &observed, &HealthByContainer::new()));
             assert_eq!(&got, expect, "{policy} {inits:?} {names:?} sandbox {ready:?} {containers:?}");
         }
     }
 
     #[test]
     fn probes_kill() {
-        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("a"), seen("b")] };
+        let observed =
+            PodRuntimeState { sandboxes: vec![sandbox(true)], containers: vec![seen("a"), seen("b")] };
         for (policy, expect) in [
             ("Always", "kill(Container a failed liveness probe, will be restarted) start0"),
             ("Never", "kill(Container a failed liveness probe)"),
         ] {
             let health = Health { liveness_failed: true, ..Health::default() };
-            let healths = Healths::from([("id-a".into(), health)]);
+            let healths = HealthByContainer::from([("id-a".into(), health)]);
             assert_eq!(text(&plan(&pod(policy, &[], &["a", "b"]), &observed, &healths)), expect);
         }
     }
 
     #[test]
     fn a_sidecar_holds_the_pod_back_until_it_has_started() {
-        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("i")] };
+        let observed = PodRuntimeState { sandboxes: vec![sandbox(true)], containers: vec![seen("i")] };
         let pod = pod("Always", &["+i"], &["a"]);
         for (started, expect) in [(false, ""), (true, "start0")] {
-            let healths = Healths::from([("id-i".into(), Health { started, ..Health::default() })]);
+            let healths = HealthByContainer::from([("id-i".into(), Health { started, ..Health::default() })]);
             assert_eq!(text(&plan(&pod, &observed, &healths)), expect);
         }
     }
@@ -432,25 +438,30 @@ mod tests {
         ];
         for (containers, expect) in cases {
             let containers = containers.iter().map(|c| seen(c)).collect();
-            let observed = Observed { sandboxes: vec![sandbox(true)], containers };
-            assert_eq!(&text(&plan(&pod, &observed, &Healths::new())), expect, "{observed:?}");
+            let observed = PodRuntimeState { sandboxes: vec![sandbox(true)], containers };
+            assert_eq!(&text(&plan(&pod, &observed, &HealthByContainer::new())), expect, "{observed:?}");
         }
     }
 
     #[test]
     fn what_is_killed_for_a_restart_is_not_left_to_its_exit_code() {
-        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("a!")] };
+        let observed = PodRuntimeState { sandboxes: vec![sandbox(true)], containers: vec![seen("a!")] };
         for (policy, expect) in [("Always", true), ("OnFailure", false), ("Never", false)] {
             let pod = pod(policy, &[], &["a"]);
-            assert_eq!(plan(&pod, &observed, &Healths::new()).starts_can_wait(&pod), expect, "{policy}");
+            assert_eq!(
+                plan(&pod, &observed, &HealthByContainer::new()).starts_can_wait(&pod),
+                expect,
+                "{policy}"
+            );
         }
     }
 
     #[test]
     fn what_is_killed_for_a_restart_does_not_restart_all() {
         let mut pod = pod("Always", &["+s"], &["a"]);
-        let observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![seen("s!"), seen("a")] };
-        let plan = plan(&pod, &observed, &Healths::new());
+        let observed =
+            PodRuntimeState { sandboxes: vec![sandbox(true)], containers: vec![seen("s!"), seen("a")] };
+        let plan = plan(&pod, &observed, &HealthByContainer::new());
         assert!(plan.starts_can_wait(&pod));
         let failed = tree::json!({"operator": "NotIn", "values": [0]});
         let rules = tree::json!([{"action": "RestartAllContainers", "exitCodes": failed}]);
@@ -463,7 +474,7 @@ mod tests {
     fn a_container_that_runs_once_gets_its_turn_in_a_new_sandbox() {
         let mut pod = pod("Always", &["i"], &["a"]);
         pod.spec.get_or_insert_default().containers[0].restart_policy = Some("Never".into());
-        let observed = Observed { sandboxes: vec![sandbox(false)], containers: vec![seen("i:137")] };
-        assert_eq!(text(&plan(&pod, &observed, &Healths::new())), "kill-pod sandbox#1 init0");
+        let observed = PodRuntimeState { sandboxes: vec![sandbox(false)], containers: vec![seen("i:137")] };
+        assert_eq!(text(&plan(&pod, &observed, &HealthByContainer::new())), "kill-pod sandbox#1 init0");
     }
 }

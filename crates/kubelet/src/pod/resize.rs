@@ -16,9 +16,9 @@ use api::resource::Quantity;
 use kinds::pod::resources as sums;
 use serde::Serialize;
 
-use super::observed::{Observed, State};
-use super::plan::{Kill, Plan, Why};
+use super::plan::{Kill, KillReason, Plan};
 use super::resources::{self, Total};
+use super::runtime_state::{PodRuntimeState, State};
 use super::spec;
 
 /// Node declared features. The API server rejects these resizes on nodes that lack them.
@@ -29,15 +29,15 @@ pub const INIT_FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
 const POD: &str = "";
 
 /// Resources by container name. The empty name holds the pod-level resources.
-pub type Named = BTreeMap<String, ResourceRequirements>;
+pub type ResourcesByContainer = BTreeMap<String, ResourceRequirements>;
 
 /// The resize state of one pod.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Resizing {
-    pub allocated: Named,
-    pub actuated: Named,
+pub struct ResizeState {
+    pub allocated: ResourcesByContainer,
+    pub actuated: ResourcesByContainer,
     /// For each container, the pod-level resources at the time of its last update in the runtime.
-    pub inherited: Named,
+    pub inherited: ResourcesByContainer,
     /// The current resources of the pod's cgroup.
     pub group: Option<Total>,
     /// Why the resize is deferred, and for which generation of the pod.
@@ -143,12 +143,12 @@ pub fn allocated_to_pod(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
 }
 
 /// The desired resources, from the spec.
-pub fn desired(pod: &Pod) -> Named {
+pub fn desired(pod: &Pod) -> ResourcesByContainer {
     containers(pod).map(|c| (c.name.clone(), of(c))).chain([(POD.to_owned(), of_pod(pod))]).collect()
 }
 
 /// The pod with these resources in place of those in its spec. It is not copied if they are equal.
-pub fn with(pod: &Arc<Pod>, named: &Named) -> Arc<Pod> {
+pub fn with(pod: &Arc<Pod>, named: &ResourcesByContainer) -> Arc<Pod> {
     let other = |c: &Container| named.get(&c.name).is_some_and(|r| *r != of(c));
     let whole = named.get(POD).filter(|whole| **whole != of_pod(pod));
     if whole.is_none() && !containers(pod).any(other) {
@@ -168,14 +168,14 @@ pub fn with(pod: &Arc<Pod>, named: &Named) -> Arc<Pod> {
     Arc::new(pod)
 }
 
-impl Resizing {
+impl ResizeState {
     /// The state of a pod that the kubelet sees for the first time. Running containers have the resources in
     /// their status.
-    pub fn of(pod: &Pod) -> Resizing {
+    pub fn of(pod: &Pod) -> ResizeState {
         let status = spec::status(pod);
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
         let running = statuses.filter(|s| s.state.as_ref().is_some_and(|state| state.running.is_some()));
-        let mut actuated: Named =
+        let mut actuated: ResourcesByContainer =
             running.filter_map(|s| Some((s.name.clone(), s.resources.clone()?))).collect();
         let whole = if actuated.is_empty() { of_pod(pod) } else { shown_of_pod(pod) };
         let inherited = actuated.keys().map(|name| (name.clone(), whole.clone())).collect();
@@ -183,7 +183,7 @@ impl Resizing {
         let mut allocated = desired(pod);
         allocated.extend(actuated.clone());
         let group = Some(resources::total(&with(&Arc::new(pod.clone()), &allocated)));
-        Resizing { allocated, actuated, inherited, group, deferred: None, in_progress: None }
+        ResizeState { allocated, actuated, inherited, group, deferred: None, in_progress: None }
     }
 
     /// Records that the runtime has applied the resources of `container` in `pod`.
@@ -263,7 +263,7 @@ impl Resizing {
 
     /// Adds the actions that bring running containers to the allocated resources in `pod`: an update in the
     /// runtime, or a restart if the container's resize policy requires one.
-    pub fn plan(&self, pod: &Pod, observed: &Observed, plan: &mut Plan) {
+    pub fn plan(&self, pod: &Pod, observed: &PodRuntimeState, plan: &mut Plan) {
         // Containers that have yet to start need this too: the kernel may reject limits above their pod's.
         let ends = plan.kill_pod && plan.create_sandbox.is_none();
         plan.resize_pod = !ends && self.pod_differs(pod);
@@ -296,7 +296,7 @@ impl Resizing {
             // A regular init container is not restarted, because it would repeat its work.
             if restarts && (!init || spec::is_sidecar(container)) {
                 let message = format!("Container {name} resize requires restart");
-                plan.kill.push(Kill { id, name, message, why: Why::Changed });
+                plan.kill.push(Kill { id, name, message, why: KillReason::Changed });
                 if init { plan.start_init.push(index) } else { plan.start.push(index) }
             } else {
                 let shrinks = has.iter().zip(&wants).any(|(has, wants)| wants < has);
@@ -307,7 +307,7 @@ impl Resizing {
     }
 
     /// Assumes that running containers without a record have their allocated resources.
-    pub fn adopt(&mut self, pod: &Pod, observed: &Observed) {
+    pub fn adopt(&mut self, pod: &Pod, observed: &PodRuntimeState) {
         for container in containers(pod).filter(|c| observed.running().any(|seen| seen.name == c.name)) {
             if !self.actuated.contains_key(&container.name) {
                 self.note(pod, container);
@@ -317,7 +317,7 @@ impl Resizing {
 
     /// Whether a running container, or the cgroup of a running pod, does not have its allocated resources
     /// yet.
-    pub fn differs(&self, pod: &Pod, observed: &Observed) -> bool {
+    pub fn differs(&self, pod: &Pod, observed: &PodRuntimeState) -> bool {
         let mut running = observed.running().filter_map(|seen| containers(pod).find(|c| c.name == seen.name));
         let up = observed.has_running() || observed.ready_sandbox().is_some();
         running.any(|c| self.has(&c.name).is_some_and(|has| has != wanted(pod, c)))
@@ -328,7 +328,7 @@ impl Resizing {
 /// The message of a resize event: upstream's summary of each container's resources.
 pub fn message(what: &str, pod: &Pod, generation: Option<i64>, error: Option<&str>) -> String {
     #[derive(Serialize)]
-    struct Has<'a> {
+    struct ContainerResources<'a> {
         name: &'a str,
         resources: ResourceRequirements,
     }
@@ -336,15 +336,15 @@ pub fn message(what: &str, pod: &Pod, generation: Option<i64>, error: Option<&st
     #[serde(rename_all = "camelCase")]
     struct Summary<'a> {
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        init_containers: Vec<Has<'a>>,
+        init_containers: Vec<ContainerResources<'a>>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        containers: Vec<Has<'a>>,
+        containers: Vec<ContainerResources<'a>>,
         generation: i64,
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<&'a str>,
     }
-    fn list(containers: &[Container]) -> Vec<Has<'_>> {
-        containers.iter().map(|c| Has { name: &c.name, resources: of(c) }).collect()
+    fn list(containers: &[Container]) -> Vec<ContainerResources<'_>> {
+        containers.iter().map(|c| ContainerResources { name: &c.name, resources: of(c) }).collect()
     }
     let summary = Summary {
         init_containers: list(spec::init_containers(pod)),

@@ -1,4 +1,4 @@
-use super::super::observed::Container as Seen;
+use super::super::runtime_state::Container as RuntimeContainer;
 use super::*;
 use crate::cm::cgroups;
 use tree::{Value, json};
@@ -23,19 +23,19 @@ fn pod(containers: &[(&str, &str)], policy: Value) -> Arc<Pod> {
     )
 }
 
-fn running(names: &[&str]) -> Observed {
-    let seen = |name: &&str| Seen {
+fn running(names: &[&str]) -> PodRuntimeState {
+    let seen = |name: &&str| RuntimeContainer {
         id: format!("id-{name}"),
         name: (*name).into(),
         state: State::Running,
-        ..Seen::default()
+        ..RuntimeContainer::default()
     };
-    Observed { containers: names.iter().map(seen).collect(), ..Observed::default() }
+    PodRuntimeState { containers: names.iter().map(seen).collect(), ..PodRuntimeState::default() }
 }
 
-fn resizing(actuated: &[(&str, &str)]) -> Resizing {
+fn resizing(actuated: &[(&str, &str)]) -> ResizeState {
     let actuated = actuated.iter().map(|(name, text)| ((*name).to_owned(), resources(text))).collect();
-    Resizing { actuated, ..Resizing::default() }
+    ResizeState { actuated, ..ResizeState::default() }
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn remembered_in_the_status() {
         {"name": "b", "state": {"waiting": {}}, "resources": resources("1 -")},
     ]});
     wanted.status = tree::from_value(status).expect("status");
-    let resizing = Resizing::of(&wanted);
+    let resizing = ResizeState::of(&wanted);
     assert_eq!(resizing.allocated["a"], resources("1 -"));
     assert_eq!(resizing.allocated["b"], resources("2 -"));
     let allocated = with(&Arc::new(wanted), &resizing.allocated);
@@ -127,8 +127,8 @@ fn whole(of_pod: &str, of_container: &str, policy: &Value) -> Arc<Pod> {
 
 /// Returns the actions when `before`, whose `a` is running, becomes `after`. Asserts that nothing is left to
 /// do afterwards.
-fn deeds(before: &Pod, after: &Pod) -> String {
-    let (mut resizing, observed, mut plan) = (Resizing::of(before), running(&["a"]), Plan::default());
+fn resize_actions(before: &Pod, after: &Pod) -> String {
+    let (mut resizing, observed, mut plan) = (ResizeState::of(before), running(&["a"]), Plan::default());
     resizing.adopt(before, &observed);
     assert!(!resizing.differs(before, &observed));
     resizing.plan(after, &observed, &mut plan);
@@ -156,7 +156,7 @@ fn a_pod_is_resized_as_a_whole() {
         ("- 1Ki", "- 1Ki/- 1Ki", "- -", &cpu, "group resize(a) to 1024"),
         ("- -", "1 -/1 -", "1 -/1 -", &cpu, "group"),
     ] {
-        let got = deeds(&whole(before, own, policy), &whole(after, own, policy));
+        let got = resize_actions(&whole(before, own, policy), &whole(after, own, policy));
         assert_eq!(got, expect, "{before} to {after}, {own}");
     }
 }
@@ -164,9 +164,9 @@ fn a_pod_is_resized_as_a_whole() {
 #[test]
 fn the_group_follows_a_container_that_is_restarted() {
     let [before, after] = ["1 -/1 -", "1 -/2 -"].map(|text| pod(&[("a", text)], restart_for("cpu")));
-    assert_eq!(deeds(&before, &after), "group restart(a)");
+    assert_eq!(resize_actions(&before, &after), "group restart(a)");
     let mut plan = Plan::default();
-    Resizing::of(&before).plan(&after, &running(&[]), &mut plan);
+    ResizeState::of(&before).plan(&after, &running(&[]), &mut plan);
     assert!(plan.resize_pod);
 }
 
@@ -178,16 +178,16 @@ fn an_init_container_is_resized_where_it_runs() {
         spec.init_containers = Some(vec![spec.containers.remove(0)]);
         pod
     });
-    assert_eq!(deeds(&before, &after), "group resize(a)");
+    assert_eq!(resize_actions(&before, &after), "group resize(a)");
 }
 
 #[test]
 fn a_pod_goes_on_with_what_it_had_as_a_whole() {
     let after = whole("2 -/2 -", "1 -", &Value::Null);
     let without = pod(&[("a", "1 -")], Value::Null);
-    assert_eq!(with(&after, &Resizing::of(&without).allocated), without);
+    assert_eq!(with(&after, &ResizeState::of(&without).allocated), without);
 
-    let mut resizing = Resizing::of(&whole("1 -/1 -", "1 -", &Value::Null));
+    let mut resizing = ResizeState::of(&whole("1 -/1 -", "1 -", &Value::Null));
     resizing.in_progress = Some((None, None));
     assert_eq!(resizing.actual_of_pod(&after, None), resources("1 -/1 -"));
 
@@ -198,7 +198,7 @@ fn a_pod_goes_on_with_what_it_had_as_a_whole() {
         let a = json!({"name": "a", "state": {"running": {}}, "resources": resources("1 -")});
         let status = json!({"resources": resources(shown), "containerStatuses": [a]});
         found.status = tree::from_value(status).expect("status");
-        assert_eq!(Resizing::of(&found).allocated[POD], resources(expect), "{shown}");
+        assert_eq!(ResizeState::of(&found).allocated[POD], resources(expect), "{shown}");
     }
 }
 

@@ -4,7 +4,7 @@
 
 use api::core::v1::{Container, ContainerState, ContainerStateTerminated, Pod, PodCondition, PodStatus};
 
-use super::observed::{Container as Seen, Observed, State};
+use super::runtime_state::{Container as RuntimeContainer, PodRuntimeState, State};
 use super::spec;
 
 /// The feature that a node declares, so that such pods can be scheduled to it.
@@ -25,7 +25,7 @@ pub fn has_rule(container: &Container) -> bool {
     container.restart_policy_rules.iter().flatten().any(|rule| rule.action == ACTION)
 }
 
-fn is_cause(container: &Container, seen: &Seen) -> bool {
+fn is_cause(container: &Container, seen: &RuntimeContainer) -> bool {
     seen.state == State::Exited && spec::restart_action(container, seen.exit_code) == Some(ACTION)
 }
 
@@ -35,7 +35,7 @@ pub fn is_under_way(status: &PodStatus) -> bool {
 
 /// The containers to remove. Those that triggered the restart come last, so that an interrupted kubelet finds
 /// them again.
-pub fn to_remove<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Seen> {
+pub fn to_remove<'a>(pod: &Pod, observed: &'a PodRuntimeState) -> Vec<&'a RuntimeContainer> {
     let mut all = Vec::new();
     for container in containers(pod) {
         let lives = observed.containers.iter().filter(|seen| seen.name == container.name);
@@ -46,7 +46,12 @@ pub fn to_remove<'a>(pod: &Pod, observed: &'a Observed) -> Vec<&'a Seen> {
 }
 
 /// The condition, for a pod that has such a rule.
-pub fn condition(pod: &Pod, observed: &Observed, old: &PodStatus, phase: &str) -> Option<PodCondition> {
+pub fn condition(
+    pod: &Pod,
+    observed: &PodRuntimeState,
+    old: &PodStatus,
+    phase: &str,
+) -> Option<PodCondition> {
     if !containers(pod).any(has_rule) {
         return None;
     }

@@ -63,7 +63,7 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> R
     if context.run_as_non_root != Some(true) {
         return Ok(());
     }
-    let whom = format!("(pod: {:?}, container: {})", spec::full(pod), container.name);
+    let whom = format!("(pod: {:?}, container: {})", spec::full_name(pod), container.name);
     match (context.run_as_user, image.uid, image.name.as_str()) {
         (Some(0), ..) => Err(format!("container's runAsUser breaks non-root policy {whom}")),
         (Some(_), ..) => Ok(()),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_heat_of_the_processors_is_hidden() {
+    fn thermal_throttle_counters_are_masked() {
         let node = Node { masked: vec!["/sys/cpu0/thermal_throttle".into()], ..Node::default() };
         let got = container(&Pod::default(), &Container::default(), &ImageUser::default(), &node)
             .expect("a context");

@@ -35,7 +35,7 @@ pub fn status(pod: &Pod) -> &PodStatus {
 }
 
 /// `name_namespace(uid)`, the form in which upstream's messages name a pod.
-pub fn full(pod: &Pod) -> String {
+pub fn full_name(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
 }
 

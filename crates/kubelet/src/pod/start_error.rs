@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 /// A failed start is retried after this delay, or when an object that the pod refers to changes.
-const AGAIN: SignedDuration = SignedDuration::from_secs(10);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The waiting reasons, with upstream's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,8 @@ impl StartError {
     /// When to retry.
     pub fn next_try(&self, now: Timestamp) -> Timestamp {
         // After a failed pull, sync again soon, so that the status shows `ImagePullBackOff`.
-        let pause = if self.reason == Reason::ErrImagePull { SignedDuration::from_secs(1) } else { AGAIN };
+        let pause =
+            if self.reason == Reason::ErrImagePull { SignedDuration::from_secs(1) } else { RETRY_DELAY };
         self.again.unwrap_or_else(|| now.checked_add(pause).unwrap_or(now))
     }
 }

@@ -11,27 +11,27 @@ use api::meta::v1::Time;
 use jiff::Timestamp;
 
 use super::conditions::{self, OWNED};
-use super::observed::{Container as Seen, Observed, State};
 use super::plan::should_start;
-use super::resize::{self, Resizing};
+use super::resize::{self, ResizeState};
+use super::runtime_state::{Container as RuntimeContainer, PodRuntimeState, State};
 use super::{resources, restart_all, spec};
 
 /// The total size in bytes of a pod's termination messages, limited so that its status can always be stored.
-const MESSAGES: usize = 12 * 1024;
+const MAX_MESSAGE_BYTES: usize = 12 * 1024;
 
 /// The reason and message of each container that failed to start, by container name.
 pub type Reasons = BTreeMap<String, (String, String)>;
 
 /// The probe results of running containers, as sets of container IDs.
 #[derive(Debug, Clone, Default)]
-pub struct Probed {
+pub struct ProbeStatus {
     /// Past their startup probe, if they have one.
     pub started: BTreeSet<String>,
     /// Ready, which implies started.
     pub ready: BTreeSet<String>,
 }
 
-impl Probed {
+impl ProbeStatus {
     /// `started` and `ready` of a running container's status.
     fn of(&self, id: &str) -> (Option<bool>, bool) {
         (Some(self.started.contains(id)), self.ready.contains(id))
@@ -43,9 +43,9 @@ pub struct Input<'a> {
     pub pod: &'a Pod,
     /// The last status written, or the API's status if none was written since the kubelet started.
     pub old: &'a PodStatus,
-    pub observed: &'a Observed,
+    pub observed: &'a PodRuntimeState,
     pub reasons: &'a Reasons,
-    pub probed: &'a Probed,
+    pub probed: &'a ProbeStatus,
     /// The node IPs, the primary one first.
     pub host_ips: &'a [String],
     /// The runtime's name, which is the scheme of container IDs: `containerd`.
@@ -54,7 +54,7 @@ pub struct Input<'a> {
     pub terminal: bool,
     /// A failure that was decided elsewhere: an eviction, an exceeded deadline or a rejection.
     pub verdict: Option<&'a Verdict>,
-    pub resizing: &'a Resizing,
+    pub resizing: &'a ResizeState,
     pub now: Timestamp,
 }
 
@@ -197,7 +197,7 @@ pub fn status(input: &Input) -> PodStatus {
 
 /// The status to publish for `new`. A terminal phase is held back until all containers have stopped, because
 /// controllers then consider the pod's name and volumes free.
-pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -> PodStatus {
+pub fn to_publish(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &PodRuntimeState) -> PodStatus {
     let ended = |status: &PodStatus| spec::is_terminal(status.phase.as_deref());
     let mut out = new.clone();
     if ended(new) && observed.has_running() && !ended(spec::status(pod)) {
@@ -209,7 +209,7 @@ pub fn shown(pod: &Pod, old: &PodStatus, new: &PodStatus, observed: &Observed) -
 }
 
 /// Applies probe results to a status, without querying the runtime. Returns whether the status changed.
-pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Timestamp) -> bool {
+pub fn apply_probe_results(pod: &Pod, status: &mut PodStatus, probed: &ProbeStatus, now: Timestamp) -> bool {
     let (mut all, mut changed) = (Vec::new(), false);
     for c in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
         if c.state.as_ref().is_some_and(|state| state.running.is_some())
@@ -236,7 +236,7 @@ pub fn heed_probes(pod: &Pod, status: &mut PodStatus, probed: &Probed, now: Time
 /// The restart count for the next instance of a container that the runtime no longer has. `by_log` is derived
 /// from its log files. An instance that never started left no log, so the count is kept at or above the
 /// published one.
-pub fn count_of_forgotten(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
+pub fn restart_count_from_history(shown: &PodStatus, name: &str, by_log: i32) -> i32 {
     let all = shown.init_container_statuses.iter().chain(&shown.container_statuses).flatten();
     all.filter(|s| s.name == name).map(|s| s.restart_count).fold(by_log, i32::max)
 }
@@ -282,7 +282,7 @@ fn settle(pod: &Pod, status: &mut PodStatus) {
     }
 }
 
-/// Truncates termination messages, giving each container an equal share of [`MESSAGES`].
+/// Truncates termination messages, giving each container an equal share of [`MAX_MESSAGE_BYTES`].
 fn shorten_messages(status: &mut PodStatus) {
     let lists = [
         &mut status.init_container_statuses,
@@ -290,7 +290,7 @@ fn shorten_messages(status: &mut PodStatus) {
         &mut status.ephemeral_container_statuses,
     ];
     let all: Vec<&mut ContainerStatus> = lists.into_iter().flatten().flatten().collect();
-    let part = MESSAGES / all.len().max(1);
+    let part = MAX_MESSAGE_BYTES / all.len().max(1);
     let states = all.into_iter().flat_map(|s| [&mut s.state, &mut s.last_state]).flatten();
     for message in states.filter_map(|state| state.terminated.as_mut()?.message.as_mut()) {
         message.truncate(message.floor_char_boundary(part));
@@ -320,7 +320,7 @@ fn terminated(state: ContainerStateTerminated) -> ContainerState {
 }
 
 /// The state of one container instance.
-fn state_of(seen: &Seen, runtime: &str, old: Option<&ContainerStatus>) -> ContainerState {
+fn state_of(seen: &RuntimeContainer, runtime: &str, old: Option<&ContainerStatus>) -> ContainerState {
     let id = Some(format!("{runtime}://{}", seen.id));
     let text = |s: &String| (!s.is_empty()).then(|| s.clone());
     match seen.state {
@@ -357,7 +357,7 @@ fn container_status(
 ) -> ContainerStatus {
     let pod = input.pod;
     let old = previous.iter().find(|s| s.name == container.name);
-    let seen: Vec<&Seen> =
+    let seen: Vec<&RuntimeContainer> =
         input.observed.containers.iter().filter(|c| c.name == container.name).take(2).collect();
     let default_reason =
         if spec::init_containers(pod).is_empty() { "ContainerCreating" } else { "PodInitializing" };
@@ -464,7 +464,7 @@ fn was_removed(status: &ContainerStatus) -> bool {
 fn probe_results(
     input: &Input,
     container: &Container,
-    newest: Option<&Seen>,
+    newest: Option<&RuntimeContainer>,
     init: bool,
     out: &mut ContainerStatus,
 ) {
@@ -483,7 +483,7 @@ fn any_regular_created(input: &Input) -> bool {
 }
 
 /// A mount is reported as recursively read-only only once the runtime has confirmed it.
-fn volume_mounts(container: &Container, seen: Option<&Seen>) -> Option<Vec<VolumeMountStatus>> {
+fn volume_mounts(container: &Container, seen: Option<&RuntimeContainer>) -> Option<Vec<VolumeMountStatus>> {
     let mode = |path: &str| {
         let mut made = seen.iter().flat_map(|seen| &seen.recursive_read_only);
         let recursive = made.any(|made| made.trim_start_matches('/') == path.trim_start_matches('/'));

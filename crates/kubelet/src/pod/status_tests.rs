@@ -1,4 +1,4 @@
-use super::super::observed::Sandbox;
+use super::super::runtime_state::Sandbox;
 use super::*;
 
 fn pod(policy: &str, inits: &[&str], names: &[&str]) -> Pod {
@@ -15,10 +15,14 @@ fn pod(policy: &str, inits: &[&str], names: &[&str]) -> Pod {
 }
 
 /// `a` is running, `a:3` exited with 3, and `a+` is created.
-fn seen(text: &str) -> Seen {
+fn seen(text: &str) -> RuntimeContainer {
     let name: String = text.chars().take_while(|c| c.is_alphanumeric()).collect();
-    let mut c =
-        Seen { id: format!("id-{name}"), state: State::Running, image: "img".into(), ..Seen::default() };
+    let mut c = RuntimeContainer {
+        id: format!("id-{name}"),
+        state: State::Running,
+        image: "img".into(),
+        ..RuntimeContainer::default()
+    };
     match &text[name.len()..] {
         "" => {}
         "+" => c.state = State::Created,
@@ -31,12 +35,18 @@ fn seen(text: &str) -> Seen {
     c
 }
 
-fn observed(containers: &[&str]) -> Observed {
+fn observed(containers: &[&str]) -> PodRuntimeState {
     let sandbox = Sandbox { id: "s".into(), ready: true, ips: vec!["10.0.0.9".into()], ..Sandbox::default() };
-    Observed { sandboxes: vec![sandbox], containers: containers.iter().map(|c| seen(c)).collect() }
+    PodRuntimeState { sandboxes: vec![sandbox], containers: containers.iter().map(|c| seen(c)).collect() }
 }
 
-fn make(pod: &Pod, old: &PodStatus, observed: &Observed, reasons: &Reasons, terminal: bool) -> PodStatus {
+fn make(
+    pod: &Pod,
+    old: &PodStatus,
+    observed: &PodRuntimeState,
+    reasons: &Reasons,
+    terminal: bool,
+) -> PodStatus {
     make_on(&["192.0.2.1".into()], pod, old, observed, reasons, terminal)
 }
 
@@ -44,7 +54,7 @@ fn make_on(
     host_ips: &[String],
     pod: &Pod,
     old: &PodStatus,
-    observed: &Observed,
+    observed: &PodRuntimeState,
     reasons: &Reasons,
     terminal: bool,
 ) -> PodStatus {
@@ -54,12 +64,12 @@ fn make_on(
         old,
         observed,
         reasons,
-        probed: &Probed { started: ids.clone(), ready: ids },
+        probed: &ProbeStatus { started: ids.clone(), ready: ids },
         host_ips,
         runtime: "containerd",
         terminal,
         verdict: None,
-        resizing: &Resizing::default(),
+        resizing: &ResizeState::default(),
         now: Timestamp::from_second(1_700_000_000).expect("in range"),
     })
 }
@@ -104,7 +114,7 @@ fn phases() {
 fn a_pod_that_runs_once_has_failed_when_the_runtime_has_nothing_of_it() {
     let pod = pod("Never", &[], &["a", "b"]);
     let old = make(&pod, &PodStatus::default(), &observed(&["a", "b:0"]), &Reasons::new(), false);
-    let new = make(&pod, &old, &Observed::default(), &Reasons::new(), false);
+    let new = make(&pod, &old, &PodRuntimeState::default(), &Reasons::new(), false);
     assert_eq!((old.phase.as_deref(), new.phase.as_deref()), (Some("Running"), Some("Failed")));
 }
 
@@ -177,12 +187,12 @@ fn transition_times_stay_until_the_status_changes() {
             old,
             observed: &observed,
             reasons: &Reasons::new(),
-            probed: &Probed::default(),
+            probed: &ProbeStatus::default(),
             host_ips: &["192.0.2.1".into()],
             runtime: "containerd",
             terminal: false,
             verdict: None,
-            resizing: &Resizing::default(),
+            resizing: &ResizeState::default(),
             now: Timestamp::from_second(1_700_000_060).expect("in range"),
         })
     };
@@ -303,15 +313,15 @@ fn a_verdict_is_shown_when_nothing_runs_any_more() {
             old: &old,
             observed: &observed(&[container]),
             reasons: &Reasons::new(),
-            probed: &Probed::default(),
+            probed: &ProbeStatus::default(),
             host_ips: &[],
             runtime: "containerd",
             terminal: false,
             verdict: Some(&verdict),
-            resizing: &Resizing::default(),
+            resizing: &ResizeState::default(),
             now: Timestamp::UNIX_EPOCH,
         });
-        let got = shown(&pod, &old, &got, &observed(&[container]));
+        let got = to_publish(&pod, &old, &got, &observed(&[container]));
         assert_eq!((got.phase.as_deref(), got.reason.as_deref()), (Some(phase), reason));
     }
 }
@@ -326,7 +336,7 @@ fn a_failed_init_container_is_shown_when_the_sidecars_have_stopped() {
         let now = observed(&[sidecar, "i:1"]);
         let new = make(&pod, &old, &now, &Reasons::new(), false);
         assert_eq!(new.phase.as_deref(), Some("Failed"), "the worker stops the pod");
-        assert_eq!(shown(&pod, &old, &new, &now).phase.as_deref(), Some(expect));
+        assert_eq!(to_publish(&pod, &old, &new, &now).phase.as_deref(), Some(expect));
     }
 }
 
@@ -431,8 +441,8 @@ fn a_restart_of_all_keeps_the_count_of_a_container_without_a_log() {
     for look in [caused, observed(&[]), observed(&[])] {
         shown = make(&pod, &shown, &look, &Reasons::new(), false);
     }
-    assert_eq!(count_of_forgotten(&shown, "a", 0), 4);
-    assert_eq!(count_of_forgotten(&PodStatus::default(), "a", 2), 2);
+    assert_eq!(restart_count_from_history(&shown, "a", 0), 4);
+    assert_eq!(restart_count_from_history(&PodStatus::default(), "a", 2), 2);
 }
 
 #[test]
@@ -453,7 +463,7 @@ fn a_pod_shows_what_it_has_as_a_whole() {
 
     // Until the runtime is updated, the container keeps its old resources.
     let actuated = [("b".to_owned(), of(json!({"requests": {"cpu": "100m"}})))].into();
-    let resizing = Resizing { actuated, in_progress: Some((None, None)), ..Resizing::default() };
+    let resizing = ResizeState { actuated, in_progress: Some((None, None)), ..ResizeState::default() };
     assert_eq!(
         resizing.actual_of_pod(&pod, got.allocated_resources.as_ref()),
         of(json!({"requests": {"cpu": "600m"}}))

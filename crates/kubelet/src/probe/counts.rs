@@ -42,7 +42,7 @@ impl Counts {
         }
     }
 
-    pub fn page(&self) -> String {
+    pub fn render(&self) -> String {
         let mut page = String::new();
         let mut family = Samples::counter(
             &mut page,

@@ -18,10 +18,10 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::events::Events;
-use crate::pod::observed::{self, Observed};
-use crate::pod::plan::{Health, Healths};
+use crate::pod::plan::{Health, HealthByContainer};
+use crate::pod::runtime_state::{self, PodRuntimeState};
 use crate::pod::spec;
-use crate::pod::status::Probed;
+use crate::pod::status::ProbeStatus;
 use state::{Outcome, Series};
 
 /// The number of attempts for a probe that cannot be executed.
@@ -112,7 +112,7 @@ impl Probes {
     pub fn sync(
         self: &Arc<Self>,
         pod: &Arc<Pod>,
-        observed: &Observed,
+        observed: &PodRuntimeState,
         host_ips: &[String],
         shown: &PodStatus,
         wake: &Arc<Notify>,
@@ -148,7 +148,7 @@ impl Probes {
         self: &Arc<Self>,
         pod: &Arc<Pod>,
         container: Container,
-        seen: &observed::Container,
+        seen: &runtime_state::Container,
         ip: &str,
         results: Results,
         wake: &Arc<Notify>,
@@ -245,13 +245,13 @@ impl Probes {
         let mut error = String::new();
         for _ in 0..TRIES {
             match run::run(&self.client, &task.id, ip, &task.container, probe).await {
-                Ok(run::Done::Success) => return Outcome::Success,
-                Ok(run::Done::Warning(output)) => {
+                Ok(run::ProbeResult::Success) => return Outcome::Success,
+                Ok(run::ProbeResult::Warning(output)) => {
                     let message = format!("{name} probe warning: {output}");
                     self.events.container(&task.pod, &task.container.name, true, "ProbeWarning", &message);
                     return Outcome::Success;
                 }
-                Ok(run::Done::Failure(output)) => {
+                Ok(run::ProbeResult::Failure(output)) => {
                     let message = format!("{name} probe failed: {output}");
                     self.events.container(&task.pod, &task.container.name, true, "Unhealthy", &message);
                     return Outcome::Failure;
@@ -265,7 +265,7 @@ impl Probes {
     }
 
     /// The probe results that the plan needs.
-    pub fn healths(&self, uid: &str) -> Healths {
+    pub fn healths(&self, uid: &str) -> HealthByContainer {
         let containers = lock(&self.containers);
         let of_pod = containers.iter().filter(|(_, e)| e.uid == uid);
         let health = |r: Results| Health {
@@ -277,8 +277,8 @@ impl Probes {
     }
 
     /// The probe results that the status needs.
-    pub fn probed(&self, uid: &str) -> Probed {
-        let mut out = Probed::default();
+    pub fn probed(&self, uid: &str) -> ProbeStatus {
+        let mut out = ProbeStatus::default();
         for (id, entry) in lock(&self.containers).iter().filter(|(_, e)| e.uid == uid) {
             let results = *lock(&entry.results);
             if results.startup == Some(true) {
@@ -298,7 +298,7 @@ impl Probes {
     }
 
     /// Keeps liveness and startup probes from killing a container that is already terminating.
-    pub fn quiet(&self, uid: &str) {
+    pub fn suppress_kills(&self, uid: &str) {
         for entry in lock(&self.containers).values().filter(|e| e.uid == uid) {
             entry.started.notify_waiters();
             let mut results = lock(&entry.results);

@@ -19,7 +19,7 @@ const MAX_OUTPUT: usize = 10 << 10;
 
 /// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
+pub enum ProbeResult {
     Success,
     /// The probe succeeded with a warning.
     Warning(String),
@@ -33,7 +33,7 @@ pub async fn run(
     ip: &str,
     container: &Container,
     probe: &Probe,
-) -> Result<Done, String> {
+) -> Result<ProbeResult, String> {
     let seconds = probe.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0).unwrap_or(1);
     let timeout = Duration::from_secs(seconds);
     if let Some(action) = &probe.exec {
@@ -64,18 +64,23 @@ pub async fn run(
     }
 }
 
-async fn exec(client: &cri::Client, id: &str, command: &[String], timeout: Duration) -> Result<Done, String> {
+async fn exec(
+    client: &cri::Client,
+    id: &str,
+    command: &[String],
+    timeout: Duration,
+) -> Result<ProbeResult, String> {
     match client.exec_sync(id, command, timeout).await {
         Ok(answer) => {
             let mut output = answer.stdout;
             output.extend_from_slice(&answer.stderr);
             output.truncate(MAX_OUTPUT);
             let output = String::from_utf8_lossy(&output).into_owned();
-            Ok(if answer.exit_code == 0 { Done::Success } else { Done::Failure(output) })
+            Ok(if answer.exit_code == 0 { ProbeResult::Success } else { ProbeResult::Failure(output) })
         }
         Err(error) if error.code() == cri::Code::DeadlineExceeded => {
             let command: Vec<String> = command.iter().map(|c| format!("{c:?}")).collect();
-            Ok(Done::Failure(format!(
+            Ok(ProbeResult::Failure(format!(
                 "command timed out: {} timed out after {}",
                 command.join(" "),
                 crate::pod::backoff::go_duration(timeout)
@@ -85,28 +90,32 @@ async fn exec(client: &cri::Client, id: &str, command: &[String], timeout: Durat
     }
 }
 
-async fn http(target: http_get::Target, timeout: Duration) -> Done {
+async fn http(target: http_get::Target, timeout: Duration) -> ProbeResult {
     let url = target.url();
     match tokio::time::timeout(timeout, http_get::get(target)).await {
         Ok(Ok(answer)) => match answer.status {
-            200..=299 => Done::Success,
+            200..=299 => ProbeResult::Success,
             // A redirect to another host counts as success, because this server did respond.
-            300..=399 => Done::Warning(format!("Probe terminated redirects, Response body: {}", answer.body)),
-            status => Done::Failure(format!("HTTP probe failed with statuscode: {status}")),
+            300..=399 => {
+                ProbeResult::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
+            }
+            status => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}")),
         },
-        Ok(Err(error)) => Done::Failure(error.to_string()),
-        Err(_) => Done::Failure(format!(
+        Ok(Err(error)) => ProbeResult::Failure(error.to_string()),
+        Err(_) => ProbeResult::Failure(format!(
             "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         )),
     }
 }
 
-async fn tcp(host: &str, port: u16, timeout: Duration) -> Done {
+async fn tcp(host: &str, port: u16, timeout: Duration) -> ProbeResult {
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     match tokio::time::timeout(timeout, TcpStream::connect((host, port))).await {
-        Ok(Ok(_)) => Done::Success,
-        Ok(Err(e)) => Done::Failure(format!("dial tcp {address}: connect: {}", http_get::go_error(&e))),
-        Err(_) => Done::Failure(format!("dial tcp {address}: i/o timeout")),
+        Ok(Ok(_)) => ProbeResult::Success,
+        Ok(Err(e)) => {
+            ProbeResult::Failure(format!("dial tcp {address}: connect: {}", http_get::go_error(&e)))
+        }
+        Err(_) => ProbeResult::Failure(format!("dial tcp {address}: i/o timeout")),
     }
 }
 
@@ -120,8 +129,8 @@ fn health_request(service: &str) -> Vec<u8> {
 }
 
 /// Runs the gRPC health check. The request has the service's name, and the response a status number.
-async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
-    let failed = |what: String| Done::Failure(what);
+async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> ProbeResult {
+    let failed = |what: String| ProbeResult::Failure(what);
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await.map_err(|e| http_get::go_error(&e))?;
         let (mut sender, connection) =
@@ -161,7 +170,7 @@ async fn grpc(host: &str, port: u16, service: &str, timeout: Duration) -> Done {
             "error: this server does not implement the grpc health protocol (grpc.health.v1.Health)".into(),
         ),
         Ok(Ok((0, body))) => match body.as_slice() {
-            [0x08, 1, ..] => Done::Success,
+            [0x08, 1, ..] => ProbeResult::Success,
             [0x08, n, ..] => failed(format!("service unhealthy (responded with {n:?})")),
             _ => failed("service unhealthy (responded with \"UNKNOWN\")".into()),
         },
@@ -227,9 +236,9 @@ mod tests {
                 http_get::target(&action, &Container::default(), "127.0.0.1", "probe").expect("a target");
             let got =
                 match http(target, Duration::from_millis(if path == "/slow" { 300 } else { 60_000 })).await {
-                    Done::Success => String::new(),
-                    Done::Warning(_) => "warning".into(),
-                    Done::Failure(text) => text,
+                    ProbeResult::Success => String::new(),
+                    ProbeResult::Warning(_) => "warning".into(),
+                    ProbeResult::Failure(text) => text,
                 };
             assert!(if expect.is_empty() { got.is_empty() } else { got.contains(expect) }, "{path}: {got}");
         }
@@ -256,8 +265,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_grpc_answer_has_a_limit() {
-        let too_long = Done::Failure("error: length limit exceeded".into());
-        for (length, expect) in [(MAX_OUTPUT, Done::Success), (MAX_OUTPUT + 1, too_long)] {
+        let too_long = ProbeResult::Failure("error: length limit exceeded".into());
+        for (length, expect) in [(MAX_OUTPUT, ProbeResult::Success), (MAX_OUTPUT + 1, too_long)] {
             let port = serving(length).await;
             assert_eq!(grpc("127.0.0.1", port, "", Duration::from_secs(60)).await, expect);
         }
@@ -266,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn tcp_answers() {
         let port = server().await;
-        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(1)).await, Done::Success);
+        assert_eq!(tcp("127.0.0.1", port, Duration::from_secs(1)).await, ProbeResult::Success);
         let free = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("bind")
@@ -274,7 +283,7 @@ mod tests {
             .expect("address")
             .port();
         let expect = format!("dial tcp 127.0.0.1:{free}: connect: connection refused");
-        assert_eq!(tcp("127.0.0.1", free, Duration::from_secs(1)).await, Done::Failure(expect));
+        assert_eq!(tcp("127.0.0.1", free, Duration::from_secs(1)).await, ProbeResult::Failure(expect));
     }
 
     #[test]

@@ -202,9 +202,9 @@ mod tests {
     use super::*;
 
     /// An API server that authenticates every token as the user `u`.
-    struct Trusting;
+    struct AcceptAllServer;
 
-    impl client::Transport for Trusting {
+    impl client::Transport for AcceptAllServer {
         fn send(
             &self,
             _: Request<bytes::Bytes>,
@@ -218,7 +218,7 @@ mod tests {
     async fn a_refused_certificate_leaves_the_token_and_is_not_anonymous() {
         let mut config = Config::new("node");
         config.anonymous_auth = true;
-        let auth = Auth::new(&config, Client::new(Arc::new(Trusting), "test"));
+        let auth = Auth::new(&config, Client::new(Arc::new(AcceptAllServer), "test"));
         for (certificate, header, expect) in [
             (Certificate::Refused, "Bearer t", Some("u")),
             (Certificate::Refused, "", None),

@@ -12,19 +12,19 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Body, Shared, query, text};
+use super::{Body, ServerState, query, text};
 use crate::log_rotation::files::successor;
 use crate::logs::{Formatter, Options, part};
-use crate::pod::observed::{State, state};
+use crate::pod::runtime_state::{State, state};
 use crate::pod::spec;
 
 /// The poll interval for a followed log.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BLOCK: usize = 64 << 10;
 
-pub async fn answer(
+pub async fn respond(
     request: &Request<Incoming>,
-    shared: &Shared,
+    shared: &ServerState,
     namespace: &str,
     pod_name: &str,
     container: &str,
@@ -61,7 +61,7 @@ pub async fn answer(
     let mut opened = std::fs::File::open(&path);
     // The file is briefly missing during a rotation.
     if opened.is_err() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         opened = std::fs::File::open(&path);
     }
     let file = match opened {
@@ -130,7 +130,7 @@ impl Reader {
                     if self.successor.is_some() {
                         // The runtime creates the new file first, and then writes its last lines to the old
                         // one.
-                        tokio::time::sleep(LOOK).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                         continue;
                     }
                     if self.last {
@@ -141,7 +141,7 @@ impl Reader {
                         self.last = true;
                         continue;
                     }
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok(n) => {
                     let text = self.formatter.push(&block[..n]);
@@ -285,7 +285,7 @@ mod tests {
             all
         };
         let late = async {
-            tokio::time::sleep(LOOK / 2).await;
+            tokio::time::sleep(POLL_INTERVAL / 2).await;
             old.write_all(line("two").as_bytes()).expect("write");
         };
         let (all, ()) = tokio::join!(read, late);

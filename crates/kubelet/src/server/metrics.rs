@@ -7,13 +7,13 @@ use http::{Response, StatusCode};
 use jiff::Timestamp;
 use tree::{List, Value, json};
 
-use super::{Body, Shared, full, json_of};
+use super::{Body, ServerState, full, json_of};
 use crate::pod::{labels, spec};
 use crate::stats::usage::{self, Snapshot, Usage};
 
 pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub async fn answer(shared: &Shared) -> Response<Body> {
+pub async fn respond(shared: &ServerState) -> Response<Body> {
     let mut out = String::new();
     let handles = shared.pods.list();
     let mut running = 0;
@@ -32,12 +32,12 @@ pub async fn answer(shared: &Shared) -> Response<Body> {
     full(StatusCode::OK, TEXT, out)
 }
 
-pub fn probes(shared: &Shared) -> Response<Body> {
-    full(StatusCode::OK, TEXT, shared.context.probes.counts.page())
+pub fn probes(shared: &ServerState) -> Response<Body> {
+    full(StatusCode::OK, TEXT, shared.context.probes.counts.render())
 }
 
 /// `/metrics/resource`, which metrics-server scrapes.
-pub fn resource(shared: &Shared) -> Response<Body> {
+pub fn resource(shared: &ServerState) -> Response<Body> {
     full(StatusCode::OK, TEXT, resources(&usage::read(&shared.context, &shared.pods)))
 }
 
@@ -93,7 +93,7 @@ fn resources(seen: &Snapshot) -> String {
 }
 
 /// `/stats/summary`. With `?only_cpu_and_memory=true` it reports only CPU and memory.
-pub async fn summary(shared: &Shared, brief: bool) -> Response<Body> {
+pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
     let context = &shared.context;
     let seen = usage::measure(context, &shared.pods, &shared.rates).await;
     let total = u64::try_from(context.machine.memory).unwrap_or_default();
@@ -160,7 +160,7 @@ fn figures(usage: &Usage, at: Timestamp, total: Option<u64>) -> Value {
 }
 
 /// The usage of writable layers as the runtime reports it, by pod UID and container name.
-async fn layers(shared: &Shared) -> BTreeMap<(String, String), Value> {
+async fn layers(shared: &ServerState) -> BTreeMap<(String, String), Value> {
     let all = match shared.context.runtime.client.list_container_stats().await {
         Ok(all) => all,
         Err(error) => {

@@ -42,7 +42,7 @@ pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// The idle timeout of an HTTP/1 connection (upstream's `IdleTimeout`), and the maximum lifetime of a
 /// connection without an authorized request.
-const SILENCE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A server that is ready to run.
 pub struct Server {
@@ -51,7 +51,7 @@ pub struct Server {
     auth: Auth,
 }
 
-struct Shared {
+struct ServerState {
     context: Arc<Context>,
     pods: Pods,
     tls: tls::Tls,
@@ -88,7 +88,7 @@ impl Server {
     /// Serves until `shutdown`.
     pub async fn run(self, context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
         let Server { listener, tls, auth } = self;
-        let shared = Arc::new(Shared { context, pods, tls, auth, rates: Default::default() });
+        let shared = Arc::new(ServerState { context, pods, tls, auth, rates: Default::default() });
         while let Some(stream) = accept(&listener, &shutdown).await {
             let (shared, until) = (shared.clone(), shutdown.clone());
             tokio::spawn(async move {
@@ -118,7 +118,7 @@ async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<
     }
 }
 
-async fn connection(stream: TcpStream, shared: Arc<Shared>) {
+async fn connection(stream: TcpStream, shared: Arc<ServerState>) {
     let _ = stream.set_nodelay(true);
     let tls = shared.tls.config();
     let handshake = tokio::time::timeout(Duration::from_secs(10), ::tls::accept(&tls, stream));
@@ -128,13 +128,13 @@ async fn connection(stream: TcpStream, shared: Arc<Shared>) {
     let service = service_fn(|request| {
         let (shared, chain, is_known) = (shared.clone(), chain.clone(), is_known.clone());
         let head = http_plumbing::server::Head::of(&request);
-        async move { Ok::<_, Infallible>(head.fit(answer(request, &shared, &chain, &is_known).await)) }
+        async move { Ok::<_, Infallible>(head.fit(respond(request, &shared, &chain, &is_known).await)) }
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    let is_stranger = async {
-        tokio::time::sleep(SILENCE).await;
+    let unauthorized_timeout = async {
+        tokio::time::sleep(IDLE_TIMEOUT).await;
         if is_known.load(Ordering::Relaxed) {
             std::future::pending().await
         }
@@ -142,13 +142,13 @@ async fn connection(stream: TcpStream, shared: Arc<Shared>) {
     tokio::select! {
         biased;
         ended = served => drop(ended.inspect_err(|error| tracing::debug!("connection closed: {error}"))),
-        () = is_stranger => {}
+        () = unauthorized_timeout => {}
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
-    shared: &Shared,
+    shared: &ServerState,
     chain: &[CertificateDer<'static>],
     is_known: &AtomicBool,
 ) -> Response<Body> {
@@ -163,7 +163,7 @@ async fn answer(
     }
 }
 
-async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
+async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let mut parts = path.split('/').skip(1);
     let first = parts.next().unwrap_or_default();
@@ -174,9 +174,9 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("pods", []) if get => pods(shared),
         ("runningpods", []) if get => running_pods(shared).await,
         ("containerLogs", [namespace, pod, container]) if get => {
-            logs::answer(&request, shared, namespace, pod, container).await
+            logs::respond(&request, shared, namespace, pod, container).await
         }
-        ("logs", _) if get => system_logs::answer(shared.context.config.system_log_dir.as_deref(), &path),
+        ("logs", _) if get => system_logs::respond(shared.context.config.system_log_dir.as_deref(), &path),
         ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
@@ -196,9 +196,9 @@ async fn route(request: Request<Incoming>, shared: &Shared) -> Response<Body> {
         ("portForward", [namespace, pod, uid]) => {
             stream::port_forward(request, shared, namespace, pod, Some(uid)).await
         }
-        ("metrics", []) if get => metrics::answer(shared).await,
+        ("metrics", []) if get => metrics::respond(shared).await,
         ("metrics", ["cadvisor"]) if get => {
-            full(StatusCode::OK, metrics::TEXT, cadvisor::page(&shared.context, &shared.pods))
+            full(StatusCode::OK, metrics::TEXT, cadvisor::render(&shared.context, &shared.pods))
         }
         ("metrics", ["probes"]) if get => metrics::probes(shared),
         ("metrics", ["resource"]) if get => metrics::resource(shared),
@@ -228,7 +228,7 @@ fn list(pods: Vec<Pod>) -> Response<Body> {
 }
 
 /// `/pods`: the pods bound to this node, with the kubelet's current status.
-fn pods(shared: &Shared) -> Response<Body> {
+fn pods(shared: &ServerState) -> Response<Body> {
     let with_status = |handle: crate::worker::Handle| {
         let mut pod = (*handle.pod()).clone();
         pod.status = Some(handle.status());
@@ -238,7 +238,7 @@ fn pods(shared: &Shared) -> Response<Body> {
 }
 
 /// `/runningpods`: the pods that run in the runtime, desired or not.
-async fn running_pods(shared: &Shared) -> Response<Body> {
+async fn running_pods(shared: &ServerState) -> Response<Body> {
     let overview = match shared.context.runtime.overview().await {
         Ok(overview) => overview,
         Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -256,7 +256,7 @@ async fn running_pods(shared: &Shared) -> Response<Body> {
 }
 
 /// `/configz`: the part of the configuration that clients read.
-fn configz(shared: &Shared) -> Response<Body> {
+fn configz(shared: &ServerState) -> Response<Body> {
     let c = &shared.context.config;
     json_of(&json!({"kubeletconfig": {
         "kind": "KubeletConfiguration",

@@ -16,8 +16,8 @@ use hyper_util::rt::TokioIo;
 use streaming::{Upgraded, remote_command, remote_command::Streams, splice, tunnel, websocket};
 use tokio::net::TcpStream;
 
-use super::{Body, Shared, full, query, text};
-use crate::pod::observed::{Observed, State};
+use super::{Body, ServerState, full, query, text};
+use crate::pod::runtime_state::{PodRuntimeState, State};
 use crate::pod::spec;
 
 /// Parses the streams that the client requests.
@@ -42,10 +42,10 @@ fn wants(pairs: &[(String, String)]) -> Result<Streams, &'static str> {
 
 /// Finds a pod by name, with its state in the runtime.
 async fn observed(
-    shared: &Shared,
+    shared: &ServerState,
     namespace: &str,
     name: &str,
-) -> Result<(Arc<Pod>, Observed), Response<Body>> {
+) -> Result<(Arc<Pod>, PodRuntimeState), Response<Body>> {
     let Some(handle) = shared.pods.find(namespace, name) else {
         return Err(text(StatusCode::NOT_FOUND, "pod does not exist"));
     };
@@ -55,7 +55,7 @@ async fn observed(
 }
 
 /// The id of a running container.
-fn running(observed: &Observed, name: &str) -> Option<String> {
+fn running(observed: &PodRuntimeState, name: &str) -> Option<String> {
     observed.container(name).filter(|c| c.state == State::Running).map(|c| c.id.clone())
 }
 
@@ -79,7 +79,7 @@ fn attachment(
 
 pub async fn exec(
     request: Request<Incoming>,
-    shared: &Shared,
+    shared: &ServerState,
     namespace: &str,
     pod: &str,
     container: &str,
@@ -105,7 +105,7 @@ pub async fn exec(
 
 pub async fn attach(
     request: Request<Incoming>,
-    shared: &Shared,
+    shared: &ServerState,
     namespace: &str,
     pod: &str,
     uid: Option<&str>,
@@ -131,7 +131,7 @@ pub async fn attach(
 
 pub async fn port_forward(
     request: Request<Incoming>,
-    shared: &Shared,
+    shared: &ServerState,
     namespace: &str,
     pod: &str,
     uid: Option<&str>,

@@ -14,12 +14,12 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
 use super::{Body, full, text};
-use crate::volumes::held::Held;
+use crate::volumes::pinned_path::PinnedPath;
 
 const BLOCK: u64 = 64 << 10;
 
 /// Handles a request. `path` includes the `/logs` prefix.
-pub fn answer(root: Option<&Path>, path: &str) -> Response<Body> {
+pub fn respond(root: Option<&Path>, path: &str) -> Response<Body> {
     let Some(root) = root else {
         return text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled.\n");
     };
@@ -49,12 +49,12 @@ fn serve(root: &Path, path: &str) -> io::Result<Response<Body>> {
 
 /// Resolves `below`, and then opens the result without following symlinks. A symlink that is inserted
 /// meanwhile causes an error.
-fn hold(root: &Path, below: &str) -> io::Result<Held> {
+fn hold(root: &Path, below: &str) -> io::Result<PinnedPath> {
     let root = root.canonicalize()?;
     let real = root.join(below).canonicalize()?;
-    let mut held = Held::new(&root)?;
+    let mut held = PinnedPath::new(&root)?;
     for part in real.strip_prefix(&root).map_err(io::Error::other)? {
-        held = Held::new(&held.path.join(part))?;
+        held = PinnedPath::new(&held.path.join(part))?;
     }
     Ok(held)
 }
@@ -121,11 +121,11 @@ mod tests {
             ("/logs/up/log-secret", 404, ""),
             ("/logs/pipe", 404, ""),
         ] {
-            let response = answer(Some(root.as_path()), path);
+            let response = respond(Some(root.as_path()), path);
             assert_eq!(response.status().as_u16(), status, "{path}");
             let body = response.into_body().collect().await.expect("a body").to_bytes();
             assert!(String::from_utf8_lossy(&body).contains(expect), "{path}");
         }
-        assert_eq!(answer(None, "/logs/").status(), StatusCode::METHOD_NOT_ALLOWED);
+        assert_eq!(respond(None, "/logs/").status(), StatusCode::METHOD_NOT_ALLOWED);
     }
 }

@@ -31,12 +31,12 @@ pub struct Tls {
     key: PathBuf,
     ca: Option<PathBuf>,
     agreement: Agreement,
-    current: Mutex<(Vec<Option<SystemTime>>, Loaded)>,
+    current: Mutex<(Vec<Option<SystemTime>>, TlsState)>,
 }
 
 /// The configuration loaded from the files.
 #[derive(Clone)]
-struct Loaded {
+struct TlsState {
     config: Arc<ServerConfig>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
@@ -79,7 +79,7 @@ impl Tls {
         }
     }
 
-    fn loaded(&self) -> Loaded {
+    fn loaded(&self) -> TlsState {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.cert, &self.key, self.ca.as_deref());
         if current.0 != stamps {
@@ -98,7 +98,7 @@ fn stamps(cert: &Path, key: &Path, ca: Option<&Path>) -> Vec<Option<SystemTime>>
     [Some(cert), Some(key), ca].into_iter().flatten().map(modified).collect()
 }
 
-fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Result<Loaded, TlsError> {
+fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Result<TlsState, TlsError> {
     let fail = |path: &Path, reason: String| TlsError { path: path.display().to_string(), reason };
     let read = |path: &Path| -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| fail(path, e.to_string()))
@@ -120,7 +120,7 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the client's original certificate, even long after it expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    Ok(Loaded { config: Arc::new(config), clients })
+    Ok(TlsState { config: Arc::new(config), clients })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Graceful node shutdown. An inhibitor lock makes logind announce a shutdown and wait while the pods stop,
 //! in order of priority. Meanwhile the node is NotReady and admits no pods.
 //!
-//! A pod's worker stops the pod when it receives a [`ShutdownOrder`]. [`offline`] stops pods when no kubelet
-//! runs.
+//! A pod's worker stops the pod when it receives a [`ShutdownOrder`]. [`offline_stop`] stops pods when no
+//! kubelet runs.
 
-pub mod interrupted;
-pub mod offline;
+pub mod interruption;
+pub mod offline_stop;
 pub mod settings;
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub const MESSAGE: &str = "Pod was terminated in response to imminent node shutd
 pub const NODE_SHUTDOWN: &str = "NodeShutdown";
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Tells a worker to stop its pod, because the node shuts down.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ async fn keep_watching(context: &Context, pods: &Pods) {
             Err(error) => tracing::debug!("watching for a shutdown: {error}"),
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_RETRY);
+        pause = (pause * 2).min(MAX_RETRY_DELAY);
     }
 }
 
@@ -137,7 +137,7 @@ async fn stop_pod(context: &Context, handle: &Handle, group: &PriorityGroup) {
         // The pod is gone.
         () = handle.desired.closed() => {}
         () = tokio::time::sleep(group.period + CLEANUP_TIME) => {
-            tracing::warn!(pod = spec::full(&pod), "the pod has not stopped within its shutdown grace period");
+            tracing::warn!(pod = spec::full_name(&pod), "the pod has not stopped within its shutdown grace period");
         }
     }
 }

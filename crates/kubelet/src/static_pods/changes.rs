@@ -10,13 +10,13 @@ use linux::inotify::FileWatch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The debounce delay after a change, because an editor renames the old file before it writes the new one.
-const SETTLE: Duration = Duration::from_millis(200);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// The first retry delay for a missing path. It doubles each time, as upstream.
-const MISSING: Duration = Duration::from_secs(1);
+const MISSING_PATH_RETRY: Duration = Duration::from_secs(1);
 
 /// The manifests that need to be read again.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum ReadScope {
     All,
     /// Only the files with these names. Others may be partly written.
     Files(BTreeSet<OsString>),
@@ -35,22 +35,23 @@ impl Changes {
     /// Starts watching. Must be called within a tokio runtime.
     pub fn of(path: PathBuf, period: Duration) -> Changes {
         let watch = FileWatch::open().inspect_err(unheard).ok();
-        let mut changes = Changes { path, watch, period, next_poll: Instant::now(), if_missing: MISSING };
+        let mut changes =
+            Changes { path, watch, period, next_poll: Instant::now(), if_missing: MISSING_PATH_RETRY };
         changes.listen();
         changes
     }
 
-    pub async fn next(&mut self) -> Due {
+    pub async fn next(&mut self) -> ReadScope {
         match &self.watch {
             None => sleep_until(self.next_poll).await,
             Some(watch) => {
                 if let Ok(Some(names)) = timeout_at(self.next_poll, settled(watch)).await {
-                    return Due::Files(names);
+                    return ReadScope::Files(names);
                 }
             }
         }
         self.listen();
-        Due::All
+        ReadScope::All
     }
 
     /// Renews the watch, because the path may be new or point to another directory. It runs before a full
@@ -60,7 +61,7 @@ impl Changes {
         let is_missing = refused.as_ref().is_some_and(|error| error.kind() == ErrorKind::NotFound);
         refused.iter().filter(|_| !is_missing).for_each(unheard);
         let wait = if is_missing { self.if_missing.min(self.period) } else { self.period };
-        self.if_missing = if is_missing { wait.saturating_mul(2) } else { MISSING };
+        self.if_missing = if is_missing { wait.saturating_mul(2) } else { MISSING_PATH_RETRY };
         self.next_poll = Instant::now() + wait;
     }
 }
@@ -72,7 +73,7 @@ fn unheard(error: &linux::Error) {
 /// Collects the file names in a burst of changes. Returns `None` if any file may have changed.
 async fn settled(watch: &FileWatch) -> Option<BTreeSet<OsString>> {
     let mut names = BTreeSet::from_iter(watch.changed().await);
-    while let Ok(more) = timeout(SETTLE, watch.changed()).await {
+    while let Ok(more) = timeout(DEBOUNCE_DELAY, watch.changed()).await {
         names.extend(more);
     }
     names.into_iter().collect()
@@ -88,11 +89,11 @@ mod tests {
         let mut changes = Changes::of(dir.path().into(), Duration::from_secs(3600));
         let mut next = async || timeout(Duration::from_secs(60), changes.next()).await.expect("a change");
         std::fs::remove_dir(&dir).expect("remove");
-        assert_eq!(next().await, Due::All);
+        assert_eq!(next().await, ReadScope::All);
         std::fs::create_dir(&dir).expect("dir");
-        assert_eq!(next().await, Due::All);
+        assert_eq!(next().await, ReadScope::All);
         let _half = std::fs::File::create(dir.path().join("half")).expect("create");
         std::fs::write(dir.path().join("whole"), "").expect("write");
-        assert_eq!(next().await, Due::Files(["whole".into()].into()));
+        assert_eq!(next().await, ReadScope::Files(["whole".into()].into()));
     }
 }

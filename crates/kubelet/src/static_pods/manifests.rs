@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
-use super::changes::Due;
+use super::changes::ReadScope;
 use super::is_namesake;
 use crate::pod::{manifest, spec};
 
@@ -36,7 +36,7 @@ impl Manifests {
 
     /// Returns the pods by UID. An invalid file is logged and skipped. So is a file whose pod has the same
     /// name as that of an earlier file, which is usually a leftover copy.
-    pub fn read(&mut self, due: &Due) -> BTreeMap<String, Arc<Pod>> {
+    pub fn read(&mut self, due: &ReadScope) -> BTreeMap<String, Arc<Pod>> {
         self.refresh(due);
         let mut out: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
         for (path, bytes) in &self.files {
@@ -56,12 +56,14 @@ impl Manifests {
         out
     }
 
-    fn refresh(&mut self, due: &Due) {
+    fn refresh(&mut self, due: &ReadScope) {
         let Some(paths) = or_nothing(&self.path, list(&self.path)) else { return };
         self.files.retain(|path, _| paths.contains(path));
         let was_listed = std::mem::replace(&mut self.is_listed, true);
         let is_due = |path: &PathBuf| match due {
-            Due::Files(names) if was_listed => path.file_name().is_some_and(|name| names.contains(name)),
+            ReadScope::Files(names) if was_listed => {
+                path.file_name().is_some_and(|name| names.contains(name))
+            }
             _ => true,
         };
         for path in paths.into_iter().filter(is_due) {
@@ -199,7 +201,7 @@ status: {}
             std::fs::write(dir.path().join(name), pod.to_string()).expect("write");
         }
         let names: Vec<String> = Manifests::new(dir.path().into(), "n")
-            .read(&Due::All)
+            .read(&ReadScope::All)
             .values()
             .map(|pod| spec::name(pod).to_owned())
             .collect();
@@ -213,7 +215,11 @@ status: {}
     }
 
     fn containers(manifests: &mut Manifests) -> String {
-        manifests.read(&Due::All).values().map(|pod| spec::spec(pod).containers[0].name.as_str()).collect()
+        manifests
+            .read(&ReadScope::All)
+            .values()
+            .map(|pod| spec::spec(pod).containers[0].name.as_str())
+            .collect()
     }
 
     #[test]
@@ -246,7 +252,7 @@ status: {}
     fn a_file_that_is_being_written_is_not_read_for_the_sake_of_another() {
         let dir = tempfile::tempdir().expect("tempdir");
         let mut manifests = Manifests::new(dir.path().into(), "n");
-        let mut pods_after = |name: &str| manifests.read(&Due::Files([name.into()].into())).len();
+        let mut pods_after = |name: &str| manifests.read(&ReadScope::Files([name.into()].into())).len();
         write(&dir.path().join("p"), "c");
         assert_eq!(pods_after("other"), 1, "at first all is read");
         std::fs::write(dir.path().join("p"), "").expect("write");

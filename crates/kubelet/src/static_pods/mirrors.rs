@@ -14,15 +14,20 @@ use crate::pod::{spec, status};
 use crate::pods::Pods;
 
 /// The retry delay after the API server rejected a mirror pod.
-const AFTER_REFUSAL: Duration = Duration::from_secs(10);
+const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The time of the last rejection, by pod UID.
-pub type Refused = Arc<Mutex<BTreeMap<String, Instant>>>;
+pub type RejectionTimes = Arc<Mutex<BTreeMap<String, Instant>>>;
 
 /// Creates and deletes mirror pods to match the static pods, and updates their statuses.
-pub async fn sync(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc<Pod>>, refused: Refused) {
+pub async fn sync(
+    context: Arc<Context>,
+    pods: Pods,
+    known: BTreeMap<String, Arc<Pod>>,
+    refused: RejectionTimes,
+) {
     let mut refused = refused.lock().await;
-    refused.retain(|_, at| at.elapsed() < AFTER_REFUSAL);
+    refused.retain(|_, at| at.elapsed() < REJECTION_RETRY_DELAY);
     let client = &context.client;
     for mirror in pods.mirrors() {
         let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
@@ -45,7 +50,7 @@ pub async fn sync(context: Arc<Context>, pods: Pods, known: BTreeMap<String, Arc
                 && let Ok(node) = client.get("", &context.config.node_name).await
                 && let Err(error) = create(&context, node, pod).await
             {
-                tracing::warn!(pod = spec::full(pod), "creating the mirror pod: {error}");
+                tracing::warn!(pod = spec::full_name(pod), "creating the mirror pod: {error}");
                 refused.insert(spec::uid(pod).to_owned(), Instant::now());
             }
             continue;

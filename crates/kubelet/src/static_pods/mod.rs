@@ -15,11 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::context::Context;
 use crate::pod::spec;
 use crate::pods::Pods;
-use changes::{Changes, Due};
+use changes::{Changes, ReadScope};
 use manifests::Manifests;
 
 /// The interval at which mirror pods are synced.
-const MIRROR: std::time::Duration = std::time::Duration::from_secs(1);
+const MIRROR_SYNC_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Starts the directory's pods before it returns. The returned token is cancelled once all static pods are
 /// known, which is delayed only if the directory is unreadable. Housekeeping waits for it, because it treats
@@ -32,7 +32,7 @@ pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) 
     };
     let changes = Changes::of(dir.clone(), context.config.file_check_frequency);
     let mut manifests = Manifests::new(dir, &context.config.node_name);
-    let known = manifests.read(&Due::All);
+    let known = manifests.read(&ReadScope::All);
     start(pods, &known);
     let run = run(context.clone(), pods.clone(), manifests, changes, known, listed.clone());
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(run));
@@ -53,7 +53,7 @@ async fn run(
     }
     start(&pods, &known);
     listed.cancel();
-    let refused = mirrors::Refused::default();
+    let refused = mirrors::RejectionTimes::default();
     let mut mirroring: Option<AbortOnDropHandle<()>> = None;
     loop {
         let keep = async {
@@ -66,7 +66,7 @@ async fn run(
                     mirroring = Some(AbortOnDropHandle::new(tokio::spawn(round)));
                 }
                 // Statuses are compared in memory: only a change costs a request.
-                tokio::time::sleep(MIRROR).await;
+                tokio::time::sleep(MIRROR_SYNC_INTERVAL).await;
             }
             std::future::pending().await
         };

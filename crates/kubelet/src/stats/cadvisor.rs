@@ -14,7 +14,7 @@ use crate::pods::Pods;
 /// value is in nanoseconds.
 type Family<T> = (&'static str, &'static str, fn(&T) -> u64);
 
-const OF_GROUPS: &[Family<Stats>] = &[
+const CGROUP_METRICS: &[Family<Stats>] = &[
     ("cpu_usage_seconds_total", "Cumulative CPU time consumed, in seconds.", |s| s.cpu_ns),
     ("memory_cache", "Page cache memory in bytes.", |s| s.memory_cache),
     ("memory_rss", "Anonymous memory (RSS) in bytes.", |s| s.memory_rss),
@@ -29,13 +29,13 @@ const OF_GROUPS: &[Family<Stats>] = &[
     ("threads", "Number of threads.", |s| s.pids),
 ];
 
-const OF_QUOTAS: &[Family<Stats>] = &[
+const QUOTA_METRICS: &[Family<Stats>] = &[
     ("cpu_cfs_periods_total", "Number of elapsed CFS enforcement periods.", |s| s.cpu_periods),
     ("cpu_cfs_throttled_periods_total", "Number of throttled CFS periods.", |s| s.cpu_throttled_periods),
     ("cpu_cfs_throttled_seconds_total", "Total throttled time in seconds.", |s| s.cpu_throttled_ns),
 ];
 
-const OF_INTERFACES: &[Family<Traffic>] = &[
+const NETWORK_METRICS: &[Family<Traffic>] = &[
     ("network_receive_bytes_total", "Cumulative bytes received.", |t| t.received.bytes),
     ("network_receive_errors_total", "Cumulative receive errors.", |t| t.received.errors),
     ("network_receive_packets_dropped_total", "Cumulative packets dropped while receiving.", |t| {
@@ -50,7 +50,7 @@ const OF_INTERFACES: &[Family<Traffic>] = &[
     ("network_transmit_packets_total", "Cumulative packets transmitted.", |t| t.sent.packets),
 ];
 
-pub fn page(context: &Context, pods: &Pods) -> String {
+pub fn render(context: &Context, pods: &Pods) -> String {
     let seen = usage::read(context, pods);
     let node = labels(&seen.node, None, None, "");
     let mut interfaces = Vec::from_iter(interfaces_of(std::process::id(), &node));
@@ -72,10 +72,10 @@ pub fn page(context: &Context, pods: &Pods) -> String {
     // These cgroups have just been removed, and a zero would look like a counter reset.
     groups.retain(|(_, stats)| *stats != Stats::default());
     let mut page = String::new();
-    write(&mut page, OF_GROUPS, &groups);
+    write(&mut page, CGROUP_METRICS, &groups);
     groups.retain(|(_, stats)| stats.cpu_periods > 0);
-    write(&mut page, OF_QUOTAS, &groups);
-    write(&mut page, OF_INTERFACES, &interfaces);
+    write(&mut page, QUOTA_METRICS, &groups);
+    write(&mut page, NETWORK_METRICS, &interfaces);
     for (name, help, value) in [
         (
             "container_scrape_error",

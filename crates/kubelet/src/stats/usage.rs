@@ -16,10 +16,10 @@ use crate::pod::spec;
 use crate::pods::Pods;
 
 /// The shortest interval over which a CPU rate is computed. The next constant is the longest.
-const SHORTEST: Duration = Duration::from_secs(5);
-const LONGEST: Duration = Duration::from_secs(60);
+const MIN_RATE_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RATE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the first request after a long idle time waits to measure a rate.
-const PAUSE: Duration = Duration::from_secs(1);
+const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The usage of one cgroup.
 #[derive(Debug, Clone, Default)]
@@ -113,7 +113,7 @@ pub async fn measure(context: &Context, workers: &Pods, rates: &Mutex<Rates>) ->
     let mut snapshot = read(context, workers);
     if !rates.reach(snapshot.taken) {
         rates.begin(&snapshot);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
         snapshot = read(context, workers);
     }
     rates.advance(&snapshot);
@@ -137,7 +137,7 @@ fn counters(snapshot: &Snapshot) -> BTreeMap<String, u64> {
 impl Rates {
     /// Whether the last sample is recent enough to compute rates from.
     fn reach(&self, now: Instant) -> bool {
-        self.last.as_ref().is_some_and(|(at, _)| now.duration_since(*at) <= LONGEST)
+        self.last.as_ref().is_some_and(|(at, _)| now.duration_since(*at) <= MAX_RATE_INTERVAL)
     }
 
     fn begin(&mut self, snapshot: &Snapshot) {
@@ -149,7 +149,7 @@ impl Rates {
     fn advance(&mut self, snapshot: &Snapshot) {
         let Some((at, before)) = &self.last else { return };
         let passed = snapshot.taken.duration_since(*at);
-        if !self.known.is_empty() && passed < SHORTEST {
+        if !self.known.is_empty() && passed < MIN_RATE_INTERVAL {
             return;
         }
         let now = counters(snapshot);

@@ -12,7 +12,7 @@ use api::core::v1::{Container, Node, PersistentVolume, PersistentVolumeClaim, Po
 use client::Client;
 use kinds::volume_binding::{self as binding, CLAIM_FINALIZER};
 
-use super::used::Used;
+use super::usage::VolumeUsage;
 use super::{pod_dir, setup};
 use crate::local_path;
 use crate::pod::spec;
@@ -28,7 +28,7 @@ pub async fn find(
     client: &Client,
     pod: &Pod,
     volume: &Volume,
-    used: &Used,
+    used: &VolumeUsage,
 ) -> Result<PersistentVolume, String> {
     let name = binding::claim_name(pod, volume).unwrap_or_default();
     let namespace = spec::namespace(pod);
@@ -84,7 +84,7 @@ fn returns(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(
 }
 
 /// Checks the volume mode: `Block` for `volumeDevices`, and `Filesystem` for `volumeMounts`.
-fn fits(volume: &PersistentVolume, name: &str, used: &Used) -> Result<(), String> {
+fn fits(volume: &PersistentVolume, name: &str, used: &VolumeUsage) -> Result<(), String> {
     let mode = if is_device(volume) { "Block" } else { "Filesystem" };
     let wrong = |list: &str| Err(format!("volume {name} has volumeMode {mode}, but is specified in {list}"));
     match mode {
@@ -102,7 +102,12 @@ fn is_device(volume: &PersistentVolume) -> bool {
 ///
 /// # Errors
 /// Upstream's event message.
-pub async fn reach(client: &Client, node: &str, volume: &PersistentVolume, name: &str) -> Result<(), String> {
+pub async fn check_node_affinity(
+    client: &Client,
+    node: &str,
+    volume: &PersistentVolume,
+    name: &str,
+) -> Result<(), String> {
     if volume.spec.as_ref().is_none_or(|spec| spec.node_affinity.is_none()) {
         return Ok(());
     }
@@ -157,7 +162,7 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
         let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
         let right = found.gid() == group && found.mode() & 0o2770 == 0o2770;
         if policy != Some("OnRootMismatch") || !right {
-            setup::own(&path, group)
+            setup::apply_fs_group(&path, group)
                 .map_err(|e| format!("changing the group of {} to {group}: {e}", path.display()))?;
         }
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use api::core::v1::Container;
 
 use super::subpath;
-use crate::pod::budget::{Budget, OF_CONTAINER};
+use crate::pod::budget::{Budget, MAX_CONTAINER_BYTES};
 use crate::pod::env_file::{EnvFile, EnvFiles};
 
 /// Reads the files. `volumes` has the pod's volume paths by name. Errors reveal nothing about the node's file
@@ -36,7 +36,7 @@ fn content(volume: &Path, path: &str) -> io::Result<Vec<u8>> {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let mut bytes = Vec::new();
-    fs::File::open(&held.path)?.take(OF_CONTAINER as u64 + 1).read_to_end(&mut bytes)?;
+    fs::File::open(&held.path)?.take(MAX_CONTAINER_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

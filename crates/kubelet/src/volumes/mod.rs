@@ -1,22 +1,22 @@
 //! Pod volumes: their paths, their content, and their mounts in containers.
 //!
-//! [`payload`] computes a volume's files (pure), and [`atomic`] writes them so that a reader sees either the
-//! old or the new ones. [`setup`] creates the directories and mounts, [`claims`] resolves PersistentVolumes,
-//! and [`mounts`] builds a container's mounts. The layout is upstream's:
+//! [`payload`] computes a volume's files (pure), and [`atomic_writer`] writes them so that a reader sees
+//! either the old or the new ones. [`setup`] creates the directories and mounts, [`claims`] resolves
+//! PersistentVolumes, and [`mounts`] builds a container's mounts. The layout is upstream's:
 //! `<root>/pods/<uid>/volumes/kubernetes.io~<plugin>/<name>`.
 
-pub mod atomic;
+pub mod atomic_writer;
 pub mod claims;
 pub mod env_files;
-pub(crate) mod held;
 pub mod mounts;
 pub mod payload;
+pub(crate) mod pinned_path;
 pub mod remove;
 pub mod setup;
 pub mod size;
 pub mod subpath;
 pub mod tokens;
-pub mod used;
+pub mod usage;
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ pub fn pod_dir(root: &Path, uid: &str) -> PathBuf {
 
 /// The volume types that the kubelet sets up itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sort {
+pub enum VolumeType {
     EmptyDir,
     HostPath,
     ConfigMap,
@@ -40,27 +40,27 @@ pub enum Sort {
     Projected,
 }
 
-impl Sort {
+impl VolumeType {
     /// Whether the kubelet writes the volume's files and keeps them up to date.
     pub fn is_files(self) -> bool {
-        !matches!(self, Sort::EmptyDir | Sort::HostPath)
+        !matches!(self, VolumeType::EmptyDir | VolumeType::HostPath)
     }
 }
 
 /// The type of a volume; `None` if the kubelet does not set it up itself.
-pub fn sort(volume: &Volume) -> Option<Sort> {
+pub fn volume_type(volume: &Volume) -> Option<VolumeType> {
     if volume.empty_dir.is_some() {
-        Some(Sort::EmptyDir)
+        Some(VolumeType::EmptyDir)
     } else if volume.host_path.is_some() {
-        Some(Sort::HostPath)
+        Some(VolumeType::HostPath)
     } else if volume.config_map.is_some() {
-        Some(Sort::ConfigMap)
+        Some(VolumeType::ConfigMap)
     } else if volume.secret.is_some() {
-        Some(Sort::Secret)
+        Some(VolumeType::Secret)
     } else if volume.downward_api.is_some() {
-        Some(Sort::DownwardApi)
+        Some(VolumeType::DownwardApi)
     } else if volume.projected.is_some() {
-        Some(Sort::Projected)
+        Some(VolumeType::Projected)
     } else {
         None
     }
@@ -68,13 +68,13 @@ pub fn sort(volume: &Volume) -> Option<Sort> {
 
 /// A volume's path on the node.
 pub fn path(root: &Path, pod: &Pod, volume: &Volume) -> Option<PathBuf> {
-    let plugin = match sort(volume)? {
-        Sort::HostPath => return volume.host_path.as_ref().map(|h| PathBuf::from(&h.path)),
-        Sort::EmptyDir => "empty-dir",
-        Sort::ConfigMap => "configmap",
-        Sort::Secret => "secret",
-        Sort::DownwardApi => "downward-api",
-        Sort::Projected => "projected",
+    let plugin = match volume_type(volume)? {
+        VolumeType::HostPath => return volume.host_path.as_ref().map(|h| PathBuf::from(&h.path)),
+        VolumeType::EmptyDir => "empty-dir",
+        VolumeType::ConfigMap => "configmap",
+        VolumeType::Secret => "secret",
+        VolumeType::DownwardApi => "downward-api",
+        VolumeType::Projected => "projected",
     };
     let name = format!("kubernetes.io~{plugin}");
     Some(pod_dir(root, spec::uid(pod)).join("volumes").join(name).join(&volume.name))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, Volume};
 
 use crate::pod::budget::Budget;
-use crate::pod::env::{Found, Sources};
+use crate::pod::env::{Lookup, Sources};
 use crate::pod::fields::{self, Facts};
 use crate::pod::spec;
 
@@ -42,7 +42,7 @@ pub fn token_keys(volume: &Volume) -> Vec<TokenKey> {
 }
 
 /// The resolved sources of a volume.
-pub struct Resolved<'a> {
+pub struct ResolvedSources<'a> {
     pub sources: &'a Sources,
     pub facts: &'a Facts,
     pub tokens: &'a BTreeMap<TokenKey, String>,
@@ -66,18 +66,18 @@ fn file(data: &[u8], mode: u32, budget: &Budget) -> Result<File, String> {
 }
 
 /// The files of a volume; `None` for volume types without generated files. Errors are event messages.
-pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option<Files>, String> {
+pub fn payload(pod: &Pod, volume: &Volume, resolved: &ResolvedSources) -> Result<Option<Files>, String> {
     let namespace = spec::namespace(pod);
     let mode = |mode: Option<i32>| mode.unwrap_or(DEFAULT_MODE) as u32;
     let mut files = Files::new();
     if let Some(v) = &volume.config_map {
         let (items, mode) = (v.items.as_deref(), mode(v.default_mode));
-        let ask = Ask { name: &v.name, items, optional: v.optional, mode };
+        let ask = KeySelection { name: &v.name, items, optional: v.optional, mode };
         config_map(&mut files, namespace, &ask, resolved)?;
     } else if let Some(v) = &volume.secret {
         let name = v.secret_name.as_deref().unwrap_or_default();
         let (items, mode) = (v.items.as_deref(), mode(v.default_mode));
-        secret(&mut files, namespace, &Ask { name, items, optional: v.optional, mode }, resolved)?;
+        secret(&mut files, namespace, &KeySelection { name, items, optional: v.optional, mode }, resolved)?;
     } else if let Some(v) = &volume.downward_api {
         downward(&mut files, pod, v.items.as_deref(), mode(v.default_mode), resolved)?;
     } else if let Some(v) = &volume.projected {
@@ -85,11 +85,11 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &Resolved) -> Result<Option
         for source in v.sources.iter().flatten() {
             if let Some(s) = &source.config_map {
                 let (items, mode) = (s.items.as_deref(), default);
-                let ask = Ask { name: &s.name, items, optional: s.optional, mode };
+                let ask = KeySelection { name: &s.name, items, optional: s.optional, mode };
                 config_map(&mut files, namespace, &ask, resolved)?;
             } else if let Some(s) = &source.secret {
                 let (items, mode) = (s.items.as_deref(), default);
-                let ask = Ask { name: &s.name, items, optional: s.optional, mode };
+                let ask = KeySelection { name: &s.name, items, optional: s.optional, mode };
                 secret(&mut files, namespace, &ask, resolved)?;
             } else if let Some(s) = &source.downward_api {
                 downward(&mut files, pod, s.items.as_deref(), default, resolved)?;
@@ -127,28 +127,28 @@ fn common_user(pod: &Pod) -> Option<u32> {
 }
 
 /// The keys that a volume selects from one ConfigMap or Secret.
-struct Ask<'a> {
+struct KeySelection<'a> {
     name: &'a str,
     items: Option<&'a [KeyToPath]>,
     optional: Option<bool>,
     mode: u32,
 }
 
-impl Ask<'_> {
+impl KeySelection<'_> {
     /// Looks up the object. Returns `None` if it is missing and optional. `what` has the kind's spelling in
     /// the "couldn't get" and the "not found" message.
     fn find<'a, T>(
         &self,
-        found: &'a BTreeMap<String, Found<T>>,
+        found: &'a BTreeMap<String, Lookup<T>>,
         namespace: &str,
         what: [&str; 2],
     ) -> Result<Option<&'a T>, String> {
         let name = self.name;
         match found.get(name) {
-            Some(Found::Yes(object)) => Ok(Some(object)),
-            Some(Found::Unknown(why)) => Err(format!("couldn't get {} {namespace}/{name}: {why}", what[0])),
-            Some(Found::No) | None if self.optional == Some(true) => Ok(None),
-            Some(Found::No) | None => Err(format!("{} {name:?} not found", what[1])),
+            Some(Lookup::Yes(object)) => Ok(Some(object)),
+            Some(Lookup::Unknown(why)) => Err(format!("couldn't get {} {namespace}/{name}: {why}", what[0])),
+            Some(Lookup::No) | None if self.optional == Some(true) => Ok(None),
+            Some(Lookup::No) | None => Err(format!("{} {name:?} not found", what[1])),
         }
     }
 
@@ -180,7 +180,12 @@ impl Ask<'_> {
     }
 }
 
-fn config_map(files: &mut Files, namespace: &str, ask: &Ask, resolved: &Resolved) -> Result<(), String> {
+fn config_map(
+    files: &mut Files,
+    namespace: &str,
+    ask: &KeySelection,
+    resolved: &ResolvedSources,
+) -> Result<(), String> {
     let found: Option<&ConfigMap> =
         ask.find(&resolved.sources.config_maps, namespace, ["configMap", "configmap"])?;
     let Some(map) = found else { return Ok(()) };
@@ -189,7 +194,12 @@ fn config_map(files: &mut Files, namespace: &str, ask: &Ask, resolved: &Resolved
     ask.select(files, text.chain(binary).collect(), "configmap", resolved.budget)
 }
 
-fn secret(files: &mut Files, namespace: &str, ask: &Ask, resolved: &Resolved) -> Result<(), String> {
+fn secret(
+    files: &mut Files,
+    namespace: &str,
+    ask: &KeySelection,
+    resolved: &ResolvedSources,
+) -> Result<(), String> {
     let found: Option<&Secret> = ask.find(&resolved.sources.secrets, namespace, ["secret", "secret"])?;
     let Some(secret) = found else { return Ok(()) };
     let data = secret.data.iter().flatten().map(|(k, v)| (k.as_str(), v.0.as_slice()));
@@ -201,7 +211,7 @@ fn downward(
     pod: &Pod,
     items: Option<&[DownwardAPIVolumeFile]>,
     mode: u32,
-    resolved: &Resolved,
+    resolved: &ResolvedSources,
 ) -> Result<(), String> {
     for item in items.unwrap_or_default() {
         let text = if let Some(field) = &item.field_ref {
@@ -230,8 +240,8 @@ mod tests {
                 .expect("a map");
         let secret: Secret = tree::from_value(json!({"data": {"s": "eA=="}})).expect("a secret");
         let sources = Sources {
-            config_maps: [("m".into(), Found::Yes(Arc::new(map)))].into(),
-            secrets: [("s".into(), Found::Yes(Arc::new(secret)))].into(),
+            config_maps: [("m".into(), Lookup::Yes(Arc::new(map)))].into(),
+            secrets: [("s".into(), Lookup::Yes(Arc::new(secret)))].into(),
             ..Sources::default()
         };
         let tokens = [(TokenKey { audience: String::new(), seconds: 3607 }, "tok".to_owned())].into();
@@ -242,7 +252,7 @@ mod tests {
             let got = payload(
                 &pod,
                 &volume,
-                &Resolved { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget() },
+                &ResolvedSources { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget() },
             );
             let text = |files: Option<Files>| {
                 let word = |(k, f): (&String, &File)| format!("{k}:{:o}={}", f.mode, f.data.escape_ascii());

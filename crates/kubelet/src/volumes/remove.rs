@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 
 /// Directories below this depth are moved to the top, and removed from there.
-const DEEPEST: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 /// Removes a directory recursively, without following symlinks.
 pub fn tree(path: &Path) -> io::Result<()> {
-    let top = Open::new(path)?;
+    let top = OpenDirectory::new(path)?;
     let mut removal = Removal { top: &top.path, moved: 0 };
     loop {
         let before = removal.moved;
@@ -26,16 +26,16 @@ pub fn tree(path: &Path) -> io::Result<()> {
 }
 
 /// An open directory, with a short `/proc/self/fd` path that stays valid if its name is replaced.
-struct Open {
+struct OpenDirectory {
     path: PathBuf,
     _held: File,
 }
 
-impl Open {
-    fn new(path: &Path) -> io::Result<Open> {
+impl OpenDirectory {
+    fn new(path: &Path) -> io::Result<OpenDirectory> {
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
         let held = File::options().read(true).custom_flags(flags.bits()).open(path)?;
-        Ok(Open { path: format!("/proc/self/fd/{}", held.as_raw_fd()).into(), _held: held })
+        Ok(OpenDirectory { path: format!("/proc/self/fd/{}", held.as_raw_fd()).into(), _held: held })
     }
 }
 
@@ -61,10 +61,10 @@ impl Removal<'_> {
         if !entry.file_type()?.is_dir() {
             return fs::remove_file(path);
         }
-        if depth >= DEEPEST {
+        if depth >= MAX_DEPTH {
             return self.lift(&path);
         }
-        let inner = Open::new(&path)?;
+        let inner = OpenDirectory::new(&path)?;
         self.empty(&inner.path, depth + 1)?;
         fs::remove_dir(path)
     }
@@ -91,10 +91,10 @@ mod tests {
         for made in [top.join(".deep-1/taken"), outside.join("kept")] {
             fs::create_dir_all(made).expect("a directory");
         }
-        let mut at = Open::new(&top).expect("the top");
+        let mut at = OpenDirectory::new(&top).expect("the top");
         for _ in 0..15_000 {
             fs::create_dir(at.path.join("d")).expect("a level");
-            at = Open::new(&at.path.join("d")).expect("the level");
+            at = OpenDirectory::new(&at.path.join("d")).expect("the level");
         }
         std::os::unix::fs::symlink(&outside, at.path.join("link")).expect("a link");
         drop(at);

@@ -10,8 +10,8 @@ use api::core::v1::{HostPathVolumeSource, Pod, Volume};
 use apimachinery::quantity::Quantity;
 use nix::errno::Errno;
 
-use super::Sort;
-use super::held::Held;
+use super::VolumeType;
+use super::pinned_path::PinnedPath;
 use crate::pod::{resources, spec};
 
 fn io(doing: &str, path: &Path) -> impl Fn(io::Error) -> String {
@@ -27,14 +27,20 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
 
 /// Creates the directory of a volume that has the same lifetime as its pod. `memory` is the node's
 /// allocatable memory in bytes.
-pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i64) -> Result<(), String> {
+pub fn directory(
+    pod: &Pod,
+    volume: &Volume,
+    sort: VolumeType,
+    path: &Path,
+    memory: i64,
+) -> Result<(), String> {
     let group = fs_group(pod);
     let mut is_new = !path.is_dir();
     fs::create_dir_all(path).map_err(io("creating", path))?;
     let empty = volume.empty_dir.clone().unwrap_or_default();
     let in_memory = match empty.medium.as_deref().unwrap_or_default() {
         // Secrets and tokens are never written to disk.
-        "" => matches!(sort, Sort::Secret | Sort::Projected | Sort::DownwardApi),
+        "" => matches!(sort, VolumeType::Secret | VolumeType::Projected | VolumeType::DownwardApi),
         "Memory" => true,
         other => return Err(format!("unknown storage medium {other:?}")),
     };
@@ -46,7 +52,7 @@ pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i6
         is_new |= mount_tmpfs(path, size).map_err(|e| e.chain())?;
     }
     // Containers may change the mode of an emptyDir, so it is set only once.
-    if is_new || (group.is_some() && sort != Sort::EmptyDir) {
+    if is_new || (group.is_some() && sort != VolumeType::EmptyDir) {
         // As upstream, a tmpfs keeps its sticky bit: programs that want a /tmp look for it.
         let mode = 0o777 | if in_memory { 0o1000 } else { 0 } | if group.is_some() { 0o2000 } else { 0 };
         chown(path, None, group).map_err(io("changing the owner of", path))?;
@@ -58,7 +64,7 @@ pub fn directory(pod: &Pod, volume: &Volume, sort: Sort, path: &Path, memory: i6
 
 /// Creates the mount points for mounts nested in a volume with generated files. This must precede writing the
 /// files, because a mount point among them would be removed at their next update. Names that begin with two
-/// dots are reserved for [`super::atomic`].
+/// dots are reserved for [`super::atomic_writer`].
 pub fn mount_points(path: &Path, nested: &BTreeSet<PathBuf>) -> Result<(), String> {
     for within in nested.iter().filter(|within| !within.to_string_lossy().starts_with("..")) {
         let mut at = path.to_owned();
@@ -114,7 +120,7 @@ pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
 }
 
 /// Applies `fsGroup` recursively to a volume's existing content.
-pub fn own(path: &Path, group: u32) -> io::Result<()> {
+pub fn apply_fs_group(path: &Path, group: u32) -> io::Result<()> {
     unless_fixed(own_levels(path, group, 256))
 }
 
@@ -132,7 +138,7 @@ fn unless_fixed(owned: io::Result<()>) -> io::Result<()> {
 /// Another pod may be writing to the volume. Each level uses stack space and descriptors, so the depth is
 /// limited.
 fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
-    let held = match Held::new(path) {
+    let held = match PinnedPath::new(path) {
         Err(e) if e.raw_os_error() == Some(Errno::ELOOP as i32) => return lchown(path, None, Some(group)),
         held => held?,
     };
@@ -205,18 +211,21 @@ mod tests {
         fs::set_permissions(&outside, fs::Permissions::from_mode(0o700)).expect("mode");
         std::os::unix::fs::symlink(&outside, volume.join("b")).expect("link");
         let group = fs::metadata(&volume).expect("the volume").gid();
-        own(&volume, group).expect("owned");
+        apply_fs_group(&volume, group).expect("owned");
         let swap = || {
             for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
                 fs::rename(volume.join(from), volume.join(to)).expect("renamed");
             }
         };
-        crate::volumes::held::race(swap, || drop(own(&volume, group)));
+        crate::volumes::pinned_path::race(swap, || drop(apply_fs_group(&volume, group)));
         assert_eq!(fs::metadata(&outside).expect("outside").mode() & 0o777, 0o700);
 
         fs::create_dir_all(volume.join("d/".repeat(257))).expect("levels");
         fs::set_permissions(&volume, fs::Permissions::from_mode(0o700)).expect("mode");
-        assert_eq!(own(&volume, group).expect_err("too deep").to_string(), "too many levels of directories");
+        assert_eq!(
+            apply_fs_group(&volume, group).expect_err("too deep").to_string(),
+            "too many levels of directories"
+        );
         assert_eq!(fs::metadata(&volume).expect("the volume").mode() & 0o777, 0o700, "it must not look done");
     }
 
@@ -230,7 +239,7 @@ mod tests {
         fs::create_dir(&snapshot).expect("dir");
         let how = linux::mount::Bind { read_only: true, ..Default::default() };
         linux::mount::bind(&snapshot, &snapshot, how).expect("bind");
-        let owned = own(dir.path(), 1234);
+        let owned = apply_fs_group(dir.path(), 1234);
         linux::mount::unmount(&snapshot).expect("unmount");
         owned.expect("owned");
         assert_eq!(fs::metadata(&dir).expect("the volume").gid(), 1234);

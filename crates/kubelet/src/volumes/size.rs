@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::held::Held;
+use super::pinned_path::PinnedPath;
 
 /// The depth limit. Each level uses two file descriptors.
-pub const DEEPEST: usize = 128;
+pub const MAX_DEPTH: usize = 128;
 /// How long the walk runs before it yields to other tasks.
-const TURN: Duration = Duration::from_millis(1);
+const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Disk usage in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Size {
 /// Measures a file or a directory tree, and returns what was counted by the deadline `until`. Symlinks are
 /// not followed, other file systems are not entered, and unreadable entries count as zero.
 pub async fn of(path: &Path, until: Instant) -> Size {
-    let Ok(top) = Held::new(path) else { return Size::default() };
+    let Ok(top) = PinnedPath::new(path) else { return Size::default() };
     let device = top.meta.dev();
     let mut size = Size::of_entry(&top.meta);
     let mut levels = Vec::from_iter(enter(top, device));
@@ -60,13 +60,13 @@ pub async fn of(path: &Path, until: Instant) -> Size {
         {
             size = size.plus(Size::of_entry(&meta));
             if meta.is_dir() {
-                if levels.len() > DEEPEST {
+                if levels.len() > MAX_DEPTH {
                     return Size::ENDLESS;
                 }
-                levels.extend(Held::new(&entry.path()).ok().and_then(|held| enter(held, device)));
+                levels.extend(PinnedPath::new(&entry.path()).ok().and_then(|held| enter(held, device)));
             }
         }
-        if rested.elapsed() >= TURN {
+        if rested.elapsed() >= YIELD_INTERVAL {
             tokio::task::yield_now().await;
             rested = Instant::now();
             if rested >= until {
@@ -78,7 +78,7 @@ pub async fn of(path: &Path, until: Instant) -> Size {
 }
 
 /// The entries' paths go through the pinned descriptor, so it must be kept open.
-fn enter(held: Held, device: u64) -> Option<(Held, ReadDir)> {
+fn enter(held: PinnedPath, device: u64) -> Option<(PinnedPath, ReadDir)> {
     if !held.meta.is_dir() || held.meta.dev() != device {
         return None;
     }
@@ -116,9 +116,9 @@ mod tests {
             assert_eq!(of(&top.join(nothing), until).await, Size::default(), "{nothing}");
         }
 
-        let deepest = top.join("d/".repeat(DEEPEST));
+        let deepest = top.join("d/".repeat(MAX_DEPTH));
         fs::create_dir_all(&deepest).expect("levels");
-        assert_eq!(of(&top, until).await.inodes, 6 + DEEPEST as u64);
+        assert_eq!(of(&top, until).await.inodes, 6 + MAX_DEPTH as u64);
         fs::create_dir(deepest.join("d")).expect("one more");
         assert_eq!(of(&top, until).await, Size::ENDLESS);
     }

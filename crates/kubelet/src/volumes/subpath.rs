@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 
 use linux::mount::{self, Bind, Propagation};
 
-use super::held::Held;
+use super::pinned_path::PinnedPath;
 
 /// Bind-mounts `part` of `volume` at `target`, and returns `target`. A missing `part` is created as a
 /// directory with the volume's mode. Errors reveal nothing about the node's file system. Unless `propagates`
@@ -32,7 +32,7 @@ pub fn prepare(volume: &Path, part: &str, target: &Path, propagates: bool) -> Re
 
 /// The source of an earlier container's bind mount may have been replaced, as a ConfigMap's files are at each
 /// update.
-fn bind(held: &Held, target: &Path, how: Bind) -> io::Result<()> {
+fn bind(held: &PinnedPath, target: &Path, how: Bind) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(there) if (there.dev(), there.ino()) == (held.meta.dev(), held.meta.ino()) => return Ok(()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -63,14 +63,16 @@ pub fn check(part: &str) -> Result<(), String> {
 }
 
 /// Resolves and pins `path`, if it stays within `root`.
-pub(super) fn resolve(root: &Path, path: &Path) -> io::Result<Held> {
+pub(super) fn resolve(root: &Path, path: &Path) -> io::Result<PinnedPath> {
     let real = fs::canonicalize(path)?;
     open_within(root, real.strip_prefix(root).map_err(io::Error::other)?)
 }
 
 /// Opens `within`, which was just resolved. A symlink that has appeared since is an error.
-fn open_within(root: &Path, within: &Path) -> io::Result<Held> {
-    within.components().try_fold(Held::new(root)?, |above, name| Held::new(&above.path.join(name)))
+fn open_within(root: &Path, within: &Path) -> io::Result<PinnedPath> {
+    within
+        .components()
+        .try_fold(PinnedPath::new(root)?, |above, name| PinnedPath::new(&above.path.join(name)))
 }
 
 /// Creates the missing directories, each in a pinned parent.
@@ -86,7 +88,7 @@ fn make(root: &Path, part: &str) -> io::Result<()> {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
                 made => made?,
             }
-            let made = Held::new(&new)?;
+            let made = PinnedPath::new(&new)?;
             if !made.meta.is_dir() {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
@@ -146,7 +148,7 @@ mod tests {
             let _ = fs::remove_dir(&new);
             let _ = std::os::unix::fs::symlink(&outside, &new);
         };
-        crate::volumes::held::race(meddle, || drop(make(&volume, "new/below")));
+        crate::volumes::pinned_path::race(meddle, || drop(make(&volume, "new/below")));
         assert_eq!(fs::metadata(&outside).expect("outside").permissions().mode() & 0o777, 0o700);
         assert!(!outside.join("below").exists());
     }

@@ -18,23 +18,23 @@ use super::payload::TokenKey;
 use crate::pod::spec;
 
 /// The age at which a token is refreshed, regardless of its lifetime.
-const OLDEST: SignedDuration = SignedDuration::from_hours(24);
+const MAX_TOKEN_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// How long a pod worker waits for a first token. The next constant is the wait for a renewal. The request
 /// continues in the background while the worker handles containers.
-const FIRST: Duration = Duration::from_secs(10);
-const RENEWAL: Duration = Duration::from_secs(1);
+const FIRST_TOKEN_WAIT: Duration = Duration::from_secs(10);
+const RENEWAL_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the worker checks for the response again, or retries.
-const AGAIN: SignedDuration = SignedDuration::from_secs(10);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-type Cache = BTreeMap<(String, TokenKey), Held>;
-type Answer = Shared<BoxFuture<'static, Result<Token, String>>>;
+type Cache = BTreeMap<(String, TokenKey), CacheEntry>;
+type TokenFuture = Shared<BoxFuture<'static, Result<Token, String>>>;
 
 /// The current token and the pending request, each with the time at which it was requested.
 #[derive(Default)]
-struct Held {
+struct CacheEntry {
     token: Option<(Token, Instant)>,
-    next: Option<(Answer, Instant)>,
+    next: Option<(TokenFuture, Instant)>,
 }
 
 /// The token cache, by pod.
@@ -67,7 +67,7 @@ impl Token {
     fn refresh_at(&self) -> Timestamp {
         let life = self.expires.duration_since(self.issued);
         let early = self.issued.checked_add(life * 4 / 5).unwrap_or(self.expires);
-        let day = self.issued.checked_add(OLDEST).unwrap_or(self.expires);
+        let day = self.issued.checked_add(MAX_TOKEN_AGE).unwrap_or(self.expires);
         early.min(day)
     }
 
@@ -100,23 +100,24 @@ impl Tokens {
             let old = held.token.as_ref().filter(|(t, _)| now < t.expires).map(|(t, _)| t.text.clone());
             (old, held.next.get_or_insert_with(|| (self.request(pod, key), Instant::now())).clone())
         };
-        let answer = timeout_at(asked + if old.is_some() { RENEWAL } else { FIRST }, answer).await;
+        let answer =
+            timeout_at(asked + if old.is_some() { RENEWAL_WAIT } else { FIRST_TOKEN_WAIT }, answer).await;
         if let (Ok(answer), Some(held)) = (&answer, self.cache().get_mut(&id)) {
             let new = answer.clone().ok().map(|token| (token, asked));
-            *held = Held { token: new.or(held.token.take()), next: None };
+            *held = CacheEntry { token: new.or(held.token.take()), next: None };
         }
         match (answer.unwrap_or_else(|_| Err("failed to fetch token: no response yet".into())), old) {
             (Ok(token), _) => Ok((token.text.clone(), token.refresh_at())),
             (Err(error), Some(old)) => {
-                tracing::warn!(pod = spec::full(pod), "a token could not be renewed: {error}");
-                Ok((old, now.checked_add(AGAIN).unwrap_or(now)))
+                tracing::warn!(pod = spec::full_name(pod), "a token could not be renewed: {error}");
+                Ok((old, now.checked_add(RETRY_DELAY).unwrap_or(now)))
             }
             (Err(error), None) => Err(error),
         }
     }
 
     /// Starts a TokenRequest, which runs in the background for as long as the returned future is kept.
-    fn request(&self, pod: &Pod, key: &TokenKey) -> Answer {
+    fn request(&self, pod: &Pod, key: &TokenKey) -> TokenFuture {
         let account = spec::spec(pod).service_account_name.clone().filter(|n| !n.is_empty());
         let account = account.unwrap_or_else(|| "default".into());
         let request = TokenRequest {
@@ -175,7 +176,7 @@ mod tests {
             (old, None),
             (answered, Some("1")),
             (old, Some("1")),
-            (RENEWAL, Some("1")),
+            (RENEWAL_WAIT, Some("1")),
             (answered, Some("2")),
         ] {
             tokio::time::sleep(pause).await;

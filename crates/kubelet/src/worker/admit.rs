@@ -8,31 +8,31 @@ use api::core::v1::Pod;
 
 use super::{RETRY, Step, Worker};
 use crate::images::describe;
-use crate::pod::admission::{self, Decision, Standing};
-use crate::pod::observed::Observed;
+use crate::pod::admission::{self, AdmissionState, Decision};
 use crate::pod::refusal::{self, Outcome, Refusal};
+use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::status::Verdict;
 use crate::pod::{security, spec};
 
 /// How long to wait for the workers of older pods to finish their admission.
-const TURN: Duration = Duration::from_millis(100);
+const ADMISSION_RETRY: Duration = Duration::from_millis(100);
 
 impl Worker {
     /// Runs admission. No status is written and nothing is started before it has passed, because a start time
     /// marks a pod as admitted.
-    pub(super) async fn admit(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Step> {
+    pub(super) async fn admit(&mut self, pod: &Arc<Pod>, observed: &PodRuntimeState) -> Result<(), Step> {
         if self.admitted {
             return Ok(());
         }
         let context = self.context.clone();
-        let standing = admission::standing(pod, !observed.sandboxes.is_empty());
-        if standing != Standing::Apart {
-            self.admit_during_shutdown(pod, standing == Standing::New)?;
+        let standing = admission::state(pod, !observed.sandboxes.is_empty());
+        if standing != AdmissionState::Exempt {
+            self.admit_during_shutdown(pod, standing == AdmissionState::New)?;
         }
         match standing {
-            Standing::Apart => {}
-            Standing::Taken => {
-                context.allocations.keep(pod);
+            AdmissionState::Exempt => {}
+            AdmissionState::Admitted => {
+                context.allocations.restore(pod);
                 if observed.ready_sandbox().is_some()
                     && let Ok(Some(Refusal { message, .. })) = self.refusal(pod).await
                 {
@@ -42,14 +42,14 @@ impl Worker {
                     context.events.pod(pod, true, "UnsupportedSpec", &message);
                 }
             }
-            Standing::New => {
+            AdmissionState::New => {
                 let decision = self.judge(pod).await.map_err(|error| {
-                    tracing::warn!(pod = spec::full(pod), "{error}");
+                    tracing::warn!(pod = spec::full_name(pod), "{error}");
                     Step::Wait(RETRY)
                 })?;
                 match decision {
-                    Decision::Take => {}
-                    Decision::Later => return Err(Step::Wait(TURN)),
+                    Decision::Admit => {}
+                    Decision::Later => return Err(Step::Wait(ADMISSION_RETRY)),
                     Decision::Reject(verdict) => {
                         self.reject(pod, &verdict.reason, &verdict.message);
                         return Err(Step::Again);

@@ -6,11 +6,11 @@ use kinds::volume_binding::claim_name;
 use super::Worker;
 use crate::pod::spec;
 use crate::volumes::claims;
-use crate::volumes::used::Used;
+use crate::volumes::usage::VolumeUsage;
 
 impl Worker {
     /// Resolves the pod's claims to PersistentVolumes. The results are cached for the pod's lifetime.
-    pub(super) async fn find_claims(&mut self, pod: &Pod, used: &Used) -> Result<(), String> {
+    pub(super) async fn find_claims(&mut self, pod: &Pod, used: &VolumeUsage) -> Result<(), String> {
         let (client, node) = (&self.context.client, &self.context.config.node_name);
         let (mut missing, mut why) = (Vec::new(), Vec::new());
         for volume in spec::spec(pod).volumes.iter().flatten() {
@@ -20,7 +20,7 @@ impl Worker {
             }
             match claims::find(client, pod, volume, used).await {
                 Ok(found) => {
-                    claims::reach(client, node, &found, name).await?;
+                    claims::check_node_affinity(client, node, &found, name).await?;
                     self.claims.insert(name.clone(), found);
                 }
                 Err(error) => {

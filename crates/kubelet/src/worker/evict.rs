@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use api::core::v1::{Pod, PodStatus};
 
-use super::{Desired, Handle, Worker};
+use super::{DesiredState, Handle, Worker};
 use crate::eviction::REASON;
 use crate::pod::spec;
 use crate::pod::status::{DISRUPTION_TARGET, Verdict};
 use crate::shutdown;
 
 /// The timeout for writing the status, so that an unresponsive API server does not keep the disk full.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn is_evicted(status: &PodStatus) -> bool {
     status.phase.as_deref() == Some("Failed") && status.reason.as_deref() == Some(REASON)
@@ -28,7 +28,7 @@ impl Handle {
 
 impl Worker {
     /// Fails the pod if it has an eviction notice, unless it has already terminated for another reason.
-    pub(super) fn heed_eviction(&mut self, desired: &Desired) {
+    pub(super) fn apply_eviction(&mut self, desired: &DesiredState) {
         let Some(notice) = &desired.evicted else { return };
         let phase = self.shown.lock().unwrap_or_else(PoisonError::into_inner).phase.clone();
         if self.verdict.is_none() && !spec::is_terminal(phase.as_deref()) {
@@ -60,7 +60,7 @@ impl Worker {
             return Ok(());
         }
         // Until the status is written, the containers are the only record of how they exited.
-        let _ = tokio::time::timeout(WRITTEN_WITHIN, self.writer.flush()).await;
+        let _ = tokio::time::timeout(STATUS_TIMEOUT, self.writer.flush()).await;
         self.remove(pod).await
     }
 }

@@ -29,9 +29,9 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::eviction::Notice;
 use crate::pod::backoff::Backoff;
-use crate::pod::observed::Observed;
+use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::status::{self, Reasons, Verdict};
-use crate::pod::{plan, resize::Resizing, restart_all, spec};
+use crate::pod::{plan, resize::ResizeState, restart_all, spec};
 use crate::shutdown::ShutdownOrder;
 use write::Writer;
 
@@ -44,7 +44,7 @@ const SLOW_RETRY: Duration = Duration::from_secs(10);
 
 /// The desired state of a pod.
 #[derive(Debug, Clone)]
-pub struct Desired {
+pub struct DesiredState {
     pub pod: Arc<Pod>,
     /// Whether the pod was removed from its source.
     pub removed: bool,
@@ -52,7 +52,7 @@ pub struct Desired {
     pub shutdown: Option<Arc<ShutdownOrder>>,
 }
 
-impl Desired {
+impl DesiredState {
     fn is_ending(&self) -> bool {
         self.removed || self.evicted.is_some() || self.pod.metadata.deletion_timestamp.is_some()
     }
@@ -69,7 +69,7 @@ impl Desired {
 /// A handle to a pod worker.
 #[derive(Clone)]
 pub struct Handle {
-    pub desired: watch::Sender<Desired>,
+    pub desired: watch::Sender<DesiredState>,
     /// Triggers a sync.
     pub wake: Arc<Notify>,
     /// The last published status.
@@ -107,7 +107,7 @@ enum Step {
 
 pub struct Worker {
     context: Arc<Context>,
-    desired: watch::Receiver<Desired>,
+    desired: watch::Receiver<DesiredState>,
     wake: Arc<Notify>,
     /// Notified when a probe result changes.
     probed: Arc<Notify>,
@@ -140,12 +140,12 @@ pub struct Worker {
     admitted: bool,
     cleaned: bool,
     /// `None` until the pod's first sync.
-    resizing: Option<Resizing>,
+    resizing: Option<ResizeState>,
 }
 
 /// Starts a worker. `done` is called when the pod is fully cleaned up.
 pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 'static) -> Handle {
-    let desired = Desired { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
+    let desired = DesiredState { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
     let (sender, receiver) = watch::channel(desired);
     let wake = Arc::new(Notify::new());
     let shown = Arc::new(Mutex::new(spec::status(&pod).clone()));
@@ -174,7 +174,7 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         resizing: None,
     };
     tokio::spawn(async move {
-        let readiness = worker.follow_probes();
+        let readiness = worker.publish_probe_results();
         tokio::select! {
             biased;
             () = readiness => {}
@@ -192,8 +192,8 @@ impl Worker {
         loop {
             readiness.mark_unchanged();
             let desired = self.desired.borrow_and_update().clone();
-            self.heed_eviction(&desired);
-            self.heed_shutdown(&desired);
+            self.apply_eviction(&desired);
+            self.apply_shutdown(&desired);
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
                 self.stage = Stage::Terminating;
             }
@@ -226,20 +226,20 @@ impl Worker {
     }
 
     /// Reads the pod's state from the runtime.
-    async fn observe(&self, pod: &Pod) -> Result<Observed, Step> {
+    async fn observe(&self, pod: &Pod) -> Result<PodRuntimeState, Step> {
         let runtime = &self.context.runtime;
         let observed = async {
             self.context.cgroups.confirm_driver(&runtime.client).await?;
             runtime.observe(spec::uid(pod)).await
         };
         observed.await.map_err(|error| {
-            tracing::warn!(pod = spec::full(pod), "reading the pod's state from the runtime: {error}");
+            tracing::warn!(pod = spec::full_name(pod), "reading the pod's state from the runtime: {error}");
             Step::Wait(RETRY)
         })
     }
 
     /// Computes and publishes the status. The returned status may be terminal before the published one is.
-    fn show(&self, pod: &Pod, observed: &Observed, terminal: bool) -> PodStatus {
+    fn show(&self, pod: &Pod, observed: &PodRuntimeState, terminal: bool) -> PodStatus {
         let old = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let probed = self.context.probes.probed(spec::uid(pod));
         let new = status::status(&status::Input {
@@ -252,10 +252,10 @@ impl Worker {
             runtime: "containerd",
             terminal,
             verdict: self.verdict.as_ref(),
-            resizing: self.resizing.as_ref().unwrap_or(&Resizing::default()),
+            resizing: self.resizing.as_ref().unwrap_or(&ResizeState::default()),
             now: self.context.clock.now(),
         });
-        let mut shown = status::shown(pod, &old, &new, observed);
+        let mut shown = status::to_publish(pod, &old, &new, observed);
         self.mark_disruption(&mut shown);
         if spec::is_terminal(shown.phase.as_deref()) {
             // Release the resources before the scheduler sees the status and binds the next pod.
@@ -268,9 +268,9 @@ impl Worker {
     }
 
     /// One sync: observe, plan, act.
-    async fn sync(&mut self, desired: &Desired) -> Step {
+    async fn sync(&mut self, desired: &DesiredState) -> Step {
         let observed = match self.observe(&desired.pod).await {
-            Ok(observed) => self.without_dead_addresses(&desired.pod, observed),
+            Ok(observed) => self.clear_unreachable_ips(&desired.pod, observed),
             Err(step) => return step,
         };
         if let Err(step) = self.admit(&desired.pod, &observed).await {
@@ -278,7 +278,7 @@ impl Worker {
         }
         let pod = &self.allocate(&desired.pod);
         let uid = spec::uid(pod);
-        self.follow_resize(pod, &observed);
+        self.track_resize(pod, &observed);
         self.context.objects.register(pod, &self.wake);
         let known = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
         self.context.probes.sync(pod, &observed, &self.context.host_ips, &known, &self.probed);
@@ -332,7 +332,7 @@ impl Worker {
             Ok(true) => return Step::Again,
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(pod = spec::full(pod), "{error}");
+                tracing::warn!(pod = spec::full_name(pod), "{error}");
                 return Step::Failed;
             }
         }

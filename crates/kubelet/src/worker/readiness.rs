@@ -10,7 +10,7 @@ use crate::pod::{spec, status};
 impl Worker {
     /// Never returns. It must run in the worker's own task, so that it never interleaves with the worker's
     /// read and write of a status.
-    pub(super) fn follow_probes(&self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn publish_probe_results(&self) -> impl Future<Output = ()> + use<> {
         let (context, desired, writer) = (self.context.clone(), self.desired.clone(), self.writer.clone());
         let (probed, wake, shown) = (self.probed.clone(), self.wake.clone(), self.shown.clone());
         async move {
@@ -19,7 +19,7 @@ impl Worker {
                 let pod = desired.borrow().pod.clone();
                 let results = context.probes.probed(spec::uid(&pod));
                 let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
-                if status::heed_probes(&pod, &mut shown, &results, context.clock.now()) {
+                if status::apply_probe_results(&pod, &mut shown, &results, context.clock.now()) {
                     writer.write(shown.clone());
                 }
                 wake.notify_one();

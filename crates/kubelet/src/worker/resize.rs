@@ -7,8 +7,8 @@ use api::core::v1::Pod;
 use super::Worker;
 use crate::cm::cgroups;
 use crate::images::describe;
-use crate::pod::observed::Observed;
-use crate::pod::resize::{self, Resizing, Update};
+use crate::pod::resize::{self, ResizeState, Update};
+use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::{container, resources, spec};
 
 impl Worker {
@@ -19,7 +19,7 @@ impl Worker {
             let total = resources::total(pod);
             [total.cpu_request, total.memory_request]
         };
-        let resizing = self.resizing.get_or_insert_with(|| Resizing::of(pod));
+        let resizing = self.resizing.get_or_insert_with(|| ResizeState::of(pod));
         let desired = resize::desired(pod);
         if resizing.allocated == desired {
             resizing.deferred = None;
@@ -27,7 +27,7 @@ impl Worker {
         }
         let generation = pod.metadata.generation;
         let [cpu, memory, _] = context.allocatable;
-        match context.allocations.change(uid, requests(pod), [cpu, memory], &self.wake) {
+        match context.allocations.resize(uid, requests(pod), [cpu, memory], &self.wake) {
             Ok(()) => {
                 resizing.allocated = desired;
                 resizing.deferred = None;
@@ -48,7 +48,7 @@ impl Worker {
     }
 
     /// Updates whether a resize is in progress, and records an event when it completes.
-    pub(super) fn follow_resize(&mut self, pod: &Pod, observed: &Observed) {
+    pub(super) fn track_resize(&mut self, pod: &Pod, observed: &PodRuntimeState) {
         let Some(resizing) = &mut self.resizing else { return };
         resizing.adopt(pod, observed);
         if resizing.differs(pod, observed) {

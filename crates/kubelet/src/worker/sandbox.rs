@@ -9,12 +9,12 @@ use cri::v1;
 
 use super::Worker;
 use crate::images::describe;
-use crate::pod::observed::{Observed, Sandbox};
+use crate::pod::runtime_state::{PodRuntimeState, Sandbox};
 use crate::pod::spec;
 
 impl Worker {
     /// Clears the IPs of sandboxes that are cut off from the network, so that the plan replaces them.
-    pub(super) fn without_dead_addresses(&self, pod: &Pod, mut observed: Observed) -> Observed {
+    pub(super) fn clear_unreachable_ips(&self, pod: &Pod, mut observed: PodRuntimeState) -> PodRuntimeState {
         let cut_off = self.context.cut_off.borrow();
         for sandbox in observed.sandboxes.iter_mut().filter(|s| s.ready && cut_off.contains(&s.id)) {
             let ips = std::mem::take(&mut sandbox.ips).join(", ");
@@ -28,7 +28,7 @@ impl Worker {
     /// Stops each sandbox that `which` selects, once. Returns the last error.
     pub(super) async fn stop_sandboxes(
         &self,
-        observed: &Observed,
+        observed: &PodRuntimeState,
         which: fn(&Sandbox) -> bool,
     ) -> Result<(), cri::Error> {
         let stopped = || self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
@@ -52,13 +52,16 @@ impl Worker {
     pub(super) async fn release_dead(
         &self,
         pod: &Pod,
-        observed: &Observed,
+        observed: &PodRuntimeState,
         which: fn(&Sandbox) -> bool,
     ) -> bool {
         let stopped = self.stop_sandboxes(observed, which).await;
         stopped
             .inspect_err(|error| {
-                tracing::warn!(pod = spec::full(pod), "stopping a dead sandbox to release its IP: {error}")
+                tracing::warn!(
+                    pod = spec::full_name(pod),
+                    "stopping a dead sandbox to release its IP: {error}"
+                )
             })
             .is_ok()
     }

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use api::core::v1::Pod;
 
-use super::{Desired, RETRY, Stage, Step, Worker};
+use super::{DesiredState, RETRY, Stage, Step, Worker};
 use crate::pod::spec;
 use crate::pod::status::Verdict;
-use crate::shutdown::{self, ShutdownOrder, interrupted};
+use crate::shutdown::{self, ShutdownOrder, interruption};
 
 /// The longest time for which an unreachable API server can delay the shutdown.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Worker {
     /// Fails the pod if the shutdown order says so, unless it has already terminated for another reason.
-    pub(super) fn heed_shutdown(&mut self, desired: &Desired) {
+    pub(super) fn apply_shutdown(&mut self, desired: &DesiredState) {
         let fails = desired.shutdown.as_ref().is_some_and(|order| order.disruption.is_some());
         if !fails || self.stage != Stage::Running || self.verdict.is_some() {
             return;
@@ -29,7 +29,7 @@ impl Worker {
     }
 
     /// Stops a pod's containers and its sandbox. Volumes and cgroups are kept.
-    pub(super) async fn suspend(&mut self, desired: &Desired, order: &ShutdownOrder) -> Step {
+    pub(super) async fn suspend(&mut self, desired: &DesiredState, order: &ShutdownOrder) -> Step {
         let (pod, context) = (&desired.pod, self.context.clone());
         let uid = spec::uid(pod);
         let observed = match self.observe(pod).await {
@@ -37,12 +37,12 @@ impl Worker {
             Err(step) => return step,
         };
         if observed.has_running() || observed.sandboxes.iter().any(|sandbox| sandbox.ready) {
-            context.probes.quiet(uid);
+            context.probes.suppress_kills(uid);
             let running = observed.running().map(|c| c.id.clone()).collect();
             let all = observed.containers.iter().map(|c| c.id.clone()).collect();
-            interrupted::mark(&context.pod_dir(uid), running, all).await;
+            interruption::mark(&context.pod_dir(uid), running, all).await;
             if let Err(error) = self.kill_all(pod, &observed, desired.grace()).await {
-                tracing::warn!(pod = spec::full(pod), "stopping the pod for a shutdown: {error}");
+                tracing::warn!(pod = spec::full_name(pod), "stopping the pod for a shutdown: {error}");
                 return Step::Failed;
             }
             context.probes.remove(uid);

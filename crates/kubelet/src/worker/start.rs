@@ -15,15 +15,15 @@ use crate::cm::cgroups;
 use crate::images::describe;
 use crate::lifecycle;
 use crate::pod::backoff::{container_key, go_duration};
-use crate::pod::env::{self, Found, Sources};
-use crate::pod::observed::{Observed, State};
+use crate::pod::env::{self, Lookup, Sources};
 use crate::pod::plan::Plan;
+use crate::pod::runtime_state::{PodRuntimeState, State};
 use crate::pod::start_error::{Reason, StartError};
 use crate::pod::{container, hosts, resources, sandbox, security, spec, status};
 use crate::volumes::{claims, mounts};
 
 /// The inputs for starting containers in one sandbox.
-struct Site {
+struct SandboxContext {
     sandbox_id: String,
     sandbox: v1::PodSandboxConfig,
     ips: Vec<String>,
@@ -31,7 +31,7 @@ struct Site {
 }
 
 impl Worker {
-    pub(super) fn soon(&mut self, at: Timestamp) {
+    pub(super) fn sync_at(&mut self, at: Timestamp) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 
@@ -39,7 +39,7 @@ impl Worker {
     pub(super) async fn act(
         &mut self,
         pod: &Arc<Pod>,
-        observed: &Observed,
+        observed: &PodRuntimeState,
         plan: &Plan,
     ) -> Result<bool, String> {
         if plan.create_sandbox.is_some() && self.refuses(pod).await? {
@@ -87,9 +87,9 @@ impl Worker {
                 Ok(()) => done = true,
                 // A resize may keep failing, and must not block container starts.
                 Err(error) => {
-                    tracing::debug!(pod = spec::full(pod), "resizing: {error}");
+                    tracing::debug!(pod = spec::full_name(pod), "resizing: {error}");
                     let now = self.context.clock.now();
-                    self.soon(now.checked_add(super::RETRY).unwrap_or(now));
+                    self.sync_at(now.checked_add(super::RETRY).unwrap_or(now));
                 }
             }
         }
@@ -129,7 +129,7 @@ impl Worker {
             ips = self.context.host_ips.clone();
         }
         let sources = self.sources(pod).await?;
-        let site = Site { sandbox_id, sandbox, ips, sources };
+        let site = SandboxContext { sandbox_id, sandbox, ips, sources };
 
         let ephemeral = spec::ephemeral_containers(pod);
         for container in plan.start_ephemeral.iter().filter_map(|i| ephemeral.get(*i)) {
@@ -155,8 +155,8 @@ impl Worker {
         &mut self,
         pod: &Arc<Pod>,
         container: &Container,
-        observed: &Observed,
-        site: &Site,
+        observed: &PodRuntimeState,
+        site: &SandboxContext,
     ) -> bool {
         match self.start(pod, container, observed, site).await {
             Ok(()) => {
@@ -168,14 +168,14 @@ impl Worker {
             }
             Err(error) => {
                 let now = self.context.clock.now();
-                self.soon(error.next_try(now));
+                self.sync_at(error.next_try(now));
                 // A dead container may make the pod terminal, and the runtime need not report its exit, so
                 // sync at once. The back-off delays only the restart of a dead container, so any other waits
                 // for its retry time.
                 if error.reason.leaves_container() {
                     let after = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
                     if after.has_died_since(observed, &container.name) {
-                        self.soon(now);
+                        self.sync_at(now);
                     }
                 }
                 let reason = (error.reason.as_str().to_owned(), error.message);
@@ -192,8 +192,8 @@ impl Worker {
         &mut self,
         pod: &Arc<Pod>,
         container: &Container,
-        observed: &Observed,
-        site: &Site,
+        observed: &PodRuntimeState,
+        site: &SandboxContext,
     ) -> Result<(), StartError> {
         let context = self.context.clone();
         let client = &context.runtime.client;
@@ -261,14 +261,19 @@ impl Worker {
     }
 
     /// Applies `CrashLoopBackOff`: fails while a container that keeps crashing is in back-off.
-    fn back_off(&mut self, pod: &Pod, container: &Container, observed: &Observed) -> Result<(), StartError> {
+    fn back_off(
+        &mut self,
+        pod: &Pod,
+        container: &Container,
+        observed: &PodRuntimeState,
+    ) -> Result<(), StartError> {
         let dead = observed.containers.iter().find(|c| c.name == container.name && c.state == State::Exited);
         let Some(dead) = dead else { return Ok(()) };
         let key = container_key(pod, container);
         let ended = Timestamp::from_nanosecond(i128::from(dead.finished_at)).unwrap_or(Timestamp::UNIX_EPOCH);
         let now = self.context.clock.now();
         if let Some((until, delay)) = self.backoff.until(&key, ended, now) {
-            let full = spec::full(pod);
+            let full = spec::full_name(pod);
             let name = &container.name;
             let shown =
                 self.reasons.get(name).is_some_and(|(reason, _)| reason == Reason::CrashLoopBackOff.as_str());
@@ -288,8 +293,8 @@ impl Worker {
         &self,
         pod: &Arc<Pod>,
         container: &Container,
-        observed: &Observed,
-        site: &Site,
+        observed: &PodRuntimeState,
+        site: &SandboxContext,
         (image_ref, images): (String, BTreeMap<String, v1::ImageSpec>),
         target: Option<String>,
     ) -> Result<v1::ContainerConfig, String> {
@@ -318,8 +323,8 @@ impl Worker {
             let file = own.join(context.random_name());
             fs::write(&file, "").map_err(|e| format!("creating {}: {e}", file.display()))?;
             // The file must be writable by any user that the container runs as.
-            let anybody = fs::Permissions::from_mode(0o666);
-            fs::set_permissions(&file, anybody)
+            let world_writable = fs::Permissions::from_mode(0o666);
+            fs::set_permissions(&file, world_writable)
                 .map_err(|e| format!("changing the mode of {}: {e}", file.display()))?;
             all.push(mounts::file(&file, path));
         }
@@ -328,7 +333,7 @@ impl Worker {
             None => {
                 let by_log = restarts_by_log(&context.log_dir(pod).join(&container.name));
                 let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-                status::count_of_forgotten(&shown, &container.name, by_log)
+                status::restart_count_from_history(&shown, &container.name, by_log)
             }
         };
         fs::create_dir_all(context.log_dir(pod).join(&container.name))
@@ -416,7 +421,7 @@ impl Worker {
         if spec::spec(pod).volumes.iter().flatten().next().is_none() {
             return Ok(());
         }
-        let made = self.make_volumes(pod, ips).await;
+        let made = self.sync_volumes(pod, ips).await;
         let complaint = made.clone().unwrap_or_else(Some).unwrap_or_default();
         if !complaint.is_empty() && self.complaint != complaint {
             context.events.pod(pod, true, "FailedMount", &complaint);
@@ -446,7 +451,7 @@ impl Worker {
     }
 }
 
-fn attempt(observed: &Observed) -> u32 {
+fn attempt(observed: &PodRuntimeState) -> u32 {
     observed.sandboxes.first().map(|s| s.attempt).unwrap_or_default()
 }
 
@@ -464,7 +469,7 @@ fn pull_secrets<'a>(pod: &'a Pod, sources: &Sources) -> (Vec<Arc<Secret>>, Vec<&
     let names = spec::spec(pod).image_pull_secrets.iter().flatten().map(|r| r.name.as_str());
     for name in names.filter(|name| !name.is_empty()) {
         match sources.secrets.get(name) {
-            Some(Found::Yes(secret)) => found.push(secret.clone()),
+            Some(Lookup::Yes(secret)) => found.push(secret.clone()),
             _ => missing.push(name),
         }
     }

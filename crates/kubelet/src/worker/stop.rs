@@ -9,18 +9,18 @@ use api::meta::v1::DeleteOptions;
 use futures::future::join_all;
 use tokio::sync::watch;
 
-use super::{Desired, RETRY, Stage, Step, Worker};
+use super::{DesiredState, RETRY, Stage, Step, Worker};
 use crate::lifecycle;
 use crate::log_rotation::files;
-use crate::pod::observed::{Container, Observed, Sandbox, State};
-use crate::pod::plan::Why;
+use crate::pod::plan::KillReason;
+use crate::pod::runtime_state::{Container, PodRuntimeState, Sandbox, State};
 use crate::pod::{restart_all, spec};
 
 /// The minimum grace period in seconds, so that a container is not killed while it is already exiting.
-const LEAST_GRACE: i64 = 2;
+const MIN_GRACE_PERIOD: i64 = 2;
 /// The pause before all containers restart. As upstream, they have no back-off, because the runtime no longer
 /// has their crashes. The pause keeps a container that exits at once from causing a busy loop.
-const BEFORE_RESTART: Duration = Duration::from_secs(1);
+const RESTART_ALL_PAUSE: Duration = Duration::from_secs(1);
 
 impl Worker {
     /// Stops one container: the `preStop` hook, the stop signal, and SIGKILL after the rest of the grace
@@ -55,13 +55,13 @@ impl Worker {
             let ip = self.ip_of(pod).await;
             let running = lifecycle::run(context, &seen.id, &ip, pod, container, &hook);
             if let Ok(Err(error)) = tokio::time::timeout(limit, running).await {
-                tracing::warn!(pod = spec::full(pod), container = seen.name, "the preStop hook failed");
+                tracing::warn!(pod = spec::full_name(pod), container = seen.name, "the preStop hook failed");
                 tracing::debug!("{error}");
                 context.events.container(pod, &seen.name, true, "FailedPreStopHook", "PreStopHook failed");
             }
         }
         let _ = tokio::time::timeout(limit.saturating_sub(begun.elapsed()), turn).await;
-        let left = (grace - begun.elapsed().as_secs() as i64).max(LEAST_GRACE);
+        let left = (grace - begun.elapsed().as_secs() as i64).max(MIN_GRACE_PERIOD);
         let left = Duration::from_secs(u64::try_from(left).unwrap_or_default());
         match context.runtime.client.stop_container(&seen.id, left).await {
             Err(error) if !error.is_not_found() => Err(error),
@@ -78,12 +78,12 @@ impl Worker {
     }
 
     /// The grace period of a container that is killed individually.
-    pub(super) fn grace_for(&self, pod: &Pod, name: &str, why: Why) -> i64 {
+    pub(super) fn grace_for(&self, pod: &Pod, name: &str, why: KillReason) -> i64 {
         let container = spec::container(pod, name);
         let probe = container.and_then(|c| match why {
-            Why::Liveness => c.liveness_probe,
-            Why::Startup => c.startup_probe,
-            Why::Changed | Why::Unknown => None,
+            KillReason::Liveness => c.liveness_probe,
+            KillReason::Startup => c.startup_probe,
+            KillReason::Changed | KillReason::Unknown => None,
         });
         probe.and_then(|p| p.termination_grace_period_seconds).unwrap_or_else(|| spec::grace_seconds(pod))
     }
@@ -92,7 +92,7 @@ impl Worker {
     pub(super) async fn kill_all(
         &self,
         pod: &Pod,
-        observed: &Observed,
+        observed: &PodRuntimeState,
         grace: i64,
     ) -> Result<(), cri::Error> {
         let sidecars: Vec<&str> = spec::init_containers(pod)
@@ -126,13 +126,13 @@ impl Worker {
     }
 
     /// Stops a pod's containers without a grace period and removes them, so that all of them restart.
-    pub(super) async fn remove_for_restart(&mut self, pod: &Pod, observed: &Observed) -> Step {
+    pub(super) async fn remove_for_restart(&mut self, pod: &Pod, observed: &PodRuntimeState) -> Step {
         if let Err(error) = self.remove_containers(pod, &restart_all::to_remove(pod, observed)).await {
-            tracing::warn!(pod = spec::full(pod), "restarting all containers: {error}");
+            tracing::warn!(pod = spec::full_name(pod), "restarting all containers: {error}");
             return Step::Wait(RETRY);
         }
         self.reasons.clear();
-        self.paused_until = Some(tokio::time::Instant::now() + BEFORE_RESTART);
+        self.paused_until = Some(tokio::time::Instant::now() + RESTART_ALL_PAUSE);
         Step::Again
     }
 
@@ -157,14 +157,14 @@ impl Worker {
     }
 
     /// One step of a terminating pod.
-    pub(super) async fn terminate(&mut self, desired: &Desired) -> Step {
+    pub(super) async fn terminate(&mut self, desired: &DesiredState) -> Step {
         let pod = desired.pod.clone();
         let uid = spec::uid(&pod).to_owned();
         let observed = match self.observe(&pod).await {
             Ok(observed) => observed,
             Err(step) => return step,
         };
-        self.context.probes.quiet(&uid);
+        self.context.probes.suppress_kills(&uid);
         self.show(&pod, &observed, false);
         let ends_now = !spec::is_terminal(spec::status(&pod).phase.as_deref());
         if ends_now || observed.has_running() || observed.sandboxes.iter().any(|s| s.ready) {
@@ -197,7 +197,7 @@ impl Worker {
     }
 
     /// One step of a terminated pod: cleans up, and finishes once the pod is deleted.
-    pub(super) async fn finish(&mut self, desired: &Desired) -> Step {
+    pub(super) async fn finish(&mut self, desired: &DesiredState) -> Step {
         let pod = desired.pod.clone();
         if !spec::is_terminal(spec::status(&pod).phase.as_deref()) {
             // A datastore restored from a snapshot has lost the terminal status, and nothing else would write
@@ -209,11 +209,11 @@ impl Worker {
         }
         if !self.cleaned {
             if let Err(error) = self.clean(&pod).await {
-                tracing::warn!(pod = spec::full(&pod), "cleaning up: {error}");
+                tracing::warn!(pod = spec::full_name(&pod), "cleaning up: {error}");
                 return Step::Wait(RETRY);
             }
             if let Err(error) = self.free_if_evicted(&pod).await {
-                tracing::warn!(pod = spec::full(&pod), "cleaning up an evicted pod: {error}");
+                tracing::warn!(pod = spec::full_name(&pod), "cleaning up an evicted pod: {error}");
                 return Step::Wait(RETRY);
             }
             self.cleaned = true;
@@ -232,7 +232,7 @@ impl Worker {
         }
         self.writer.flush().await;
         if let Err(error) = self.remove(&pod).await {
-            tracing::warn!(pod = spec::full(&pod), "removing the pod: {error}");
+            tracing::warn!(pod = spec::full_name(&pod), "removing the pod: {error}");
             return Step::Wait(RETRY);
         }
         if deleted && !desired.removed && !spec::is_static(&pod) {
@@ -242,7 +242,7 @@ impl Worker {
                 Ok(()) => {}
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
                 Err(error) => {
-                    tracing::warn!(pod = spec::full(&pod), "deleting the pod: {}", error.chain());
+                    tracing::warn!(pod = spec::full_name(&pod), "deleting the pod: {}", error.chain());
                     return Step::Wait(RETRY);
                 }
             }
@@ -296,7 +296,7 @@ impl Worker {
 
     /// Garbage-collects dead containers, except for the newest of each name and those that the configuration
     /// keeps, and dead sandboxes without containers.
-    pub(super) async fn collect(&self, observed: &Observed) {
+    pub(super) async fn collect(&self, observed: &PodRuntimeState) {
         let keep = self.context.config.max_dead_containers_per_container;
         let pod = self.desired.borrow().pod.clone();
         let client = &self.context.runtime.client;
@@ -325,7 +325,7 @@ impl Worker {
 
 /// Selects the dead containers to remove: those that are not the newest of their name, beyond `keep` dead
 /// instances. An old container that never ran is always removed.
-fn garbage(observed: &Observed, keep: usize) -> Vec<&Container> {
+fn garbage(observed: &PodRuntimeState, keep: usize) -> Vec<&Container> {
     let mut out = Vec::new();
     let mut seen: std::collections::BTreeMap<&str, usize> = Default::default();
     let mut newest: std::collections::BTreeSet<&str> = Default::default();
@@ -374,9 +374,9 @@ mod tests {
                 },
                 ..Container::default()
             };
-            let observed = Observed {
+            let observed = PodRuntimeState {
                 containers: containers.chars().enumerate().map(container).collect(),
-                ..Observed::default()
+                ..PodRuntimeState::default()
             };
             let ids: Vec<&str> = garbage(&observed, keep).iter().map(|c| c.id.as_str()).collect();
             assert_eq!(ids.join(" "), expect, "{containers} {keep}");

@@ -12,8 +12,8 @@ use kinds::volume_binding::claim_name;
 use super::Worker;
 use crate::pod::env_file::EnvFiles;
 use crate::pod::spec;
-use crate::volumes::used::Used;
-use crate::volumes::{self, atomic, claims, mounts, payload, setup};
+use crate::volumes::usage::VolumeUsage;
+use crate::volumes::{self, atomic_writer, claims, mounts, payload, setup};
 
 impl Worker {
     /// Runs `work` on a blocking thread. It is for all access to the user's disks or to files that containers
@@ -21,7 +21,7 @@ impl Worker {
     /// overtake its setup.
     async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = self.disk_turn.clone().lock_owned().await;
-        linux::aside(move || (work(), turn).0).await
+        linux::run_blocking(move || (work(), turn).0).await
     }
 
     pub(super) async fn env_files(&self, container: &Container) -> Result<EnvFiles, String> {
@@ -32,9 +32,11 @@ impl Worker {
     /// Adopts the volume files that an earlier kubelet wrote for a pod that is still running.
     pub(super) fn adopt_files(&mut self, pod: &Pod) {
         let all = spec::spec(pod).volumes.iter().flatten();
-        for volume in all.filter(|volume| volumes::sort(volume).is_some_and(volumes::Sort::is_files)) {
+        for volume in
+            all.filter(|volume| volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files))
+        {
             let path = volumes::path(&self.context.config.root_dir, pod, volume);
-            if let Some(path) = path.filter(|path| atomic::is_written(path)) {
+            if let Some(path) = path.filter(|path| atomic_writer::is_written(path)) {
                 self.volumes.insert(volume.name.clone(), path);
             }
         }
@@ -44,20 +46,20 @@ impl Worker {
     /// renewed even if a ConfigMap is gone. If files that were already written cannot be updated, the pod
     /// keeps running with them, and the `Ok` value has the error. Volumes on the user's disks are set up only
     /// once.
-    pub(super) async fn make_volumes(
+    pub(super) async fn sync_volumes(
         &mut self,
         pod: &Arc<Pod>,
         ips: Vec<String>,
     ) -> Result<Option<String>, String> {
         let sources = self.context.objects.resolve(pod).await;
-        let (facts, budget, used) = (self.context.facts(ips), payload::budget(), Used::by(pod));
+        let (facts, budget, used) = (self.context.facts(ips), payload::budget(), VolumeUsage::by(pod));
         let (mut missing, mut stale) = (self.find_claims(pod, &used).await.err(), None);
         for volume in spec::spec(pod).volumes.iter().flatten().filter(|volume| used.has(&volume.name)) {
             let name = &volume.name;
             let is_made = self.volumes.contains_key(name);
-            let made = if volumes::sort(volume).is_some_and(volumes::Sort::is_files) {
+            let made = if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
                 self.tokens(pod, volume).await.and_then(|tokens| {
-                    let resolved = payload::Resolved {
+                    let resolved = payload::ResolvedSources {
                         sources: &sources,
                         facts: &facts,
                         tokens: &tokens,
@@ -92,7 +94,7 @@ impl Worker {
         let mut tokens = BTreeMap::new();
         for key in payload::token_keys(volume) {
             let (token, renew) = self.context.tokens.get(pod, &key).await?;
-            self.soon(renew);
+            self.sync_at(renew);
             tokens.insert(key, token);
         }
         Ok(tokens)
@@ -102,8 +104,8 @@ impl Worker {
         &self,
         pod: &Pod,
         volume: &Volume,
-        resolved: &payload::Resolved,
-        used: &Used,
+        resolved: &payload::ResolvedSources,
+        used: &VolumeUsage,
     ) -> Result<PathBuf, String> {
         let files = payload::payload(pod, volume, resolved)?.unwrap_or_default();
         let path = self.directory(pod, volume)?;
@@ -112,7 +114,7 @@ impl Worker {
         }
         let now = self.context.clock.now();
         let stamp = format!("{}.{}", now.strftime("%Y_%m_%d_%H_%M_%S"), now.subsec_nanosecond());
-        atomic::write(&path, &files, &stamp, setup::fs_group(pod))
+        atomic_writer::write(&path, &files, &stamp, setup::fs_group(pod))
             .map_err(|e| format!("writing the volume {}: {e}", path.display()))?;
         Ok(path)
     }
@@ -133,7 +135,8 @@ impl Worker {
     }
 
     fn directory(&self, pod: &Pod, volume: &Volume) -> Result<PathBuf, String> {
-        let known = volumes::sort(volume).zip(volumes::path(&self.context.config.root_dir, pod, volume));
+        let known =
+            volumes::volume_type(volume).zip(volumes::path(&self.context.config.root_dir, pod, volume));
         let (sort, path) = known.ok_or("this kubelet does not support this volume type")?;
         let [_, memory, _] = self.context.allocatable;
         setup::directory(pod, volume, sort, &path, memory).map(|()| path)

@@ -7,11 +7,11 @@ use api::core::v1::{Pod, PodStatus};
 use client::{Client, Patch};
 use tokio::sync::watch;
 
-use super::Desired;
+use super::DesiredState;
 use crate::pod::{spec, status};
 
 /// The first and the longest retry delay after a failed write.
-const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
 #[derive(Clone)]
 pub struct Writer {
@@ -21,7 +21,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn spawn(client: Client, desired: watch::Receiver<Desired>) -> Writer {
+    pub fn spawn(client: Client, desired: watch::Receiver<DesiredState>) -> Writer {
         let (wanted, receiver) = watch::channel((0, None));
         let (sender, settled) = watch::channel(0);
         tokio::spawn(run(client, desired, receiver, sender));
@@ -51,13 +51,13 @@ fn revision(pod: &Pod) -> u64 {
 
 async fn run(
     client: Client,
-    mut desired: watch::Receiver<Desired>,
+    mut desired: watch::Receiver<DesiredState>,
     mut wanted: watch::Receiver<(u64, Option<PodStatus>)>,
     settled: watch::Sender<u64>,
 ) {
     // The response to the last write, which is briefly newer than the informer's copy.
     let mut answered: Option<Pod> = None;
-    let mut pause = PAUSES[0];
+    let mut pause = RETRY_DELAYS[0];
     while wanted.changed().await.is_ok() {
         loop {
             let (version, status) = wanted.borrow_and_update().clone();
@@ -77,24 +77,32 @@ async fn run(
             match client.patch_status::<Pod>(namespace, name, &Patch::Strategic(patch)).await {
                 Ok(pod) => {
                     answered = Some(pod);
-                    pause = PAUSES[0];
+                    pause = RETRY_DELAYS[0];
                     settled.send_replace(version);
                     break;
                 }
                 Err(error) => {
                     // These errors usually mean that the pod is gone. But only the informer is trusted on
                     // that, because a load balancer or a webhook can return them too.
-                    if pause == PAUSES[0] && (error.is_not_found() || error.is_conflict()) {
-                        tracing::debug!(pod = spec::full(&known), "writing the status: {}", error.chain());
+                    if pause == RETRY_DELAYS[0] && (error.is_not_found() || error.is_conflict()) {
+                        tracing::debug!(
+                            pod = spec::full_name(&known),
+                            "writing the status: {}",
+                            error.chain()
+                        );
                     } else {
-                        tracing::warn!(pod = spec::full(&known), "writing the status: {}", error.chain());
+                        tracing::warn!(
+                            pod = spec::full_name(&known),
+                            "writing the status: {}",
+                            error.chain()
+                        );
                     }
                     tokio::select! {
                         biased;
                         true = async { desired.wait_for(|desired| desired.removed).await.is_ok() } => {}
                         () = tokio::time::sleep(pause) => {}
                     }
-                    pause = (pause * 2).min(PAUSES[1]);
+                    pause = (pause * 2).min(RETRY_DELAYS[1]);
                 }
             }
         }

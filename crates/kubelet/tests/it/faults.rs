@@ -195,9 +195,9 @@ async fn a_sidecars_hook_runs_at_once_and_its_signal_waits() {
     }
     let node = Node::start("drain").await;
     let dir = node.dir.path().join("said");
-    let ends_by = |name: &str, deed: &str| {
+    let ends_by = |name: &str, action: &str| {
         let mut one = shell(&format!(
-            "trap '{deed}; echo {name} >>/d/ends; exit' TERM; touch /d/{name}; while :; do sleep 1; done"
+            "trap '{action}; echo {name} >>/d/ends; exit' TERM; touch /d/{name}; while :; do sleep 1; done"
         ));
         (one["name"], one["volumeMounts"]) = (json!(name), json!([{"name": "d", "mountPath": "/d"}]));
         one

@@ -3,7 +3,7 @@
 mod api;
 mod faults;
 mod node;
-mod reserved;
+mod reservations;
 mod stop_pods;
 mod volumes;
 

@@ -16,7 +16,7 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use crate::{Error, Result};
 
 /// The maximum size of a datagram in a dump.
-const LONGEST: usize = 32 << 10;
+const MAX_DATAGRAM: usize = 32 << 10;
 
 /// A UDP flow from one client to one port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub async fn forget_udp(is_stale: impl Fn(Flow) -> bool + Send + 'static) -> Res
         }
         _ => Ok(()),
     };
-    crate::aside(move || ask(&listing, NLM_F_DUMP, all, each)).await.map_err(failed)
+    crate::run_blocking(move || ask(&listing, NLM_F_DUMP, all, each)).await.map_err(failed)
 }
 
 /// Sends the whole entry back, because its zone and ID distinguish it from others with the same tuple.
@@ -64,7 +64,7 @@ fn ask(
     let mut request = NetlinkMessage::from(question);
     request.header.flags = NLM_F_REQUEST | flags;
     request.finalize();
-    let mut bytes = Vec::with_capacity(LONGEST);
+    let mut bytes = Vec::with_capacity(MAX_DATAGRAM);
     bytes.resize(request.buffer_len(), 0);
     request.serialize(&mut bytes);
     socket.send(&bytes, 0)?;

@@ -1,4 +1,4 @@
-//! What the node's code needs of a CIDR beyond [`IpNet`]. Host bits may be set, as in an interface's address.
+//! Helper methods for CIDRs that [`IpNet`] lacks. Host bits may be set, as in an interface's address.
 
 use std::net::IpAddr;
 

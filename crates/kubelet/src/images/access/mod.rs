@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::images::credentials::location;
 use crate::images::origins::{self, Grant, Record, names};
-use plan::{Claim, Verdict, Verification};
+use plan::{ImageRequest, Verdict, Verification};
 
 const PULLING: &str = "images/pulling";
 
@@ -41,10 +41,10 @@ impl Intent {
 }
 
 /// A guard that is held while a pull with an intent is in progress.
-pub struct Pulling(Arc<PathBuf>);
+pub struct PullGuard(Arc<PathBuf>);
 
 #[derive(Default)]
-struct Running {
+struct ActivePulls {
     intents: Vec<Weak<PathBuf>>,
     count: u64,
 }
@@ -53,7 +53,7 @@ pub struct Access {
     root_dir: PathBuf,
     policy: Verification,
     /// This lock also guards reading and writing records and intents.
-    running: Mutex<Running>,
+    running: Mutex<ActivePulls>,
 }
 
 impl Access {
@@ -61,7 +61,7 @@ impl Access {
         Access { root_dir: root_dir.to_owned(), policy, running: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Running> {
+    fn lock(&self) -> MutexGuard<'_, ActivePulls> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,7 +86,7 @@ impl Access {
         Ok(None)
     }
 
-    pub fn judge(&self, image: &Image, claim: &Claim<'_>) -> Verdict {
+    pub fn judge(&self, image: &Image, claim: &ImageRequest<'_>) -> Verdict {
         let _held = self.lock();
         let mut record = match self.record(image) {
             Ok(record) => record.unwrap_or_else(Record::found),
@@ -107,7 +107,7 @@ impl Access {
     }
 
     /// Writes the intent for a pull with a secret. `before` lists all of the runtime's images.
-    pub fn announce(&self, name: &str, before: &[Image]) -> io::Result<Pulling> {
+    pub fn announce(&self, name: &str, before: &[Image]) -> io::Result<PullGuard> {
         let mut running = self.lock();
         let intent = Intent {
             location: location(name),
@@ -124,13 +124,13 @@ impl Access {
         origins::replace(&self.root_dir, &path, &serde_json::to_vec(&intent)?, true)?;
         running.intents.retain(|intent| intent.strong_count() > 0);
         running.intents.push(Arc::downgrade(&path));
-        Ok(Pulling(path))
+        Ok(PullGuard(path))
     }
 
     /// Records that a pull returned `image`, using the secret of `grant` or no secret.
     pub fn pulled(
         &self,
-        pulling: Option<Pulling>,
+        pulling: Option<PullGuard>,
         before: Option<&[Image]>,
         image: &Image,
         grant: Option<Grant>,
@@ -192,7 +192,7 @@ mod tests {
 
     /// Checks access as a freshly started kubelet would.
     fn may_use(root: &Path, image: &Image, grants: &[Grant]) -> bool {
-        let claim = Claim { name: &image.id, grants, has_run: false, may_pull: true };
+        let claim = ImageRequest { name: &image.id, grants, has_run: false, may_pull: true };
         Access::new(root, Verification::default()).judge(image, &claim) == Verdict::Use
     }
 

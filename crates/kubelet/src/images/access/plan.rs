@@ -55,7 +55,7 @@ impl Verification {
 
 /// A pod's request for an image, with its credentials.
 #[derive(Clone, Copy)]
-pub struct Claim<'a> {
+pub struct ImageRequest<'a> {
     pub name: &'a str,
     /// The pod's credentials for that image name.
     pub grants: &'a [Grant],
@@ -74,14 +74,14 @@ pub enum Verdict {
     Refuse,
 }
 
-impl Claim<'_> {
+impl ImageRequest<'_> {
     /// The same verdict as for a missing image, so that a pod cannot find out which images other pods use.
     pub fn denied(&self) -> Verdict {
         if self.may_pull { Verdict::Pull } else { Verdict::Refuse }
     }
 }
 
-pub fn plan(policy: &Verification, record: &Record, is_imported: bool, claim: &Claim<'_>) -> Verdict {
+pub fn plan(policy: &Verification, record: &Record, is_imported: bool, claim: &ImageRequest<'_>) -> Verdict {
     let may_use = claim.has_run
         || record.open
         || policy.exempts(claim.name, is_imported || record.source != Source::Pulled)
@@ -102,17 +102,17 @@ mod tests {
         let private = Record { grants: same.to_vec(), ..Record::default() };
         let public = Record { open: true, ..Record::default() };
         let found = Record { source: Source::Found, ..Record::default() };
-        let bare = Claim { name: "r.io/team/app:1", grants: &[], has_run: false, may_pull: true };
+        let bare = ImageRequest { name: "r.io/team/app:1", grants: &[], has_run: false, may_pull: true };
         let (usual, always) = (Verification::default(), Verification::AlwaysVerify);
         let listed = |pattern: &str| Verification::NeverVerifyAllowlistedImages(vec![pattern.to_owned()]);
         let table = [
             (usual.clone(), &private, bare, Pull),
-            (usual.clone(), &private, Claim { may_pull: false, ..bare }, Refuse),
-            (usual.clone(), &private, Claim { grants: &other, ..bare }, Pull),
-            (usual.clone(), &private, Claim { grants: &same, may_pull: false, ..bare }, Use),
-            (usual.clone(), &private, Claim { grants: &copied, ..bare }, Use),
-            (usual.clone(), &private, Claim { grants: &rotated, ..bare }, Use),
-            (usual.clone(), &private, Claim { has_run: true, ..bare }, Use),
+            (usual.clone(), &private, ImageRequest { may_pull: false, ..bare }, Refuse),
+            (usual.clone(), &private, ImageRequest { grants: &other, ..bare }, Pull),
+            (usual.clone(), &private, ImageRequest { grants: &same, may_pull: false, ..bare }, Use),
+            (usual.clone(), &private, ImageRequest { grants: &copied, ..bare }, Use),
+            (usual.clone(), &private, ImageRequest { grants: &rotated, ..bare }, Use),
+            (usual.clone(), &private, ImageRequest { has_run: true, ..bare }, Use),
             (usual.clone(), &public, bare, Use),
             (usual, &found, bare, Use),
             (always.clone(), &public, bare, Use),

@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::images::with_default_tag;
 use crate::pod::spec;
 use crate::pods::Pods;
-use plan::{Unused, is_named};
+use plan::{UnusedImage, is_named};
 
 const PERIOD: Duration = Duration::from_secs(300);
 
@@ -107,7 +107,7 @@ async fn free(context: &Context, pods: &Pods, wanted: u64) -> Result<u64, String
 }
 
 /// The images that can be collected.
-async fn unused(context: &Context, pods: &Pods) -> Result<Vec<Unused>, String> {
+async fn unused(context: &Context, pods: &Pods) -> Result<Vec<UnusedImage>, String> {
     let (config, uses) = (&context.config, &context.images.uses);
     let origins =
         Origins::read(&config.root_dir).map_err(|e| format!("reading the image pull records: {e}"))?;

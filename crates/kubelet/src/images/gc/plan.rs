@@ -71,7 +71,7 @@ pub fn is_named(image: &Image, names: &BTreeSet<String>) -> bool {
 
 /// An image that can be collected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unused {
+pub struct UnusedImage {
     pub id: String,
     pub size: u64,
     /// The time since this kubelet first saw the image.
@@ -82,9 +82,9 @@ pub struct Unused {
 
 /// Selects the images to remove: all expired ones, and enough to free `wanted` bytes, the least recently used
 /// first.
-pub fn plan(policy: &ImageGc, mut unused: Vec<Unused>, wanted: u64) -> Vec<Unused> {
+pub fn plan(policy: &ImageGc, mut unused: Vec<UnusedImage>, wanted: u64) -> Vec<UnusedImage> {
     let is_expired =
-        |image: &Unused| !policy.max_age.is_zero() && image.idle.unwrap_or(image.age) > policy.max_age;
+        |image: &UnusedImage| !policy.max_age.is_zero() && image.idle.unwrap_or(image.age) > policy.max_age;
     unused.retain(|image| image.age >= policy.min_age);
     unused.sort_by_key(|image| Reverse((is_expired(image), image.idle.unwrap_or(Duration::MAX), image.age)));
     let (mut out, mut freed) = (Vec::new(), 0_u64);
@@ -110,7 +110,7 @@ mod tests {
     fn the_least_recently_used_go_first() {
         let all =
             [("lately", 90, Some(5)), ("new", 1, None), ("long-ago", 80, Some(60)), ("never", 10, None)];
-        let unused = all.map(|(id, age, idle)| Unused {
+        let unused = all.map(|(id, age, idle)| UnusedImage {
             id: id.into(),
             size: 10,
             age: minutes(age),

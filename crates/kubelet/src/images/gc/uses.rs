@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use cri::v1::Image;
 use tokio::time::Instant;
 
-use super::plan::Unused;
+use super::plan::UnusedImage;
 
 struct Times {
     seen: Instant,
@@ -39,10 +39,10 @@ impl Uses {
     }
 
     /// Returns the age and idle time of an image that is not in use.
-    pub fn unused(&self, image: Image) -> Unused {
+    pub fn unused(&self, image: Image) -> UnusedImage {
         let mut all = self.all();
         let times = all.entry(image.id.clone()).or_insert(Times { seen: Instant::now(), used: None });
-        Unused {
+        UnusedImage {
             id: image.id,
             size: image.size,
             age: times.seen.elapsed(),

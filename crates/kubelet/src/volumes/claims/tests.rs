@@ -50,7 +50,7 @@ fn devices_and_file_systems() {
             "volumeDevices": [{"name": "b", "devicePath": "/dev/b"}]}],
         "initContainers": [{"name": "i", "volumeMounts": [{"name": "c", "mountPath": "/c"}]}],
         "volumes": [{"name": "b", "persistentVolumeClaim": {"claimName": "b", "readOnly": true}}]}));
-    let used = Used::by(&pod);
+    let used = VolumeUsage::by(&pod);
     assert_eq!(["a", "b", "c", "d"].map(|name| used.has(name)), [true, true, true, false]);
     let (disk, files) = (volume(json!({"volumeMode": "Block"})), volume(json!({})));
     for (volume, name, expect) in [

@@ -11,7 +11,7 @@ use super::spec;
 
 /// Whether the update from `old` to `new` requires a sync. `said` is the status that the worker last
 /// reported.
-pub fn is_news(old: &Pod, new: &Pod, said: &PodStatus) -> bool {
+pub fn needs_sync(old: &Pod, new: &Pod, said: &PodStatus) -> bool {
     let (was, is) = (&old.metadata, &new.metadata);
     let (before, after) = (spec::status(old), spec::status(new));
     was.generation != is.generation
@@ -64,7 +64,7 @@ mod tests {
             let mut after = before.clone();
             after[part][key] = value;
             let new: Pod = tree::from_value(after).expect("a pod");
-            assert_eq!(is_news(&old, &new, spec::status(&old)), expect, "{part}.{key}");
+            assert_eq!(needs_sync(&old, &new, spec::status(&old)), expect, "{part}.{key}");
         };
         let refused = json!([{"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0,
             "state": {"waiting": {"message": "another id"}}}]);
@@ -84,6 +84,6 @@ mod tests {
 
         let mut ended = old.clone();
         ended.status.get_or_insert_default().phase = Some("Succeeded".into());
-        assert!(!is_news(&old, &ended, spec::status(&ended)), "the worker has said so itself");
+        assert!(!needs_sync(&old, &ended, spec::status(&ended)), "the worker has said so itself");
     }
 }

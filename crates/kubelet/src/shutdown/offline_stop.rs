@@ -9,16 +9,17 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::interrupted;
+use super::interruption;
 use crate::lifecycle;
 use crate::pod::labels;
-use crate::pod::observed::{self, State};
+use crate::pod::runtime_state::{self, State};
 
 /// The time that a container still gets after its hook has used up the grace period, as upstream.
-const LEAST_GRACE: Duration = Duration::from_secs(2);
+const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Stops the selected pods in parallel: `preStop` hooks, the stop signal, SIGKILL after each pod's grace period or
-/// `max_grace`, sidecars last, and then the sandbox. A `max_grace` of zero kills at once. Nothing is removed.
+/// Stops the selected pods in parallel: `preStop` hooks, the stop signal, SIGKILL after each pod's grace
+/// period or `max_grace`, sidecars last, and then the sandbox. A `max_grace` of zero kills at once. Nothing
+/// is removed.
 ///
 /// Returns how many pods were running. A later kubelet does not count their containers as having succeeded.
 ///
@@ -45,7 +46,8 @@ async fn stop_pod(
     containers: &[v1::Container],
     max_grace: Option<Duration>,
 ) -> Result<bool, cri::Error> {
-    let is_alive = |c: &&v1::Container| matches!(observed::state(c.state), State::Running | State::Unknown);
+    let is_alive =
+        |c: &&v1::Container| matches!(runtime_state::state(c.state), State::Running | State::Unknown);
     let alive: Vec<_> =
         containers.iter().filter(|c| c.pod_sandbox_id == sandbox.id).filter(is_alive).collect();
     if alive.is_empty() && sandbox.state() != v1::PodSandboxState::SandboxReady {
@@ -57,7 +59,7 @@ async fn stop_pod(
         let of_pod = containers.iter().filter(|c| c.labels.get(labels::POD_UID) == Some(uid));
         let (running, all) =
             (alive.iter().map(|c| c.id.clone()).collect(), of_pod.map(|c| c.id.clone()).collect());
-        interrupted::mark(&crate::volumes::pod_dir(Path::new(root), uid), running, all).await;
+        interruption::mark(&crate::volumes::pod_dir(Path::new(root), uid), running, all).await;
     }
     let stopped = &watch::Sender::new(0);
     let mut stops = Vec::new();
@@ -94,7 +96,7 @@ async fn stop_container(
         })
         .await;
         // The runtime counts whole seconds.
-        left = grace.saturating_sub(Duration::from_secs(begun.elapsed().as_secs())).max(LEAST_GRACE);
+        left = grace.saturating_sub(Duration::from_secs(begun.elapsed().as_secs())).max(MIN_GRACE_PERIOD);
     }
     unless_gone(client.stop_container(&container.id, left).await)
 }
@@ -112,7 +114,7 @@ async fn run_pre_stop(client: &cri::Client, running: &v1::Container) {
     if lifecycle::run_handler(client, || (), &running.id, &ip, &pod, &container, &hook).await.is_err() {
         // The error is not logged, because it may hold secrets.
         tracing::warn!(
-            pod = crate::pod::spec::full(&pod),
+            pod = crate::pod::spec::full_name(&pod),
             container = container.name,
             "the preStop hook failed"
         );
@@ -120,7 +122,7 @@ async fn run_pre_stop(client: &cri::Client, running: &v1::Container) {
 }
 
 async fn pod_ip(client: &cri::Client, sandbox_id: &str) -> String {
-    let sandbox = observed::sandbox(&client.pod_sandbox_status(sandbox_id).await.unwrap_or_default());
+    let sandbox = runtime_state::sandbox(&client.pod_sandbox_status(sandbox_id).await.unwrap_or_default());
     if sandbox.host_network {
         return crate::node::find_address().map_or_else(|_| "127.0.0.1".to_owned(), |ip| ip.to_string());
     }

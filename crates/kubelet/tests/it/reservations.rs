@@ -21,7 +21,7 @@ async fn the_limit_of_tasks_goes_with_its_reservation() {
     let mut node = Node::start("n1").await;
     let group = format!("{}/kubepods", node.config.cgroup_root);
     let file = Cgroups::discover().expect("groups").directory("pids", &group).expect("pids").join("pids.max");
-    let rest = (linux::sysinfo::most_tasks().expect("a number") - 1000).to_string();
+    let rest = (linux::sysinfo::max_tasks().expect("a number") - 1000).to_string();
     for (reserved, expect) in [(Some(("pid", 1000)), rest.as_str()), (None, "max")] {
         restart(&mut node, reserved).await;
         node.api.until(expect, |_| std::fs::read_to_string(&file).ok().filter(|t| t.trim() == expect)).await;

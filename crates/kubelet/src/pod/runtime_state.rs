@@ -6,7 +6,7 @@ use super::labels;
 
 /// Sandboxes and containers of a pod, the newest first.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Observed {
+pub struct PodRuntimeState {
     pub sandboxes: Vec<Sandbox>,
     pub containers: Vec<Container>,
 }
@@ -62,14 +62,14 @@ impl Sandbox {
     }
 }
 
-impl Observed {
+impl PodRuntimeState {
     /// The newest container with this name.
     pub fn container(&self, name: &str) -> Option<&Container> {
         self.containers.iter().find(|c| c.name == name)
     }
 
     /// Whether a new instance of a container has started and exited since the observation `before`.
-    pub fn has_died_since(&self, before: &Observed, name: &str) -> bool {
+    pub fn has_died_since(&self, before: &PodRuntimeState, name: &str) -> bool {
         let is_new = |c: &Container| before.container(name).is_none_or(|old| old.id != c.id);
         self.container(name).is_some_and(|c| c.state == State::Exited && is_new(c))
     }
@@ -171,19 +171,20 @@ mod tests {
             created_at,
             ..Container::default()
         };
-        let mut observed = Observed { containers: vec![life(0, 100), life(1, 50)], ..Observed::default() };
+        let mut observed =
+            PodRuntimeState { containers: vec![life(0, 100), life(1, 50)], ..PodRuntimeState::default() };
         observed.sort();
         assert_eq!(observed.container("c"), Some(&life(1, 50)));
     }
 
     #[test]
     fn every_new_death_counts() {
-        let look = |id: &str, state: State| Observed {
+        let look = |id: &str, state: State| PodRuntimeState {
             containers: vec![Container { id: id.into(), name: "c".into(), state, ..Container::default() }],
-            ..Observed::default()
+            ..PodRuntimeState::default()
         };
         let first = look("1", State::Exited);
-        assert!(first.has_died_since(&Observed::default(), "c"));
+        assert!(first.has_died_since(&PodRuntimeState::default(), "c"));
         assert!(look("2", State::Exited).has_died_since(&first, "c"));
         assert!(!look("2", State::Created).has_died_since(&first, "c"));
         assert!(!first.has_died_since(&first, "c"));

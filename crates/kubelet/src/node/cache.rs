@@ -19,16 +19,16 @@ use crate::config::Config;
 /// The first and the last renewal in an unbroken series of timely lease renewals. These are wall-clock times,
 /// which advance while the machine is suspended.
 #[derive(Debug, Clone, Copy)]
-struct Contact {
+struct RenewalSeries {
     since: Timestamp,
     last: Timestamp,
 }
 
-impl Contact {
+impl RenewalSeries {
     /// The series after one more renewal of a lease with this `duration`.
-    fn renewed(before: Option<Contact>, duration: Duration, now: Timestamp) -> Contact {
+    fn renewed(before: Option<RenewalSeries>, duration: Duration, now: Timestamp) -> RenewalSeries {
         let unbroken = before.filter(|before| before.lasts(duration, now));
-        Contact { since: unbroken.map_or(now, |before| before.since), last: now }
+        RenewalSeries { since: unbroken.map_or(now, |before| before.since), last: now }
     }
 
     /// Whether the next renewal is not overdue. A renewal that hangs reports no error, so the time must be
@@ -44,19 +44,19 @@ impl Contact {
     }
 }
 
-pub struct Own {
+pub struct NodeCache {
     name: String,
     lease_duration: Duration,
     informer: Informer<Node>,
-    contact: Mutex<Option<Contact>>,
+    contact: Mutex<Option<RenewalSeries>>,
 }
 
-impl Own {
-    pub fn new(config: &Config, client: Client, entropy: Arc<dyn Entropy>) -> Own {
+impl NodeCache {
+    pub fn new(config: &Config, client: Client, entropy: Arc<dyn Entropy>) -> NodeCache {
         let name = config.node_name.clone();
         let informer =
             Informer::new(client, "", ListParams::fields(format!("metadata.name={name}")), entropy);
-        Own { name, lease_duration: config.node_lease_duration, informer, contact: Mutex::default() }
+        NodeCache { name, lease_duration: config.node_lease_duration, informer, contact: Mutex::default() }
     }
 
     /// Watches until `shutdown`.
@@ -79,15 +79,15 @@ impl Own {
     /// Records a successful lease renewal.
     pub fn renewed(&self, now: Timestamp) {
         let mut contact = self.contact();
-        *contact = Some(Contact::renewed(*contact, self.lease_duration, now));
+        *contact = Some(RenewalSeries::renewed(*contact, self.lease_duration, now));
     }
 
     /// Records that a lease or status request failed.
-    pub fn doubt(&self) {
+    pub fn record_failure(&self) {
         *self.contact() = None;
     }
 
-    fn contact(&self) -> MutexGuard<'_, Option<Contact>> {
+    fn contact(&self) -> MutexGuard<'_, Option<RenewalSeries>> {
         self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -103,7 +103,7 @@ mod tests {
         let steady = |renewals: &[i64], now: i64| {
             let mut contact = None;
             for second in renewals {
-                contact = Some(Contact::renewed(contact, duration, at(*second)));
+                contact = Some(RenewalSeries::renewed(contact, duration, at(*second)));
             }
             contact.is_some_and(|contact| contact.is_steady(duration, at(now)))
         };

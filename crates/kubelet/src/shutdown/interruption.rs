@@ -7,20 +7,21 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use crate::pod::observed::Container;
+use crate::pod::runtime_state::Container;
 
 /// The prefix of a mark's file name. The container's ID follows.
 const PREFIX: &str = "interrupted.v1.";
 /// The exit code that a shell reports for a process killed by SIGTERM.
 const EXIT_CODE: i32 = 128 + 15;
 
-/// Marks the `running` containers of a pod, and removes the marks of containers that are not among `all` any more.
+/// Marks the `running` containers of a pod, and removes the marks of containers that are not among `all` any
+/// more.
 pub async fn mark(pod_dir: &Path, running: Vec<String>, all: Vec<String>) {
     if running.is_empty() {
         return;
     }
     let dir = pod_dir.to_owned();
-    if let Err(error) = linux::aside(move || write(&dir, &running, &all)).await {
+    if let Err(error) = linux::run_blocking(move || write(&dir, &running, &all)).await {
         tracing::warn!("marking the containers of {} as interrupted: {error}", pod_dir.display());
     }
 }

@@ -11,17 +11,17 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
-pub struct Held {
+pub struct PinnedPath {
     /// A `/proc/self/fd` path, which refers to the same file even if its name is replaced.
     pub path: PathBuf,
     pub meta: Metadata,
     _file: File,
 }
 
-impl Held {
+impl PinnedPath {
     /// Pins `path`, or fails with `ELOOP` if it is a symlink. Only the last component of `path` may be under
     /// a container's control. Pipes and devices are not opened.
-    pub fn new(path: &Path) -> io::Result<Held> {
+    pub fn new(path: &Path) -> io::Result<PinnedPath> {
         let file =
             File::from(open(path, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?);
         let meta = file.metadata()?;
@@ -30,7 +30,7 @@ impl Held {
         if meta.is_symlink() {
             return Err(Errno::ELOOP.into());
         }
-        Ok(Held { path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(), meta, _file: file })
+        Ok(PinnedPath { path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(), meta, _file: file })
     }
 }
 

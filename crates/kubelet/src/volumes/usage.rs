@@ -9,12 +9,12 @@ use crate::pod::spec;
 
 /// Limits on the depth and number of directories for a pod's nested mounts, which are checked at each sync.
 /// Mounts beyond the limits are left to the runtime, which reports an error.
-const DEEPEST: usize = 32;
-const MOST: usize = 4096;
+const MAX_DEPTH: usize = 32;
+const MAX_DIRECTORIES: usize = 4096;
 
 /// The names of the volumes that containers use, as mounts and as devices. Other volumes are not set up.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Used {
+pub struct VolumeUsage {
     pub mounted: BTreeSet<String>,
     pub devices: BTreeSet<String>,
     /// For each volume, the paths in it at which other volumes are mounted. In a read-only volume the runtime
@@ -22,11 +22,11 @@ pub struct Used {
     pub nested: BTreeMap<String, BTreeSet<PathBuf>>,
 }
 
-impl Used {
-    pub fn by(pod: &Pod) -> Used {
+impl VolumeUsage {
+    pub fn by(pod: &Pod) -> VolumeUsage {
         let ephemeral = spec::ephemeral_containers(pod);
         let all = spec::spec(pod).containers.iter().chain(spec::init_containers(pod)).chain(&ephemeral);
-        let mut used = Used::default();
+        let mut used = VolumeUsage::default();
         for container in all {
             used.mounted.extend(container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
             used.devices.extend(container.volume_devices.iter().flatten().map(|device| device.name.clone()));
@@ -37,7 +37,7 @@ impl Used {
             within.retain(|path| {
                 let depth = path.iter().count();
                 directories += depth;
-                depth <= DEEPEST && directories <= MOST
+                depth <= MAX_DEPTH && directories <= MAX_DIRECTORIES
             });
         }
         used
@@ -94,11 +94,11 @@ mod tests {
             ("d", "/v/x-1/z"),
             ("e", "/v/../../etc"),
             ("f", "/vv"),
-            ("g", &*"/v".repeat(DEEPEST + 2)),
+            ("g", &*"/v".repeat(MAX_DEPTH + 2)),
         ];
         let mounts = at.map(|(name, path)| json!({"name": name, "mountPath": path}));
         let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
-        let used = Used::by(&tree::from_value(pod).expect("a pod"));
+        let used = VolumeUsage::by(&tree::from_value(pod).expect("a pod"));
         assert_eq!(json!(used.nested), json!({"a": ["x", "x-1/z"], "b": ["y"]}));
     }
 }
