@@ -1,7 +1,7 @@
-//! What the API's types and fields are for, in upstream's words, as k8s-openapi's schemas carry them.
+//! Upstream's descriptions of API types and fields, taken from k8s-openapi's schemas.
 //!
-//! The list below is sorted by the types' OpenAPI names. Types that k8s-openapi does not have (lists, alpha and
-//! beta versions that are off) have no description.
+//! The list below is sorted by OpenAPI type name. Types that k8s-openapi lacks (lists, and alpha and beta
+//! versions that are disabled) have no description.
 
 use std::borrow::Cow;
 
@@ -21,13 +21,14 @@ macro_rules! entries {
     };
 }
 
-/// Looks descriptions up. Short-lived: it holds a name for each type.
+/// Looks up descriptions. Keep it short-lived: it holds a name for every type.
 pub struct Descriptions(SchemaGenerator);
 
 impl Default for Descriptions {
     fn default() -> Self {
         let mut generator = SchemaGenerator::default();
-        // A type that is defined already is only referred to; so looking one up builds no other.
+        // The generator only emits a reference to a type that is already defined, so a lookup builds no other
+        // type.
         let defined = generator.definitions_mut();
         for entry in ENTRIES {
             defined.insert((entry.name)().into_owned(), Value::Bool(true));
@@ -36,11 +37,11 @@ impl Default for Descriptions {
     }
 }
 
-/// The texts of one type.
+/// The descriptions of one type and its fields.
 pub struct Description(Value);
 
 impl Descriptions {
-    /// By OpenAPI name (`io.k8s.api.core.v1.Pod`).
+    /// Looks up a type by its OpenAPI name (`io.k8s.api.core.v1.Pod`).
     pub fn get(&mut self, name: &str) -> Option<Description> {
         let at = ENTRIES.binary_search_by(|entry| (*(entry.name)()).cmp(name)).ok()?;
         Some(Description((ENTRIES[at].schema)(&mut self.0).to_value()))
@@ -53,12 +54,12 @@ impl Description {
         &self.0
     }
 
-    /// Of the type itself.
+    /// The description of the type itself.
     pub fn about(&self) -> Option<&str> {
         self.0["description"].as_str()
     }
 
-    /// Of a field, by its JSON name.
+    /// The description of a field, by its JSON name.
     pub fn field(&self, name: &str) -> Option<&str> {
         self.0["properties"][name]["description"].as_str()
     }

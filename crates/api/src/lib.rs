@@ -1,10 +1,12 @@
-//! The built-in kinds of Kubernetes v1.36 as data, and typed structs for the parties that read and write them.
+//! The built-in kinds of Kubernetes v1.36, as tables and as typed structs. The counterpart of `k8s.io/api`.
 //!
-//! The typed structs are k8s-openapi's, re-exported: `api::core::v1::Pod`, `api::meta::v1::ObjectMeta`.
-//! No other crate names k8s-openapi.
+//! The typed structs are re-exported from k8s-openapi: `api::core::v1::Pod`, `api::meta::v1::ObjectMeta`. No
+//! other crate depends on k8s-openapi directly. Deserialize them with [`Read`], so that the binary contains
+//! that code only once.
 //!
-//! The data is [`schema`] (the field plan of every type) and [`resources`] (what is served, and where it is
-//! stored). No behaviour: defaults and validation are in `kinds`.
+//! The tables are [`schema`] (the field plan of every type) and [`resources`] (which resources are served,
+//! and where they are stored). `cargo xtask derive` generates them in `tables/`. This crate has no behaviour:
+//! defaults and validation are in `kinds`.
 
 mod descriptions;
 mod read;
@@ -14,7 +16,7 @@ pub use descriptions::{Description, Descriptions};
 pub use read::Read;
 pub use tables::{object_type, resource, resources, schema, table_texts};
 
-/// The group `resource.k8s.io`; `resource` is where quantities are.
+/// The group `resource.k8s.io`. The name `resource` is taken by the module for quantities.
 pub use k8s_openapi::api::resource as dynamic_resources;
 pub use k8s_openapi::api::*;
 pub use k8s_openapi::apimachinery::pkg::apis::meta;

@@ -1,32 +1,32 @@
-//! Reading objects from JSON, in one place.
+//! JSON deserialization of typed objects, compiled once for the whole program.
 
 use crate::{
     admissionregistration, apiserverinternal, apps, authentication, authorization, autoscaling, batch,
     certificates, coordination, core, discovery, dynamic_resources, networking, node, policy, rbac, storage,
 };
 
-/// What reads from JSON.
+/// A type that can be deserialized from JSON.
 ///
-/// `serde_json::from_str` makes code for its type in every crate that calls it, and for an object that holds pods that is a
-/// quarter of a megabyte. So the kinds that components read have their copy here. Who has a type of his own says
-/// `serde_json::from_str` in his crate.
+/// `serde_json::from_str` is monomorphized in every crate that calls it, which costs a quarter of a megabyte
+/// for a type that contains pods. So the kinds that components read are instantiated once, here. For a type
+/// of its own, a crate calls `serde_json::from_str` itself.
 pub trait Read: Sized {
-    /// Of a whole JSON text.
+    /// Deserializes a complete JSON document.
     ///
     /// # Errors
-    /// A text that is no JSON, or not of this type.
+    /// The input is not JSON, or does not match this type.
     fn read_exactly(json: &str) -> serde_json::Result<Self>;
 
-    /// The same of what an API server has sent: times that the type has no value for become times nearby, and what
-    /// lies too deep is left out.
+    /// Deserializes an object from an API server leniently: times that the type cannot represent become
+    /// nearby times, and content that is nested too deeply is dropped.
     fn read(json: &str) -> serde_json::Result<Self> {
         Self::read_exactly(json).or_else(|_| Self::read_exactly(&with_readable_values(&shallow(json))))
     }
 }
 
-/// API servers store times that our types have no value for: none at all in a condition, and the last two days of the year
-/// 9999. Whoever may write one such object would stop the lists and watches of its kind for all. So would, in free JSON, a
-/// key that `serde_json` keeps for itself.
+/// API servers store times that our types cannot represent: a missing time in a condition, and the last two
+/// days of the year 9999. A user who may write one such object could break lists and watches of its kind for
+/// every client. A key that `serde_json` reserves would do the same in untyped JSON.
 fn with_readable_values(object: &str) -> String {
     object
         .replace(r#""$serde_json::private::"#, r#""serde_json::private::"#)
@@ -35,8 +35,8 @@ fn with_readable_values(object: &str) -> String {
         .replace(r#":"9999-12-30T"#, r#":"9999-12-29T"#)
 }
 
-/// Free JSON in an object may be nested deeper than the 128 levels that `serde_json` reads, with the same effect. What is
-/// below this many is emptied.
+/// Untyped JSON in an object can be nested deeper than the 128 levels that `serde_json` reads, which would
+/// also break lists and watches. Everything below the limit is emptied.
 fn shallow(object: &str) -> String {
     const LEVELS: usize = 120;
     let (mut depth, mut in_text, mut escaped) = (0_usize, false, false);
@@ -55,7 +55,8 @@ fn shallow(object: &str) -> String {
     object.chars().filter(stays).collect()
 }
 
-/// Makes a type of the caller's, which deserializes and has a field `metadata`, one that requests and informers take for a kind.
+/// Makes a caller's type usable as a kind in requests and informers. The type must be deserializable and have
+/// a `metadata` field.
 #[macro_export]
 macro_rules! stands_for {
     ($own:ty, $kind:ty) => {

@@ -1,4 +1,5 @@
-//! The codec against upstream's own data: one fully populated object of every kind, as JSON and as protobuf.
+//! Tests the codec against upstream's test data: one fully populated object of every kind, as JSON and as
+//! protobuf.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ mod random;
 #[path = "../src/tables/types.rs"]
 mod types;
 
-/// `None`: there is no reference data here, and this is not CI.
+/// `None` if the reference data is missing and this is not CI.
 fn vectors() -> Option<PathBuf> {
     let dir = match std::env::var_os("CORTEN_SPEC") {
         Some(dir) => PathBuf::from(dir),
@@ -31,10 +32,10 @@ fn vectors() -> Option<PathBuf> {
     None
 }
 
-/// One object.
+/// One test object.
 ///
-/// The few `.after_roundtrip` files beside the vectors are left alone: they show what the version after
-/// v1.36 makes of the object (a `status` that v1.36's CSINode does not have).
+/// The few `.after_roundtrip` files next to the vectors are ignored: they show how the version after v1.36
+/// handles the object (a `status` that v1.36's CSINode does not have).
 struct Vector {
     name: String,
     ty: TypeId,
@@ -86,7 +87,7 @@ fn every_vector_comes_back_in_every_encoding() {
     let (schema, kinds) =
         types::parse(concat!(include_str!("../tables/types.txt"), include_str!("unserved.txt"))).unwrap();
     let vectors = load_as(&dir, |named| {
-        // An event of a watch is the one that does not say what it is.
+        // A watch event is the only vector without a kind.
         let named = if named.2.is_empty() { ("", "v1", "WatchEvent") } else { named };
         let found = kinds.iter().find(|(kind, _)| *kind == named);
         Some(found.unwrap_or_else(|| panic!("no type for {named:?}")).1)
@@ -107,7 +108,7 @@ fn same(what: &str, got: &Value, expect: &Value) -> Result<(), String> {
     if got == expect { Ok(()) } else { Err(format!("{what}: {}", difference(got, expect, String::new()))) }
 }
 
-/// FieldsV1, which are texts in normal form, as the JSON that they are.
+/// Expands FieldsV1, which are strings in normal form, into JSON.
 fn unfolded(value: &Value) -> Value {
     match value {
         Value::Array(values) => values.iter().map(unfolded).collect(),
@@ -219,7 +220,7 @@ fn typed_structs_read_and_write_protobuf_as_they_do_json() {
     );
 }
 
-/// What a scheduler keeps of a Pod, say.
+/// A partial Pod, such as a scheduler might keep.
 #[derive(serde::Deserialize, PartialEq, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Brief {
@@ -250,7 +251,7 @@ struct BriefContainer {
     image: Option<String>,
 }
 
-/// What is picked out of an object is what the whole object has there.
+/// Picked fields equal the same fields of the fully decoded object.
 #[test]
 fn fields_are_picked() {
     let Some(dir) = vectors() else { return };
@@ -292,7 +293,7 @@ fn a_small_struct_takes_what_it_needs() {
     assert!(check(json!({})).spec.containers.is_empty());
 }
 
-/// Every type that calls itself a kind.
+/// Every type that has a kind.
 fn kinds() -> impl Iterator<Item = (TypeId, &'static Type)> {
     api::schema().types().filter(|(_, ty)| !ty.kinds.is_empty())
 }
@@ -332,7 +333,7 @@ fn zero_empty_sparse_and_full_objects_survive_protobuf() {
             seen += 1;
             states.push((normal, raw));
         }
-        // Whatever an object was before, its bytes are the same.
+        // The encoding of an object does not depend on its previous state.
         for ((value, message), (next, raw)) in states.iter().flat_map(|a| states.iter().map(move |b| (a, b)))
         {
             let earlier = Some(protobuf::Earlier { value, message });
@@ -350,7 +351,7 @@ fn what_has_not_changed_is_copied() {
         let containers: Vec<Value> = names.iter().map(|name| tree::json!({"name": name})).collect();
         tree::json!({"spec": {"containers": containers, "nodeName": node}})
     };
-    // Bytes that say something else than their value show what was taken from them.
+    // Bytes that deliberately differ from their value reveal which parts were copied.
     let (value, message) =
         (pod(&["a", "b"], "n"), protobuf::encode(schema, ty, &pod(&["A", "B"], "N")).unwrap());
     let check = |next: Value, expect: Value| {
@@ -373,18 +374,18 @@ fn json_that_has_not_changed_is_copied() {
         protobuf::encode(schema, ty, &json!({"spec": {"containers": containers, "nodeName": node}})).unwrap()
     };
     let transcode = |message: &[u8]| {
-        // Behind something else, as in a frame.
+        // After a prefix, as in a frame.
         let mut out = b"before".to_vec();
         let layout = protobuf::to_json(schema, ty, message, &Head::default(), &mut out).unwrap();
         (String::from_utf8(out.split_off(6)).unwrap(), layout.parts)
     };
     let mut message = pod("xy", "n");
     let (mut text, mut parts) = transcode(&message);
-    // Each state comes of the one before: what lay inside a part that was copied as a whole is still found.
+    // Each state derives from the previous one: parts nested in a part that was copied whole are still found.
     for (letters, node, expect) in
         [("xy", "n", "XY"), ("zxy", "longer", "zXY"), ("yz", "", "YZ"), ("xz", "", "xZ")]
     {
-        // JSON that says something else than its message shows what was taken from it.
+        // JSON that deliberately differs from its message reveals which parts were copied.
         let marked = "xyz".chars().map(|letter| letter.to_string().repeat(300));
         let marked = marked.fold(text, |text, long| text.replace(&long, &long.to_uppercase()));
         let (next, mut out) = (pod(letters, node), Vec::new());
@@ -461,11 +462,11 @@ mod hostile {
     use super::*;
     use proptest::prelude::*;
 
-    /// Takes bytes in every way there is; nothing may panic.
+    /// Passes the bytes to every decoder. None may panic.
     fn feed(ty: TypeId, bytes: &[u8]) {
         let schema = api::schema();
         if let Ok(value) = protobuf::decode(schema, ty, bytes) {
-            // what is read can be written, and is then stable
+            // Anything that decodes can be encoded, and is stable from then on.
             let raw = protobuf::encode(schema, ty, &value).unwrap();
             let again = protobuf::decode(schema, ty, &raw).unwrap();
             assert_eq!(again, value);
@@ -518,7 +519,7 @@ mod hostile {
 
     #[test]
     fn bottomless_messages() {
-        // a schema inside a schema inside a schema …
+        // Deeply nested schemas.
         let ty =
             api::schema().find("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps");
         let tag = api::schema()[ty.unwrap()].field("not").unwrap().tag;
@@ -542,7 +543,7 @@ mod hostile {
 
 #[test]
 fn no_value_struct_contains_itself() {
-    // what is written even when absent must end
+    // Fields that are written even when absent must not be recursive.
     let schema = api::schema();
     fn depth(schema: &Schema, ty: &Type, left: usize) {
         assert!(left > 0, "{} has no end", ty.name);

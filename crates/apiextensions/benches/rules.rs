@@ -1,4 +1,4 @@
-//! What ten rules cost on every write, next to what the schema costs without them.
+//! Benchmarks the cost of ten CEL rules on every write, compared with schema validation alone.
 
 use apiextensions::expressions::Rules;
 use apiextensions::structural::{compile, validate};

@@ -1,5 +1,5 @@
-//! Schemas and objects that are made to hurt: what is done with them ends, and what is said of them is bounded. None of
-//! this asserts a time; a test that hangs is one that fails.
+//! Tests with adversarial schemas and objects: processing must terminate, and error output must be bounded.
+//! No test asserts a duration; a test that hangs has failed.
 
 use apimachinery::codec::MAX_DEPTH;
 use apimachinery::field::{ErrorList, Path};
@@ -10,7 +10,7 @@ use crate::definition::{self, Strictness};
 use crate::expressions::Rules;
 use crate::structural::{self, MOST_FAULTS, compile, defaults, lists, prune, validate};
 
-/// Bytes of the longest text about a fault: two paths, and a value of ours.
+/// The maximum length in bytes of one error: two paths and one of the test's values.
 const LONGEST: usize = 64 << 10;
 
 fn check(schema: &Value) -> ErrorList {
@@ -40,12 +40,12 @@ fn bounded(errors: &ErrorList) {
     }
 }
 
-/// Everything that is done with an object, as an update of itself.
+/// Runs every processing step on an object, as an update of itself.
 fn hold(schema: &Value, object: &Value) -> (ErrorList, ErrorList) {
     let schema = compile(schema).expect("a schema").as_root();
     let mut copy = object.clone();
     prune::prune(&mut copy, &schema);
-    // Too much of them is refused, and no more is kept of it than the limit.
+    // Oversized defaults are rejected, and memory use stays within the limit.
     let _ = defaults::default(&mut copy, &schema);
     let mut faults = validate::validate(object, &schema, None, &Path::NIL);
     validate::validate(object, &schema, Some(validate::Old::Object(object)), &Path::NIL);
@@ -65,7 +65,7 @@ fn depth() {
     let rules = json!([{"rule": "has(self.a)"}]);
     let mut schema = json!({"type": "string"});
     let mut object = json!("x");
-    // Each level of the schema is two of its JSON.
+    // Each schema level is two levels of JSON.
     for _ in 0..MAX_DEPTH / 2 - 1 {
         schema = json!({"type": "object", "properties": {"a": schema}, "x-kubernetes-validations": rules,
             "default": {}});
@@ -147,10 +147,10 @@ fn many_items() {
     };
     let items: List = (0..MANY).map(|k| json!({ "k": k })).collect();
     let object = json!({ "l": items });
-    // Costs nothing, and fails each time.
+    // This rule costs nothing and always fails.
     let (faults, broken) = hold(&keyed("false"), &object);
     assert_eq!((faults.len(), broken.len()), (MOST_FAULTS, MOST_FAULTS));
-    // What it was is found by key, however many keys there are; beyond the budget no rule is asked.
+    // Old items are found by key, however many there are. No rule is evaluated once the budget is exhausted.
     let (_, broken) =
         hold(&keyed("self.k + self.k + self.k + self.k - self.k * self.k * 3 < oldSelf.k + 1000"), &object);
     assert_eq!(broken, ErrorList::new());
@@ -158,7 +158,7 @@ fn many_items() {
     let (_, broken) = hold(&keyed(dear), &object);
     assert_eq!(broken.len(), 1);
     assert!(broken[0].detail.contains("running out of cost budget"), "{broken:?}");
-    // The same over and over.
+    // Many duplicates.
     let twins: List = (0..MANY).map(|_| json!({"k": 1})).collect();
     let (faults, _) = hold(&keyed("true"), &json!({ "l": twins }));
     assert_eq!(faults.len(), 1);

@@ -1,7 +1,8 @@
-//! Custom resources, as far as they are pure: what a CustomResourceDefinition says, and what follows from it for its
-//! objects. Start at [`structural`]; rules in CEL are in [`expressions`].
+//! The pure logic of custom resources: CRD validation and status, and the pruning, defaulting and validation
+//! of their objects. The counterpart of `k8s.io/apiextensions-apiserver`. Start at [`structural`]; CEL rules
+//! are in [`expressions`].
 //!
-//! Nothing here stores or serves.
+//! This crate does no storage or serving.
 
 pub mod definition;
 pub mod expressions;

@@ -1,5 +1,6 @@
-//! The status of a CustomResourceDefinition: which names are its own, whether it is served, and what is amiss. Pure;
-//! upstream spreads it over four controllers (`pkg/controller/{status,establish,nonstructuralschema,apiapproval}`).
+//! Computes the status of a CRD: its accepted names, whether it is established, and its other conditions. The
+//! functions are pure. Upstream spreads this over four controllers
+//! (`pkg/controller/{status,establish,nonstructuralschema,apiapproval}`).
 
 use std::collections::BTreeSet;
 
@@ -8,15 +9,15 @@ use tree::{Map, Value, json};
 
 use crate::structural::{compile, rules};
 
-/// Where the Kubernetes community says who approved an API in its groups.
+/// The annotation that records the approval of an API in the Kubernetes community's groups.
 pub const APPROVAL: &str = "api-approved.kubernetes.io";
 
-/// The status that a definition should have, if it is another one than it has. `others`: all definitions, this one
-/// may be among them. `bad_bundle`: the authorities of its conversion webhook do not read, as long as a placeholder stands
-/// there. `now`: RFC 3339.
+/// The desired status of a CRD, if it differs from the current one. `others` is all CRDs, possibly including
+/// this one. `bad_bundle` means that the CA bundle of its conversion webhook does not parse, as while it is
+/// still a placeholder. `now` is in RFC 3339.
 ///
-/// A definition whose names are taken waits for them; the others must be looked at again whenever one of the group
-/// changes or goes.
+/// A CRD whose names are taken waits for them, so the caller must recheck the group's other CRDs whenever one
+/// changes or is deleted.
 pub fn plan<'a>(
     definition: &Value,
     others: impl IntoIterator<Item = &'a Value>,
@@ -57,7 +58,7 @@ pub fn plan<'a>(
     (status != definition["status"]).then_some(status)
 }
 
-/// The condition of a definition that is being deleted: `Terminating`.
+/// Sets the `Terminating` condition of a CRD that is being deleted.
 pub fn terminating(definition: &Value, progress: &Deletion, now: &str) -> Value {
     let (status, reason, message) = match progress {
         Deletion::Pending => (
@@ -87,15 +88,15 @@ pub fn terminating(definition: &Value, progress: &Deletion, now: &str) -> Value 
     all
 }
 
-/// How far the objects of a definition that goes have gone.
+/// The progress of deleting a CRD's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deletion {
-    /// It was asked for.
+    /// Deletion has been requested.
     Pending,
     Running,
     Failed(String),
     NeverEstablished,
-    /// The keys of its objects are those of a built-in kind.
+    /// Its objects share their storage keys with a built-in kind.
     Overlapping,
     Done,
 }
@@ -118,7 +119,7 @@ impl Condition {
     }
 }
 
-/// Whether a condition stands, and says so.
+/// Whether the condition exists and is true.
 pub fn is_true(status: &Value, kind: &str) -> bool {
     let all = status["conditions"].as_array();
     all.into_iter().flatten().any(|condition| condition["type"] == kind && condition["status"] == "True")
@@ -153,7 +154,7 @@ fn remove(status: &mut Value, kind: &str) {
     }
 }
 
-/// Names of resources and of kinds that definitions of a group have.
+/// The resource and kind names in use by a group's CRDs.
 #[derive(Default)]
 struct Taken {
     resources: BTreeSet<String>,
@@ -185,7 +186,7 @@ fn taken<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>) ->
     taken
 }
 
-/// The names that are this definition's from now on: those that it asks for and that nobody has.
+/// The CRD's accepted names: those that it requests and no other CRD has.
 fn names(definition: &Value, taken: &Taken) -> (Value, Condition) {
     let (wanted, mut accepted) =
         (&definition["spec"]["names"], definition["status"]["acceptedNames"].clone());
@@ -223,7 +224,7 @@ fn names(definition: &Value, taken: &Taken) -> (Value, Condition) {
         }
     }
     put(&mut accepted, "categories", &wanted["categories"]);
-    // The last one found is told, as upstream does.
+    // Report the last conflict found, as upstream does.
     let condition = match later.or(short_conflict).or(conflict) {
         Some((reason, message)) => Condition::new("NamesAccepted", "False", reason, message),
         None => Condition::new("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
@@ -239,7 +240,7 @@ fn put(names: &mut Value, field: &str, value: &Value) {
     }
 }
 
-/// Schemas that are not structural are from before they had to be: nothing is pruned by them, nothing defaulted.
+/// Non-structural schemas predate the requirement. They are used for neither pruning nor defaulting.
 fn schema(definition: &Value) -> Option<Condition> {
     let spec = Path::new("spec");
     let mut errors = ErrorList::new();
@@ -262,7 +263,7 @@ fn schema(definition: &Value) -> Option<Condition> {
     Some(Condition::new("NonStructuralSchema", "True", "Violations", message))
 }
 
-/// Groups of the community need to say where they were approved.
+/// CRDs in the community's groups must say where they were approved.
 fn approval(definition: &Value) -> Option<Condition> {
     let group = definition["spec"]["group"].as_str().unwrap_or_default();
     let guarded = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));
@@ -349,7 +350,7 @@ mod tests {
             "KindConflict",
             json!({"plural": "bars", "kind": "", "listKind": "BarList"}),
         );
-        // Another group has names of its own.
+        // Names are scoped to a group.
         let mut other = definition(names);
         other["spec"]["group"] = "other.example".into();
         assert!(is_true(&plan(&other, [&first], false, "t1").expect("a status"), "NamesAccepted"));

@@ -1,4 +1,4 @@
-//! What managed fields cost: a workload of about 10 KiB, created, updated and applied.
+//! Benchmarks managed fields on a workload of about 10 KiB that is created, updated and applied.
 //!
 //! `cargo bench -p apimachinery --bench managed_fields`
 
@@ -146,7 +146,7 @@ impl World {
         self.writer("a", |w| w.apply(live, config, "Deployment", false)).expect("no conflict")
     }
 
-    /// The object as its applier leaves it, with a status that somebody else writes.
+    /// The applied object, with a status written by another manager.
     fn live(&self) -> Value {
         let applied = self.apply(None, &config());
         let mut live = applied.object;
@@ -170,7 +170,7 @@ fn changed(config: &Value) -> Value {
     config
 }
 
-/// Reading the configuration, for comparison.
+/// Parsing the configuration, as a baseline.
 #[divan::bench]
 fn parse(bencher: Bencher) {
     let text = config().to_string();
@@ -236,7 +236,7 @@ fn apply_one_field(bencher: Bencher) {
     bencher.bench(|| world.apply(Some(&live), black_box(&config)));
 }
 
-/// One element less than before, so that something has to go.
+/// One element fewer than before, so that the apply has to prune.
 #[divan::bench]
 fn apply_less(bencher: Bencher) {
     let world = World::new();

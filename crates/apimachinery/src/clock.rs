@@ -1,9 +1,10 @@
-//! Time and randomness as arguments. Real implementations live in `linux`, simulated ones in tests.
+//! The `Clock` and `Entropy` traits, which make time and randomness injectable. The real implementations are
+//! in `linux`, the simulated ones in tests.
 
 use jiff::Timestamp;
 
-/// The wall clock: what goes into `creationTimestamp`, conditions, certificates and tokens.
-/// Delays and timeouts use `tokio::time`, which follows virtual time by itself.
+/// The wall clock, used for `creationTimestamp`, conditions, certificates and tokens. Delays and timeouts use
+/// `tokio::time`, which already follows virtual time.
 pub trait Clock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 }

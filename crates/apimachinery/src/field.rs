@@ -1,7 +1,7 @@
-//! Paths to fields and what may be wrong with them, in the words that clients of the API see.
+//! Field paths and validation errors. The counterpart of upstream's `apimachinery/pkg/util/validation/field`,
+//! with the same messages.
 //!
-//! A validation collects an [`ErrorList`] and hands it to [`crate::status::Status::invalid`].
-//! The texts follow upstream's `apimachinery/pkg/util/validation/field`.
+//! Validation collects an [`ErrorList`] and passes it to [`crate::status::Status::invalid`].
 
 mod list;
 mod room;
@@ -15,11 +15,11 @@ use tree::Value;
 pub use list::ErrorList;
 pub use room::Room;
 
-/// Where in an object something is: `spec.containers[0].env[1].name`.
+/// The path of a field in an object: `spec.containers[0].env[1].name`.
 ///
-/// A path borrows its parent, so that walking an object costs nothing until an error is written:
+/// A path borrows its parent, so walking an object costs nothing until an error is created:
 /// `let spec = Path::new("spec"); check(&spec.child("containers").index(0))`.
-/// A child's name may hold dots (`child("template.spec")`); the text is the same as that of two children.
+/// A child's name may contain dots (`child("template.spec")`), and then prints like two children.
 #[derive(Clone, Copy)]
 pub struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -62,17 +62,17 @@ impl<'a> Path<'a> {
         matches!(self.segment, Segment::Nil)
     }
 
-    /// The path as errors tell it: cut where it is longer than anybody reads, since a thousand errors may be about one
-    /// field with a name of a megabyte.
+    /// The path as errors print it. Long paths are truncated, because a thousand errors may refer to one
+    /// field with a megabyte-long name.
     pub fn text(&self) -> String {
         cut(self)
     }
 }
 
-/// Bytes of a path that are told.
+/// The maximum length of a printed path in bytes.
 const LONGEST: usize = 8192;
 
-/// What something prints as, up to [`LONGEST`] bytes and with `…` in place of the rest.
+/// Formats a value, truncated to [`LONGEST`] bytes with `…` in place of the rest.
 pub fn cut(shown: &dyn fmt::Display) -> String {
     use fmt::Write;
     struct Cut(String);
@@ -119,7 +119,7 @@ impl fmt::Debug for Path<'_> {
     }
 }
 
-/// The sort of fault. [`ErrorType::reason`] is what stands in a Status cause.
+/// The type of a validation error. [`ErrorType::reason`] is its reason in a Status cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorType {
     NotFound,
@@ -172,13 +172,13 @@ impl ErrorType {
     }
 }
 
-/// One fault of one field. `Display` is `path: body`.
+/// One validation error of one field. `Display` prints `path: body`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Error {
     pub kind: ErrorType,
     /// The path as text.
     pub field: String,
-    /// The offending value where the text names it.
+    /// The offending value, if the message includes it.
     pub bad_value: Option<Value>,
     pub detail: String,
 }
@@ -188,7 +188,7 @@ impl Error {
         Error { kind, field: path.text(), bad_value, detail: detail.into() }
     }
 
-    /// A value that must be given is missing (absent, empty text, empty list). The detail may be empty.
+    /// A required value is missing (absent, an empty string or an empty list). The detail may be empty.
     pub fn required(path: &Path<'_>, detail: impl Into<String>) -> Error {
         Error::new(ErrorType::Required, path, None, detail)
     }
@@ -217,7 +217,7 @@ impl Error {
         Error::new(ErrorType::NotSupported, path, Some(value.into()), detail)
     }
 
-    /// A well-formed value that may not be given here and now.
+    /// A well-formed value that is not allowed in this context.
     pub fn forbidden(path: &Path<'_>, detail: impl Into<String>) -> Error {
         Error::new(ErrorType::Forbidden, path, None, detail)
     }
@@ -227,7 +227,7 @@ impl Error {
         Error::new(ErrorType::Duplicate, path, Some(value.into()), "")
     }
 
-    /// A reference that leads nowhere.
+    /// A reference to something that does not exist.
     pub fn not_found(path: &Path<'_>, value: impl Into<Value>) -> Error {
         Error::new(ErrorType::NotFound, path, Some(value.into()), "")
     }
@@ -250,13 +250,13 @@ impl Error {
         Error::new(ErrorType::TooShort, path, None, format!("must be at least {min} {unit}"))
     }
 
-    /// A list of `actual` items where at most `max` may be.
+    /// A list of `actual` items where at most `max` are allowed.
     pub fn too_many(path: &Path<'_>, actual: usize, max: usize) -> Error {
         let unit = if max == 1 { "item" } else { "items" };
         Error::new(ErrorType::TooMany, path, Some(actual.into()), format!("must have at most {max} {unit}"))
     }
 
-    /// A list of `actual` items where at least `min` must be.
+    /// A list of `actual` items where at least `min` are required.
     pub fn too_few(path: &Path<'_>, actual: usize, min: usize) -> Error {
         let unit = if min == 1 { "item" } else { "items" };
         Error::new(ErrorType::TooFew, path, Some(actual.into()), format!("must have at least {min} {unit}"))
@@ -293,7 +293,8 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// All messages as one: nothing for none, the message for one, `[a, b]` for several; equal ones count once.
+/// Joins the messages: `None` for no errors, the message itself for one, and `[a, b]` for several. Duplicates
+/// are dropped.
 pub fn aggregate(errors: &[Error]) -> Option<String> {
     aggregate_messages(errors.iter().map(Error::to_string))
 }

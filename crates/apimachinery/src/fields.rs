@@ -1,10 +1,12 @@
-//! Field selectors: `spec.nodeName=a,status.phase!=Running`.
+//! Field selectors: `spec.nodeName=a,status.phase!=Running`. The counterpart of upstream's
+//! `apimachinery/pkg/fields`.
 //!
-//! Which fields a kind offers is not known here; the caller checks them with [`Selector::transform`].
+//! This module does not know which fields a kind supports. The caller checks them with
+//! [`Selector::transform`].
 
 use std::fmt;
 
-/// Why a field selector cannot be read. The texts are upstream's, as clients see them.
+/// Why a field selector cannot be parsed. Clients see these messages, which are upstream's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("invalid selector: '{selector}'; can't understand '{term}'")]
@@ -55,7 +57,7 @@ impl Selector {
         Ok(Selector { terms })
     }
 
-    /// Whether nothing is asked.
+    /// Whether the selector has no terms.
     pub fn is_empty(&self) -> bool {
         self.terms.is_empty()
     }
@@ -64,17 +66,17 @@ impl Selector {
         &self.terms
     }
 
-    /// Whether an object matches. `get` gives a field's text; a field that is not there counts as empty text.
+    /// Whether an object matches. `get` returns a field's value; a missing field counts as the empty string.
     pub fn matches<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.terms.iter().all(|term| (get(&term.field).unwrap_or("") == term.value) != term.not)
     }
 
-    /// The value that a match must have in `field`, if the selector fixes it: for lookups by name or index.
+    /// The value that the selector requires in `field`, if any. Used for lookups by name or index.
     pub fn requires_exact_match(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|term| term.field == field && !term.not).map(|term| term.value.as_str())
     }
 
-    /// Rewrites or refuses each term's field and value. A term of which both become empty is dropped.
+    /// Rewrites or rejects each term's field and value. A term is dropped if both become empty.
     pub fn transform<E>(
         self,
         mut change: impl FnMut(String, String) -> Result<(String, String), E>,
@@ -107,7 +109,7 @@ impl fmt::Display for Selector {
     }
 }
 
-/// A value as it stands in a selector.
+/// Escapes a value for use in a selector.
 pub fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=")
 }

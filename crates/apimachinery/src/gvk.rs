@@ -1,4 +1,5 @@
-//! Group, version, kind and resource: the coordinates of everything in the API.
+//! Group, version, kind and resource identifiers. The counterpart of upstream's
+//! `apimachinery/pkg/runtime/schema`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -53,8 +54,8 @@ pub fn split(api_version: &str) -> Result<(&str, &str), ParseError> {
     }
 }
 
-/// How clients prefer versions: `v2`, `v1`, `v1beta2`, `v1beta1`, `v1alpha1`, and what is no such version after all of
-/// them, by name (upstream's `CompareKubeAwareVersionStrings`). Greater is preferred.
+/// Compares versions by priority: `v2`, `v1`, `v1beta2`, `v1beta1`, `v1alpha1`, then all other strings by
+/// name (upstream's `CompareKubeAwareVersionStrings`). Greater is preferred.
 pub fn compare_versions(a: &str, b: &str) -> Ordering {
     match (stability(a), stability(b)) {
         (Some(a), Some(b)) => a.cmp(&b),
@@ -104,7 +105,7 @@ impl GroupVersionKind {
         GroupVersionKind { group: group.into(), version: version.into(), kind: kind.into() }
     }
 
-    /// Of an object's `apiVersion` and `kind`.
+    /// Parses an object's `apiVersion` and `kind`.
     pub fn parse(api_version: &str, kind: &str) -> Result<GroupVersionKind, ParseError> {
         Ok(GroupVersion::parse(api_version)?.with_kind(kind.to_owned()))
     }
@@ -161,7 +162,7 @@ impl fmt::Display for GroupVersionResource {
     }
 }
 
-/// A kind whatever its version: `Deployment.apps`.
+/// A kind without a version: `Deployment.apps`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct GroupKind {
     pub group: Name,
@@ -175,7 +176,7 @@ impl fmt::Display for GroupKind {
     }
 }
 
-/// A resource whatever its version: `deployments.apps`.
+/// A resource without a version: `deployments.apps`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct GroupResource {
     pub group: Name,

@@ -1,4 +1,5 @@
-//! A number or a text, usually a percentage: `maxSurge: 1` or `maxSurge: 25%`; target ports.
+//! `IntOrString`: an integer or a string, usually a percentage (`maxSurge: 1`, `maxSurge: 25%`) or a target
+//! port. The counterpart of upstream's `util/intstr`.
 
 use std::fmt;
 
@@ -21,7 +22,7 @@ pub enum IntOrString {
 pub struct Error(String);
 
 impl IntOrString {
-    /// From JSON; `None` for anything but a text or a number that fits.
+    /// Converts from JSON. `None` unless the value is a string or a number in range.
     pub fn from_value(value: &Value) -> Option<IntOrString> {
         match value {
             Value::String(text) => Some(IntOrString::String(text.to_string())),
@@ -30,12 +31,12 @@ impl IntOrString {
         }
     }
 
-    /// From command-line text: a number if it is one.
+    /// Parses a command-line argument, as an integer if possible.
     pub fn parse(text: &str) -> IntOrString {
         text.parse().map_or_else(|_| IntOrString::String(text.to_string()), IntOrString::Int)
     }
 
-    /// The number, or the text's number, or zero.
+    /// The integer, or the string parsed as one, or zero.
     pub fn int_value(&self) -> i32 {
         match self {
             IntOrString::Int(number) => *number,

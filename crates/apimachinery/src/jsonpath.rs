@@ -1,15 +1,15 @@
-//! JSONPath as client-go's `util/jsonpath` understands it, as far as one path goes: what printer columns and
-//! selectable fields of custom resources are written in, and kubectl's sorting. Templates with text and `range` are
-//! kubectl's own matter.
+//! Single JSONPath expressions in the dialect of client-go's `util/jsonpath`, as used by the printer columns
+//! and selectable fields of CRDs, and by kubectl's sorting. Templates with text and `range` are specific to
+//! kubectl, and not supported.
 
 use tree::Value;
 
-/// How deep filters may stand in filters.
+/// The maximum nesting depth of filters.
 const DEEPEST: usize = 16;
-/// So many values are looked at for one path: each `..`, each union and each filter may multiply them.
+/// The maximum number of values visited for one path. Each `..`, union and filter can multiply them.
 const MOST: usize = 1 << 18;
 
-/// A path that was read.
+/// A parsed path.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonPath {
     steps: Vec<Step>,
@@ -19,7 +19,7 @@ pub struct JsonPath {
 enum Step {
     Field(Box<str>),
     Wildcard,
-    /// `..`: everything below, in the order in which it stands there.
+    /// `..`: all descendants, in document order.
     Recursive,
     /// `[from:to:step]`; `[3]` is a slice of one.
     Slice {
@@ -35,7 +35,7 @@ enum Step {
 #[derive(Clone, Debug, PartialEq)]
 struct Filter {
     left: Operand,
-    /// With what it is compared; `None`: it only needs to be there.
+    /// The comparison; `None` only tests for existence.
     right: Option<(Comparison, Operand)>,
 }
 
@@ -55,7 +55,7 @@ enum Comparison {
     GreaterOrEqual,
 }
 
-/// A path that cannot be read.
+/// A syntax error in a path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("unterminated array")]
@@ -71,17 +71,18 @@ pub enum Error {
 }
 
 impl JsonPath {
-    /// Reads `.spec.containers[0].name`, with or without braces around it.
+    /// Parses `.spec.containers[0].name`, with or without enclosing braces.
     ///
     /// # Errors
-    /// What cannot be read.
+    /// The path has a syntax error.
     pub fn parse(text: &str) -> Result<JsonPath, Error> {
         let text = text.trim();
         let text = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
         Ok(JsonPath { steps: steps(text, 0)? })
     }
 
-    /// What the path leads to; nothing where it leads nowhere, or through more than a quarter of a million values.
+    /// The values that the path selects. Empty if there are none, or if the search visits more than a quarter
+    /// of a million values.
     pub fn find<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
         Search::default().find(self, value)
     }
@@ -117,7 +118,7 @@ fn steps(text: &str, depth: usize) -> Result<Vec<Step>, Error> {
     Ok(steps)
 }
 
-/// Reads a field's name, in which a backslash takes what follows as it is.
+/// Reads a field name, in which a backslash escapes the next character.
 fn field<'t>(text: &'t str, steps: &mut Vec<Step>) -> &'t str {
     let (mut name, mut end, mut escaped) = (String::new(), text.len(), false);
     for (at, c) in text.char_indices() {
@@ -142,7 +143,8 @@ fn field<'t>(text: &'t str, steps: &mut Vec<Step>) -> &'t str {
     &text[end..]
 }
 
-/// Where the bracket that opens `text` is closed, quotes and brackets inside set aside.
+/// The offset of the bracket that closes the one at the start of `text`, skipping quoted strings and nested
+/// brackets.
 fn closing(text: &str) -> Result<usize, Error> {
     let (mut depth, mut quote, mut escaped) = (0_usize, None, false);
     for (at, c) in text.char_indices() {
@@ -194,7 +196,7 @@ fn subscript(text: &str, depth: usize) -> Result<Step, Error> {
     let numbers: Vec<&str> = text.split(':').collect();
     match numbers[..] {
         [index] => {
-            // `[]` is the first.
+            // `[]` selects the first element.
             Ok(Step::Slice { from: number(index)?, to: None, step: None, single: true })
         }
         [from, to] => Ok(Step::Slice { from: number(from)?, to: number(to)?, step: None, single: false }),
@@ -220,7 +222,7 @@ fn quoted(text: &str) -> Option<String> {
     Some(out)
 }
 
-/// At the commas outside quotes.
+/// Splits at commas outside quotes.
 fn split(text: &str) -> Vec<&str> {
     let (mut parts, mut from, mut quote) = (Vec::new(), 0, None);
     for (at, c) in text.char_indices() {
@@ -277,7 +279,7 @@ fn operand(text: &str, depth: usize) -> Result<Operand, Error> {
     Ok(Operand::Path(steps(text, depth)?))
 }
 
-/// Several paths that may together look at as many values as one.
+/// Evaluates several paths under one shared limit on visited values.
 #[derive(Debug, Default)]
 pub struct Search {
     seen: usize,
@@ -289,7 +291,7 @@ impl Search {
         self.follow(&path.steps, value).unwrap_or_default()
     }
 
-    /// `None`, here and below: it has looked at too much.
+    /// Here and below, `None` means that the limit is exceeded.
     fn spend(&mut self, values: usize) -> Option<()> {
         self.seen += values;
         (self.seen <= MOST).then_some(())

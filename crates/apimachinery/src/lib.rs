@@ -1,6 +1,8 @@
-//! What every Kubernetes object and every party to the API shares, with no kind known by name.
+//! Machinery shared by all Kubernetes objects and API clients: codecs, patches, selectors, managed fields and
+//! errors. The counterpart of `k8s.io/apimachinery`. It knows no kind by name.
 //!
-//! Start at [`clock`] for the two things that are never globals here.
+//! Start at [`schema`] for the field plan that describes a type, and at [`codec`] for the normal form of
+//! objects. Time and randomness are never globals; their traits are in [`clock`].
 
 pub mod clock;
 pub mod codec;

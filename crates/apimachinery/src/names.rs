@@ -1,8 +1,8 @@
-//! What may be a name: DNS labels and subdomains, label keys and values, path segments and the like.
+//! Validates names: DNS labels and subdomains, label keys and values, path segments and the like. The
+//! counterpart of upstream's `apimachinery/pkg/util/validation` and `pkg/api/validate/content`.
 //!
-//! Every `is_…` gives the messages that a client sees, none if the text is fine, in upstream's words
-//! (`apimachinery/pkg/util/validation` and `pkg/api/validate/content`). Label keys and values count
-//! "bytes", the rest "characters", as there.
+//! Every `is_…` function returns upstream's error messages, or none if the string is valid. As upstream, the
+//! messages count "bytes" for label keys and values, and "characters" for the rest.
 
 use crate::clock::Entropy;
 use crate::field::{self, Error, ErrorList, Path};
@@ -32,7 +32,7 @@ pub fn inclusive_range_error(low: i64, high: i64) -> String {
     format!("must be between {low} and {high}, inclusive")
 }
 
-/// A message with the examples and the pattern that it stands for.
+/// Appends examples and the validation regex to a message.
 pub fn regex_error(message: &str, pattern: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{pattern}')");
@@ -49,7 +49,7 @@ fn label_1123(text: &str) -> bool {
     between(text, lower_alnum, |b| lower_alnum(b) || b == b'-', lower_alnum)
 }
 
-/// Not empty, first and last byte of their classes, the rest of `middle`.
+/// Whether the string is not empty, and its first, middle and last bytes are in their classes.
 fn between(text: &str, first: fn(u8) -> bool, middle: fn(u8) -> bool, last: fn(u8) -> bool) -> bool {
     match text.as_bytes() {
         [] => false,
@@ -103,7 +103,7 @@ pub fn is_dns1123_subdomain(text: &str) -> Vec<String> {
     subdomain(text, max_len_error)
 }
 
-/// A DNS-1123 subdomain whose labels may start with and hold underscores (relaxed DNS search paths).
+/// A DNS-1123 subdomain whose labels may start with and contain underscores (relaxed DNS search paths).
 pub fn is_dns1123_subdomain_with_underscore(text: &str) -> Vec<String> {
     let label = |text: &str| {
         let text = text.strip_prefix('_').unwrap_or(text);
@@ -210,7 +210,7 @@ pub fn is_label_value(text: &str) -> Vec<String> {
     errors
 }
 
-/// A name that may stand in a URL path: RBAC objects and others with free names.
+/// A name that is valid as a URL path segment, for RBAC objects and other kinds with free-form names.
 pub fn is_path_segment_name(text: &str) -> Vec<String> {
     match text {
         "." | ".." => vec![format!("may not be '{text}'")],
@@ -218,7 +218,7 @@ pub fn is_path_segment_name(text: &str) -> Vec<String> {
     }
 }
 
-/// The beginning of [`is_path_segment_name`], for `generateName`.
+/// A prefix of such a name ([`is_path_segment_name`]), for `generateName`.
 pub fn is_path_segment_prefix(text: &str) -> Vec<String> {
     ['/', '%'].into_iter().filter(|c| text.contains(*c)).map(|c| format!("may not contain '{c}'")).collect()
 }
@@ -253,7 +253,7 @@ pub fn is_config_map_key(text: &str) -> Vec<String> {
     errors
 }
 
-/// An environment variable's name, in the older, narrower sense.
+/// An environment variable's name, under the older and stricter rule.
 pub fn is_env_var_name(text: &str) -> Vec<String> {
     let mut errors = Vec::new();
     let first = text.bytes().next().is_some_and(|b| config_byte(b) && !b.is_ascii_digit());
@@ -353,7 +353,7 @@ pub fn is_http_header_name(text: &str) -> Vec<String> {
     vec![regex_error(message, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
 
-/// A DNS name of at least three labels (finalizers of old, signer names).
+/// A DNS name of at least three labels (legacy finalizers, signer names).
 pub fn is_fully_qualified_name(path: &Path<'_>, name: &str) -> ErrorList {
     if name.is_empty() {
         return Error::required(path, "").into();
@@ -395,7 +395,7 @@ pub fn is_domain_prefixed_path(path: &Path<'_>, text: &str) -> ErrorList {
 pub const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// How long the generated part is.
 pub const SUFFIX_LENGTH: usize = 5;
-/// What [`generate_name`] leaves of a `generateName`.
+/// The maximum length of a `generateName` that [`generate_name`] keeps.
 pub const BASE_MAX: usize = LABEL_MAX - SUFFIX_LENGTH;
 
 /// `N` random characters of [`SUFFIX_ALPHABET`].
@@ -421,7 +421,7 @@ pub fn validate_field_manager(manager: &str, path: &Path<'_>) -> ErrorList {
     if manager.len() > 128 {
         errors.push(Error::too_long(path, 128));
     }
-    // Each fault repeats the name, so of one that is too long only the beginning is looked at.
+    // Each error repeats the name, so only the start of an overlong name is checked.
     for (at, c) in manager.char_indices().take(128).filter(|(_, c)| !field::is_print(*c)) {
         let detail = format!("invalid character U+{:04X} (at position {at})", c as u32);
         errors.push(Error::invalid(path, manager, detail));

@@ -1,8 +1,9 @@
-//! Quantities: `250m`, `1.5Gi`, `1e3`. Exact decimal arithmetic and the canonical text.
+//! Resource quantities (`250m`, `1.5Gi`, `1e3`), with exact decimal arithmetic and canonical formatting. The
+//! counterpart of upstream's `api/resource`.
 //!
-//! A quantity is a whole number times a power of ten. Reading rounds up to a billionth, as upstream's
-//! `api/resource` does, and keeps a text that is nearly canonical as it was given (`1.500` stays `1.500`),
-//! which every client has come to see. Numbers of more than 36 digits lose the ones behind.
+//! A quantity is an integer times a power of ten. As upstream, parsing rounds up to a billionth, and keeps a
+//! nearly canonical string as written (`1.500` stays `1.500`), which clients expect. Digits after the first
+//! 36 are lost.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -22,7 +23,7 @@ pub enum Format {
     DecimalSI,
 }
 
-/// Why a text is no quantity; upstream's texts.
+/// Why a string is not a quantity, in upstream's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
@@ -33,19 +34,19 @@ pub enum Error {
     Suffix,
 }
 
-/// An amount of something. Equality and order are by value: `1` equals `1000m`.
+/// A resource quantity. Equality and order are by value: `1` equals `1000m`.
 #[derive(Clone)]
 pub struct Quantity {
     mantissa: i128,
     /// The power of ten that the mantissa is multiplied with.
     scale: i32,
     format: Format,
-    /// The text as given, if that is what is written back.
+    /// The original string, if it is preserved on output.
     text: Option<Box<str>>,
 }
 
 const NANO: i32 = -9;
-/// Ten to this power still leaves room to multiply by a few digits.
+/// Ten to this power can still be multiplied by a few digits without overflow.
 const MAX_DIGITS: u32 = 36;
 
 fn pow10(exponent: u32) -> Option<i128> {
@@ -58,7 +59,7 @@ fn div_up(value: i128, divisor: i128) -> i128 {
     quotient + if value % divisor == 0 { 0 } else { value.signum() }
 }
 
-/// A quantity's text in pieces.
+/// The parts of a quantity string.
 struct Parts<'a> {
     positive: bool,
     whole: &'a str,
@@ -87,10 +88,10 @@ fn split(text: &str) -> Result<Parts<'_>, Error> {
     Ok(Parts { positive, whole: if whole.is_empty() { "0" } else { whole }, fraction, suffix })
 }
 
-/// A larger exponent counts as this one.
+/// Larger exponents are clamped to this.
 const MAX_EXPONENT: i32 = 1_000_000;
 
-/// The power of the base and the format that a suffix stands for; a base of two for binary ones.
+/// The exponent and format of a suffix. Binary suffixes have base two.
 fn suffix(text: &str) -> Result<(i32, Format), Error> {
     Ok(match text {
         "n" => (-9, Format::DecimalSI),
@@ -141,8 +142,8 @@ fn suffix_text(exponent: i32, format: Format) -> String {
     text.to_string()
 }
 
-/// The number that the digits make, how many powers of ten were left out behind it, and whether anything
-/// but zeros was.
+/// Returns the value of the digits, how many trailing digits were dropped, and whether any of those was
+/// non-zero.
 fn mantissa(digits: impl Iterator<Item = u8>) -> (i128, i32, bool) {
     let (mut value, mut dropped, mut rest) = (0i128, 0, false);
     let limit = pow10(MAX_DIGITS - 1).unwrap_or(i128::MAX);
@@ -163,17 +164,17 @@ impl Quantity {
         Quantity { mantissa: i128::from(value), scale: 0, format, text: None }
     }
 
-    /// Thousandths, in decimal notation: cpu.
+    /// Thousandths, in decimal notation, as for CPU.
     pub fn from_milli(value: i64) -> Quantity {
         Quantity { mantissa: i128::from(value), scale: -3, format: Format::DecimalSI, text: None }
     }
 
-    /// Nothing of anything.
+    /// The zero quantity.
     pub fn zero() -> Quantity {
         Quantity::new(0, Format::DecimalSI)
     }
 
-    /// Reads a quantity; no blanks around it.
+    /// Parses a quantity. Surrounding whitespace is not allowed.
     pub fn parse(text: &str) -> Result<Quantity, Error> {
         if text.is_empty() {
             return Err(Error::Format);
@@ -193,10 +194,11 @@ impl Quantity {
             scale += exponent;
             let ends = digits().skip(count.saturating_sub(3)).collect::<Vec<_>>();
             keep |= count <= 18 && scale >= NANO && scale % 3 == 0 && ends != b"000";
-            // Go would read another number out of the text: it takes an exponent's last 32 bits.
+            // Go would parse the string as a different number: it uses the low 32 bits of an exponent.
             keep &= digits().next() != Some(b'0') && exponent < MAX_EXPONENT;
         }
-        // Zeros in front can make it as long as a body, and it is read again and again.
+        // Leading zeros can make the string as long as a request body, and it would be parsed again and
+        // again.
         keep &= text.len() <= 64;
         keep |= text == "0";
         if scale < NANO {
@@ -205,7 +207,8 @@ impl Quantity {
             scale = NANO;
         } else if rest {
             value = value.saturating_add(1);
-            // What is rounded away may be more powers of ten than a suffix has, and they would be left out of the text.
+            // Rounding can produce a larger power of ten than any suffix has, which formatting would then
+            // omit.
             if format == Format::DecimalSI {
                 format = Format::DecimalExponent;
             }
@@ -221,7 +224,7 @@ impl Quantity {
         if value == 0 {
             scale = 0;
         } else if scale > 0 && scale.unsigned_abs() + value.ilog10() > MAX_EXPONENT.unsigned_abs() {
-            // Its digits would become an exponent that is not read back.
+            // Its digits would become an exponent that cannot be parsed again.
             (value, scale) = (1, MAX_EXPONENT);
         }
         if !parts.positive {
@@ -230,7 +233,7 @@ impl Quantity {
         Ok(Quantity { mantissa: value, scale, format, text: keep.then(|| text.into()) })
     }
 
-    /// From JSON: a text or a number.
+    /// Converts a JSON string or number.
     pub fn from_value(value: &Value) -> Result<Quantity, Error> {
         match value {
             Value::String(text) => Quantity::parse(text.trim()),
@@ -260,7 +263,7 @@ impl Quantity {
         self.mantissa.signum() as i32
     }
 
-    /// The amount in units of ten to the power `scale`, rounded away from zero and kept within an `i64`.
+    /// The amount in units of ten to the power `scale`, rounded away from zero and clamped to an `i64`.
     pub fn scaled_value(&self, scale: i32) -> i64 {
         let shift = self.scale.abs_diff(scale);
         let value = match self.scale < scale {
@@ -280,7 +283,8 @@ impl Quantity {
         self.scaled_value(-3)
     }
 
-    /// Whether a part of a unit is left once it is rounded up to thousandths; also where those do not fit in an `i64`.
+    /// Whether the value has a fractional part after rounding up to thousandths, even if those overflow an
+    /// `i64`.
     pub fn has_fraction(&self) -> bool {
         let mut rounded = Quantity { text: None, ..*self };
         rounded.round_up(-3);
@@ -302,7 +306,7 @@ impl Quantity {
         self.cmp(&Quantity::new(value, self.format))
     }
 
-    /// Rounded away from zero to a multiple of ten to the power `scale`; whether it was one already.
+    /// Rounds away from zero to a multiple of ten to the power `scale`. Returns whether it was already one.
     pub fn round_up(&mut self, scale: i32) -> bool {
         if self.scale >= scale {
             return true;
@@ -321,12 +325,12 @@ impl Quantity {
         (self.mantissa, self.scale, self.text) = (sum(a, b), scale, None);
     }
 
-    /// Adds. Zero takes over the other's notation.
+    /// Adds. A zero quantity adopts the other's format.
     pub fn add(&mut self, other: &Quantity) {
         self.combine(other, i128::saturating_add);
     }
 
-    /// Subtracts. Zero takes over the other's notation.
+    /// Subtracts. A zero quantity adopts the other's format.
     pub fn sub(&mut self, other: &Quantity) {
         self.combine(other, i128::saturating_sub);
     }
@@ -337,13 +341,13 @@ impl Quantity {
         self.text = None;
     }
 
-    /// Turns the sign around.
+    /// Negates the quantity.
     pub fn neg(&mut self) {
         self.mantissa = -self.mantissa;
         self.text = None;
     }
 
-    /// The canonical text, whatever the quantity was read from.
+    /// The canonical string, ignoring the original spelling.
     pub fn canonical(&self) -> String {
         if self.is_zero() {
             return "0".to_string();
@@ -380,7 +384,7 @@ fn decimal(quantity: &Quantity, format: Format) -> String {
     format!("{value}{}", suffix_text(exponent, format))
 }
 
-/// Both mantissas at the smaller scale. Where that does not fit, the larger one is as large as can be.
+/// Both mantissas at the smaller scale. The larger one saturates on overflow.
 fn align(a: &Quantity, b: &Quantity) -> ((i128, i128), i32) {
     let scale = match (a.is_zero(), b.is_zero()) {
         (true, _) => b.scale,
@@ -472,7 +476,7 @@ mod tests {
         {
             check(same, same);
         }
-        // near enough to canonical to be kept, as upstream keeps it
+        // Close enough to canonical that upstream preserves them.
         for same in ["+1", "1.500", "007", "1001Mi"] {
             check(same, same);
         }
@@ -592,7 +596,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn the_canonical_text_is_the_same_amount(
-            // beyond 10^20 upstream has no suffix and writes none
+            // Beyond 10^20 upstream has no suffix, and writes none.
             text in r"-?[0-9]{1,9}(\.[0-9]{0,12})?([numkMGT]|[KMGTPE]i|e-?[0-9])?",
         ) {
             let quantity = q(&text);

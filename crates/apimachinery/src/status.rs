@@ -1,8 +1,7 @@
-//! `meta/v1.Status`: what every failed request is answered with, and the one error type at the API boundary.
+//! `meta/v1.Status`: the response to every failed request, and the only error type at the API boundary.
 //!
-//! The constructors carry upstream's reasons, codes and wording (`apimachinery/pkg/api/errors`). Where a
-//! resource is named, it is given as its group (empty for the core one) and its plural; the text joins them
-//! as `deployments.apps`.
+//! The constructors use upstream's reasons, codes and messages (`apimachinery/pkg/api/errors`). A resource is
+//! passed as its group (empty for core) and plural, which messages join as `deployments.apps`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::field::{self, quote};
 
-/// The `reason` values that the server itself gives.
+/// The `reason` values that the server returns.
 pub mod reason {
     pub const UNAUTHORIZED: &str = "Unauthorized";
     pub const FORBIDDEN: &str = "Forbidden";
@@ -34,14 +33,14 @@ pub mod reason {
     pub const SERVICE_UNAVAILABLE: &str = "ServiceUnavailable";
 }
 
-/// The `type` values of causes that are not a field's.
+/// The `type` values of causes other than field errors.
 pub mod cause {
     pub const UNEXPECTED_SERVER_RESPONSE: &str = "UnexpectedServerResponse";
     pub const FIELD_MANAGER_CONFLICT: &str = "FieldManagerConflict";
     pub const RESOURCE_VERSION_TOO_LARGE: &str = "ResourceVersionTooLarge";
 }
 
-/// The answer to a request that has no object to give. Serialises as `{"kind":"Status","apiVersion":"v1",…}`.
+/// The response to a request that returns no object. Serializes as `{"kind":"Status","apiVersion":"v1",…}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -78,7 +77,7 @@ pub struct ListMeta {
     pub remaining_item_count: Option<i64>,
 }
 
-/// What the failure is about.
+/// The object and causes of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
@@ -97,7 +96,7 @@ pub struct Details {
     pub retry_after_seconds: u32,
 }
 
-/// One of several reasons of one failure.
+/// One cause of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
     #[serde(default, rename = "reason", skip_serializing_if = "str::is_empty")]
@@ -156,7 +155,7 @@ impl Status {
         }
     }
 
-    /// What a deletion that left nothing behind is answered with.
+    /// The response to a delete that removed the object completely.
     pub fn success(details: Option<Details>) -> Status {
         Status { status: "Success".into(), details, ..Status::failure(0, "", "") }
     }
@@ -216,7 +215,7 @@ impl Status {
         status
     }
 
-    /// 401. An empty message becomes `not authorized`; a rejected request is answered with `Unauthorized`.
+    /// 401. An empty message becomes `not authorized`. Requests that fail authentication get `Unauthorized`.
     pub fn unauthorized(message: &str) -> Status {
         let message = if message.is_empty() { "not authorized" } else { message };
         Status::failure(401, reason::UNAUTHORIZED, message)
@@ -235,7 +234,7 @@ impl Status {
         }
     }
 
-    /// 409: the object is not as the writer believes.
+    /// 409: the object is not in the state that the client expected.
     pub fn conflict(group: &str, resource: &str, name: &str, why: impl fmt::Display) -> Status {
         let message =
             format!("Operation cannot be fulfilled on {} {}: {why}", qualified(group, resource), quote(name));
@@ -245,7 +244,7 @@ impl Status {
         }
     }
 
-    /// 409 of an update whose resourceVersion is no longer the newest, in the registry's words.
+    /// 409 for an update with a stale resourceVersion, with the registry's message.
     pub fn modified(group: &str, resource: &str, name: &str) -> Status {
         let why =
             "the object has been modified; please apply your changes to the latest version and try again";
@@ -267,7 +266,7 @@ impl Status {
         Status::failure(410, reason::EXPIRED, message)
     }
 
-    /// 422: validation found these faults. `kind` is the kind, not the resource.
+    /// 422: validation failed with these errors. `kind` is the kind, not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[field::Error]) -> Status {
         let mut message = format!("{} {} is invalid", qualified(group, kind), quote(name));
         if let Some(all) = field::aggregate(errors) {
@@ -350,7 +349,7 @@ impl Status {
         status
     }
 
-    /// 504: the request took too long and may still be carried out.
+    /// 504: the request timed out, but may still complete.
     pub fn timeout(message: impl fmt::Display, retry_after: u32) -> Status {
         Status::failure(504, reason::TIMEOUT, format!("Timeout: {message}"))
             .with_details(Details { retry_after_seconds: retry_after, ..Details::default() })
@@ -378,8 +377,8 @@ impl Status {
             .with_cause(Cause { message: why, ..Cause::default() })
     }
 
-    /// A plain HTTP answer with no Status in it, put into one. `verb` is the HTTP method; `unexpected` keeps
-    /// the body as a cause.
+    /// Wraps an HTTP response that contains no Status. `verb` is the HTTP method; `unexpected` keeps the body
+    /// as a cause.
     pub fn generic_server_response(
         code: u16,
         verb: &str,
@@ -468,7 +467,7 @@ impl Status {
         self.is(reason::ALREADY_EXISTS)
     }
 
-    /// Whether the object was not as the writer believed.
+    /// Whether the object was not in the state that the client expected.
     pub fn is_conflict(&self) -> bool {
         self.is(reason::CONFLICT) || (self.reason.is_empty() && self.code == 409)
     }

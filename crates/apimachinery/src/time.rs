@@ -1,7 +1,8 @@
-//! Points in time and durations as Go writes and reads them.
+//! Parses and formats times and durations as Go does.
 //!
-//! `metav1.Time` is RFC 3339 in UTC with whole seconds, `metav1.MicroTime` the same with six digits,
-//! `metav1.Duration` is Go's `1h2m3.5s`. Error texts are those of Go's `time.Parse` and `time.ParseDuration`.
+//! `metav1.Time` is RFC 3339 in UTC with whole seconds, `metav1.MicroTime` the same with six fractional
+//! digits, and `metav1.Duration` is Go's `1h2m3.5s`. Error messages are those of Go's `time.Parse` and
+//! `time.ParseDuration`.
 
 use jiff::Timestamp;
 
@@ -32,7 +33,7 @@ impl Moment {
     }
 }
 
-/// Text that is no time. Displayed as Go's `time.ParseError`.
+/// A string that is not a valid time. Displayed like Go's `time.ParseError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("parsing time {}{detail}", quote_in_time_error(.value))]
 pub struct ParseError {
@@ -68,8 +69,9 @@ pub fn format_micro(at: Timestamp) -> String {
     String::from_utf8(out).unwrap_or_default()
 }
 
-/// A `metav1.Time` or `MicroTime` as a timestamp; `None` for text that is none. Timestamps end a day before the
-/// year 9999 does, whose last second people write for "never": what is later is the last timestamp.
+/// Parses a `metav1.Time` or `MicroTime` into a timestamp; `None` if it is invalid. Timestamps end a day
+/// before the year 9999 does, but users write that year's last second for "never", so later times are
+/// clamped.
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     let at = parse(text).ok()?;
     Some(Timestamp::new(at.seconds, i32::try_from(at.nanos).ok()?).unwrap_or(Timestamp::MAX))
@@ -161,7 +163,7 @@ impl<'a> Parser<'a> {
         self.literal("-")?;
         let month = self.number("01", 2, Some(("month", 1, 12)))?;
         self.literal("-")?;
-        // whether the month has that day is looked at last, as Go does
+        // As in Go, the day is checked against the month last.
         let day = self.number("02", 2, None)?;
         self.literal("T")?;
         let hour = self.number("15", 2, Some(("hour", 0, 23)))?;

@@ -1,5 +1,5 @@
-//! The release of Kubernetes that Corten is, in the forms in which it is told. The minor version decides what clients
-//! believe we can do.
+//! The Kubernetes version that Corten reports, in its various formats. Clients infer the server's
+//! capabilities from the minor version.
 
 macro_rules! minor {
     () => {
@@ -20,14 +20,14 @@ macro_rules! upstream {
 }
 
 pub const MINOR: &str = minor!();
-/// The oldest release that a control plane beside this one may be of (KEP-4330).
+/// The oldest release that a peer control plane may run (KEP-4330).
 pub const MIN_COMPATIBILITY: &str = concat!("1.", minor_before!());
 pub const MIN_COMPATIBILITY_MINOR: &str = minor_before!();
 /// Major and minor: upstream's emulated version.
 pub const RELEASE: &str = concat!("1.", minor!());
-/// Upstream's release whose behaviour is followed.
+/// The upstream release whose behaviour Corten follows.
 pub const UPSTREAM: &str = upstream!();
-/// What `/version` and `--version` say.
+/// The version reported by `/version` and `--version`.
 pub const GIT_VERSION: &str = concat!(upstream!(), "+corten", env!("CARGO_PKG_VERSION"));
 /// The `User-Agent` of the API server's own requests.
 pub const API_SERVER_AGENT: &str = concat!("kube-apiserver/v1.", minor!());

@@ -1,4 +1,4 @@
-//! How long an evaluation takes: what a rule costs on every write.
+//! Benchmarks evaluation, which is the cost of a rule on every write.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! The syntax tree: an arena of expressions, each with the place where it began.
+//! The syntax tree: an arena of expressions, each with its source offset.
 
 use std::sync::Arc;
 
-/// An expression's place in [`Ast::nodes`].
+/// An index into [`Ast::nodes`].
 pub type Id = u32;
 
 /// A constant as written.
@@ -35,7 +35,7 @@ pub struct FieldInit {
     pub offset: u32,
 }
 
-/// What the macros over lists and maps become.
+/// The expansion of the macros over lists and maps.
 #[derive(Debug, Clone)]
 pub struct Comprehension {
     pub range: Id,
@@ -75,12 +75,12 @@ pub enum Expr {
         fields: Vec<FieldInit>,
     },
     Comprehension(Box<Comprehension>),
-    /// Stands where an error was reported.
+    /// A placeholder where an error was reported.
     Error,
 }
 
-/// A parsed expression. The macros `optMap` and `optFlatMap` use their target twice, so that a node can have
-/// two parents; whoever walks the tree remembers what it has seen.
+/// A parsed expression. The macros `optMap` and `optFlatMap` use their target twice, so a node can have two
+/// parents, and code that walks the tree must memoize.
 #[derive(Debug, Clone)]
 pub struct Ast {
     pub nodes: Vec<Expr>,
@@ -123,7 +123,7 @@ impl Ast {
         depths.get(self.root as usize).copied().unwrap_or(0)
     }
 
-    /// `a.b.c` as a dotted name, when the expression is nothing else.
+    /// The dotted name `a.b.c`, if the expression is only that.
     pub fn qualified_name(&self, id: Id) -> Option<String> {
         match self.expr(id) {
             Expr::Ident(name) => Some(name.to_string()),

@@ -1,4 +1,4 @@
-//! Types: every expression gets one, every call the overloads that can be meant.
+//! The type checker. It assigns a type to every expression, and candidate overloads to every call.
 
 use std::sync::Arc;
 
@@ -9,13 +9,12 @@ use crate::issues::Issues;
 use crate::types::Type;
 use crate::unify::{Bindings, most_general};
 
-/// An expression with its types.
+/// A type-checked expression.
 pub struct Checked {
-    /// With variables of dotted names, and functions of dotted names, in place of the selections they were written
-    /// as.
+    /// The tree, with selections resolved to variables and functions that have dotted names.
     pub ast: Ast,
     pub types: Vec<Type>,
-    /// Per call, the overloads that can be meant.
+    /// The candidate overloads of each call.
     pub overloads: Vec<Vec<&'static Overload>>,
     /// Identifiers that name a type.
     pub type_names: Vec<Option<Type>>,
@@ -26,7 +25,7 @@ impl Checked {
         &self.types[id as usize]
     }
 
-    /// The overload's name, where only one can be meant.
+    /// The overload's name, if there is exactly one candidate.
     pub fn overload(&self, id: Id) -> Option<&'static str> {
         match self.overloads[id as usize].as_slice() {
             [only] => Some(only.id),
@@ -39,10 +38,10 @@ impl Checked {
     }
 }
 
-/// Checks a parsed expression.
+/// Type-checks a parsed expression.
 ///
 /// # Errors
-/// All faults.
+/// All type errors.
 pub fn check(ast: Ast, source: &str, environment: &Environment) -> Result<Checked, Issues> {
     let count = ast.nodes.len();
     let mut checker = Checker {
@@ -303,7 +302,7 @@ impl Checker<'_> {
         self.set(id, result);
     }
 
-    /// The type of both; what does not go together is `dyn`, for the validators to refuse.
+    /// The common type of both. Incompatible types join to `dyn`, which the validators reject.
     fn join(&mut self, before: Option<Type>, current: Type) -> Type {
         match before {
             None => current,
@@ -312,7 +311,7 @@ impl Checker<'_> {
         }
     }
 
-    /// What an entry marked optional adds.
+    /// The type that an optional entry contributes.
     fn unwrapped(&mut self, id: Id, kind: Type) -> Type {
         match kind.unwrap_optional() {
             Some(inner) => inner.clone(),

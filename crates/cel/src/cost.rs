@@ -1,19 +1,19 @@
-//! What evaluation costs. The rules are cel-go's with Kubernetes' for its libraries, so that a budget means here what
-//! it means upstream.
+//! Runtime costs. The rules are cel-go's, plus Kubernetes' for its libraries, so that a budget means the same
+//! as upstream.
 
 use crate::value::{List, Map, Value};
 
 pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 pub(crate) const OBJECT: u64 = 40;
-/// Per character of text that is gone through.
+/// Per character of a string that is traversed.
 pub(crate) const TRAVERSAL: f64 = 0.1;
 /// Per character of a regular expression.
 pub(crate) const REGEX: f64 = 0.25;
-/// A question to the authorizer.
+/// One authorization check.
 pub(crate) const CHECK: u64 = 350_000;
 
-/// The budget of one evaluation, and of the estimate of one expression.
+/// The cost limit of one evaluation, and of one expression's estimate.
 pub const PER_CALL_LIMIT: u64 = 1_000_000;
 /// The budget of all rules of one object.
 pub const RUNTIME_BUDGET: u64 = 10_000_000;
@@ -22,15 +22,15 @@ pub const RUNTIME_BUDGET: u64 = 10_000_000;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Rule {
     Fixed(u64),
-    /// The first argument's text, so many times.
+    /// The length of the first argument, times this factor.
     Text(f64),
-    /// A walk through all of the first argument.
+    /// A full traversal of the first argument.
     Walk,
     /// The second argument is a selector to be parsed.
     Selector,
-    /// The text that comes out, twice.
+    /// Twice the length of the resulting string.
     Joined,
-    /// The pattern against the text.
+    /// Matching the pattern against the string.
     Matches,
     Contains,
     Validate,
@@ -49,7 +49,7 @@ pub(crate) enum Rule {
     /// A new list of the result's size.
     Output,
     Flatten,
-    /// Each item of an argument with each.
+    /// A pairwise comparison of an argument's items.
     SelfCompare(usize),
     Sets(f64),
 }
@@ -63,7 +63,7 @@ fn text(size: u64) -> u64 {
 }
 
 impl Rule {
-    /// The rule of a function, by its overload where only one can be meant.
+    /// The rule for a function, or for its overload if there is only one candidate.
     pub fn of(function: &str, overload: &str) -> Rule {
         if let Some(rule) = Rule::of_extension(overload) {
             return rule;
@@ -124,9 +124,9 @@ impl Rule {
         }
     }
 
-    /// What a call with these arguments has cost.
+    /// The cost of a call with these arguments.
     pub fn cost(self, args: &[Value<'_>], result: Option<&Value<'_>>) -> u64 {
-        // Optional values have the size of what they hold to the language's own rules.
+        // In the standard cost rules, an optional has the size of its content.
         let size = |index: usize| args.get(index).map_or(1, sized);
         match self {
             Rule::Fixed(cost) => cost,
@@ -200,7 +200,8 @@ fn self_compare(list: Option<&Value<'_>>) -> u64 {
     (size.saturating_mul(size) as f64 * factor) as u64 + 1 + LIST
 }
 
-/// Parts of a value that are gone through: more would be over any budget, or be the same parts again and again.
+/// The maximum number of parts of a value that are traversed. More would exceed any budget, or be the same
+/// shared parts repeated.
 const WALKED: u32 = 2_000_000;
 
 fn walk(value: &Value<'_>, left: &mut u32) -> u64 {

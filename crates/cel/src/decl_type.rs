@@ -1,5 +1,5 @@
-//! Types of data as a schema declares them: what the checker knows of fields, what the cost estimate knows of sizes,
-//! and how JSON looks to an expression.
+//! CEL types derived from schemas, like upstream's `DeclType`. They give the checker its fields, the cost
+//! estimate its sizes, and the evaluator its view of JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tree::Value as Json;
 use crate::escaping::{escape, is_reserved};
 use crate::types::Type;
 
-/// Bytes of the largest request: what bounds what a schema does not bound.
+/// The maximum request size in bytes, which bounds values that a schema does not.
 const REQUEST: u64 = 3 * 1024 * 1024;
 
 /// How a list compares and merges (`x-kubernetes-list-type`).
@@ -17,18 +17,19 @@ const REQUEST: u64 = 3 * 1024 * 1024;
 pub enum ListType {
     Atomic,
     Set,
-    /// With the fields that are its keys.
+    /// With the names of its key fields.
     Map(Vec<String>),
 }
 
 #[derive(Debug, Clone)]
 pub enum Kind {
-    /// A type of the language. JSON strings are read as what it says: bytes are base64, durations and timestamps text.
+    /// A CEL type. JSON strings are converted to it: bytes from base64, durations and timestamps from their
+    /// text.
     Plain(Type),
-    /// A timestamp that is a day.
+    /// A timestamp in `date` format.
     Date,
     IntOrString,
-    /// Data without a type (`x-kubernetes-preserve-unknown-fields`): cannot be named, only compared.
+    /// Untyped data (`x-kubernetes-preserve-unknown-fields`), which can be compared but not accessed.
     Preserved,
     List {
         element: Arc<DeclType>,
@@ -38,7 +39,7 @@ pub enum Kind {
         value: Arc<DeclType>,
     },
     Object(Object),
-    /// An object of which every field may be set, to anything: what mutating policies construct.
+    /// An object that accepts any field with any value, as constructed by mutating policies.
     Open(Arc<str>),
 }
 
@@ -48,7 +49,7 @@ pub struct Object {
     pub name: Arc<str>,
     /// By identifier.
     pub fields: BTreeMap<Arc<str>, Field>,
-    /// All properties by their names in JSON, those too that no identifier can name.
+    /// All properties by JSON name, including those that no identifier can name.
     pub properties: BTreeMap<String, Arc<DeclType>>,
 }
 
@@ -62,9 +63,9 @@ pub struct Field {
 #[derive(Debug, Clone)]
 pub struct DeclType {
     pub kind: Kind,
-    /// The most characters, items or properties; 0 for what has no size.
+    /// The maximum number of characters, items or properties; 0 for types without a size.
     pub max_elements: u64,
-    /// Bytes of the shortest JSON.
+    /// The minimum size of its JSON in bytes.
     pub min_size: u64,
     pub nullable: bool,
 }
@@ -118,22 +119,22 @@ impl DeclType {
         self
     }
 
-    /// The declaration of an OpenAPI v3 schema (of a CRD or of a built-in kind, `$ref` resolved). With `root`, the
-    /// type is a resource: it has `apiVersion`, `kind` and the names in `metadata` whatever the schema says.
-    /// None where the schema has no type that an expression can use.
+    /// The type for an OpenAPI v3 schema of a CRD or built-in kind, with `$ref` resolved. With `root`, the
+    /// type is a resource, and always has `apiVersion`, `kind` and the names in `metadata`. `None` if the
+    /// schema has no type that an expression can use.
     ///
     /// Source: the tests of apiserver's `cel/openapi` and of `apiextensions-apiserver`'s `schema/cel/model`.
     pub fn from_schema(schema: &impl Schema, root: bool) -> Option<DeclType> {
         read(schema, root || schema.embedded())
     }
 
-    /// The same with names for all objects in it: the root is `name`, what it holds `name.field`, `name.@idx` and so
-    /// on. Objects that have a name keep it.
+    /// A copy in which every object type has a name: `name` for the root, then `name.field`, `name.@idx` and
+    /// so on. Objects that already have a name keep it.
     pub fn named(&self, name: &str) -> DeclType {
         self.named_after(name, &mut 0)
     }
 
-    /// `long`: how many names were too long to go on from, and got a number in their place.
+    /// `long` counts the names that were too long to extend, and were replaced by a number.
     fn named_after(&self, name: &str, long: &mut u32) -> DeclType {
         const LONGEST: usize = 500;
         let mut this = self.clone();
@@ -180,7 +181,7 @@ impl DeclType {
         }
     }
 
-    /// A field's type, by identifier. Words of the language need no underscores.
+    /// A field's type, by identifier. Reserved words need no escaping.
     pub(crate) fn field_type(&self, name: &str) -> Option<Type> {
         match &self.kind {
             Kind::Open(_) => Some(Type::Dyn),
@@ -213,9 +214,9 @@ impl DeclType {
     }
 }
 
-/// A schema as declarations are made of it: JSON, or what a caller has made of it.
+/// A schema that types can be derived from: JSON, or the caller's own representation.
 pub trait Schema {
-    /// `array`, `boolean`, `integer`, `number`, `object` or `string`; empty if it is not said.
+    /// `array`, `boolean`, `integer`, `number`, `object` or `string`; empty if unset.
     fn kind(&self) -> &str;
     fn nullable(&self) -> bool;
     /// `x-kubernetes-int-or-string`
@@ -223,12 +224,12 @@ pub trait Schema {
     /// `x-kubernetes-embedded-resource`
     fn embedded(&self) -> bool;
     fn has_default(&self) -> bool;
-    /// Empty if it is not said.
+    /// Empty if unset.
     fn format(&self) -> &str;
     fn max_length(&self) -> Option<u64>;
     fn max_items(&self) -> Option<u64>;
     fn max_properties(&self) -> Option<u64>;
-    /// Bytes of the longest text that `enum` allows.
+    /// The length in bytes of the longest `enum` string.
     fn longest_choice(&self) -> Option<u64>;
     fn list_type(&self) -> ListType;
     fn items(&self) -> Option<&Self>;
@@ -331,7 +332,7 @@ fn read(schema: &impl Schema, root: bool) -> Option<DeclType> {
     Some(declared)
 }
 
-/// A property's declaration, where it has one that can be used.
+/// The type of a property, if it has a usable one.
 fn property(schema: &impl Schema) -> DeclType {
     read(schema, schema.embedded()).unwrap_or(DeclType {
         kind: Kind::Preserved,
@@ -395,7 +396,7 @@ fn read_object(schema: &impl Schema, root: bool) -> Option<DeclType> {
     Some(declared)
 }
 
-/// What every resource has. Of `metadata` an expression sees the names only.
+/// Adds the fields that every resource has. Expressions see only the names in `metadata`.
 fn add_type_and_names(properties: &mut BTreeMap<String, DeclType>) {
     let text = || DeclType::plain(Type::String).with_max_elements(REQUEST - 2);
     let names = |declared: &DeclType| ["name", "generateName"].iter().all(|it| declared.field(it).is_some());
@@ -421,7 +422,7 @@ fn read_string(schema: &impl Schema) -> DeclType {
             DeclType { min_size: 21, ..declared }
         }
         _ => {
-            // A character is at most four bytes, and it is bytes that the request limits.
+            // A character takes up to four bytes, and the request limit is in bytes.
             let max = length.map(|it| it.saturating_mul(4)).or_else(|| schema.longest_choice());
             DeclType::plain(Type::String).with_max_elements(max.unwrap_or(REQUEST - 2))
         }

@@ -1,5 +1,6 @@
-//! The functions there are: one line each in `functions.tsv` (name, overload, global or member, parameters, result),
-//! as Kubernetes 1.36 declares them for new and for stored expressions alike, since it takes what 1.35 knew.
+//! Function declarations, loaded from `functions.tsv`: one line each with name, overload, global or member,
+//! parameters and result. Kubernetes 1.36 declares the same set for new and stored expressions, because it
+//! uses the 1.35 environment.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -11,7 +12,7 @@ use crate::types::Type;
 pub struct Overload {
     pub id: &'static str,
     pub member: bool,
-    /// A member's target is the first one.
+    /// For a member function, the first parameter is the target.
     pub params: Vec<Type>,
     pub result: Type,
     /// The letters of its type parameters.

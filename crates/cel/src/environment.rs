@@ -1,4 +1,4 @@
-//! What an expression may name: variables, object types, functions.
+//! The compilation environment: the variables, object types and functions that an expression can use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Environment {
         self
     }
 
-    /// Declares a variable of one of the language's or the libraries' types.
+    /// Declares a variable of a built-in or library type.
     pub fn with(self, name: &str, kind: Type) -> Environment {
         self.with_variable(name, Arc::new(DeclType::plain(kind)))
     }
@@ -40,7 +40,7 @@ impl Environment {
         self
     }
 
-    /// Adds what mutating policies have: `JSONPatch{…}`, `Object{…}` and `jsonpatch.escapeKey`.
+    /// Adds the features of mutating policies: `JSONPatch{…}`, `Object{…}` and `jsonpatch.escapeKey`.
     pub fn with_mutation(mut self) -> Environment {
         self.mutation = true;
         let text = || DeclType::plain(Type::String);
@@ -49,7 +49,7 @@ impl Environment {
         self.with_object(Arc::new(DeclType::object("JSONPatch", fields)))
     }
 
-    /// Adds what selectors of devices have: the macro `cel.bind(name, value, expression)`.
+    /// Adds the macro `cel.bind(name, value, expression)`, which device selectors have.
     pub fn with_bindings(mut self) -> Environment {
         self.binds = true;
         self
@@ -63,7 +63,7 @@ impl Environment {
         self.variables.iter().find(|(it, _)| **it == *name).map(|(_, kind)| kind)
     }
 
-    /// A variable's place among [`Environment::variables`].
+    /// A variable's index in [`Environment::variables`].
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.variables.iter().position(|(it, _)| **it == *name)
     }

@@ -1,27 +1,28 @@
-//! Why an evaluation gives no value.
+//! Evaluation errors.
 
 use std::sync::Arc;
 
 use crate::library::authz::Check;
 use crate::work::{self, MADE};
 
-/// Cheap to copy: an error is a value to `||`, `&&` and the quantifiers until something else decides.
+/// An evaluation error. It is cheap to clone, because `||`, `&&` and the quantifiers carry errors as values
+/// until another operand decides the result.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// The expression failed, in words for its author.
+    /// The expression failed. The message is for its author.
     #[error("{0}")]
     Evaluation(Arc<str>),
-    /// It cost more than it may.
+    /// The cost limit was exceeded.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostExceeded,
-    /// A decision is not known yet: the caller finds it out and evaluates again.
+    /// An authorization decision is not known yet. The caller obtains it and evaluates again.
     #[error("waiting for an authorization decision")]
     Undecided(Arc<Check>),
 }
 
 impl Error {
     pub fn new(text: impl AsRef<str>) -> Error {
-        // It can quote data, and `||` goes on after it.
+        // The message can quote data, and `||` continues after an error, so it counts as work.
         work::count(text.as_ref().len() / MADE);
         Error::Evaluation(text.as_ref().into())
     }
@@ -30,7 +31,7 @@ impl Error {
         Error::new("no such overload")
     }
 
-    /// Whether evaluation must end here, whatever `||` and `&&` make of errors.
+    /// Whether the error ends the evaluation, even inside `||` and `&&`.
     pub(crate) fn is_final(&self) -> bool {
         !matches!(self, Error::Evaluation(_))
     }

@@ -28,12 +28,12 @@ const RESERVED: &[&str] = &[
     "while",
 ];
 
-/// Whether a name is a word of the language.
+/// Whether a name is a CEL reserved word.
 pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-/// The identifier for a field; none if there can be none.
+/// The identifier for a field, or `None` if the name cannot be escaped.
 pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     if name.is_empty() || name.as_bytes()[0].is_ascii_digit() {
         return None;
@@ -63,7 +63,7 @@ pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     Some(out.into())
 }
 
-/// The field that an identifier stands for; none if it stands for none.
+/// The field name for an identifier, or `None` if it is not a valid escape.
 pub fn unescape(identifier: &str) -> Option<Cow<'_, str>> {
     if !identifier.contains("__") {
         return Some(identifier.into());

@@ -1,5 +1,5 @@
-//! What an expression can cost at most, from what the schema says of sizes. As cel-go estimates it, with Kubernetes'
-//! rules for its libraries.
+//! Static cost estimation from the sizes that a schema declares. It follows cel-go, with Kubernetes' rules
+//! for its libraries.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::estimate_calls::Call;
 use crate::macros::ACCUMULATOR;
 use crate::types::Type;
 
-/// A least and a greatest cost, or size.
+/// A minimum and maximum cost or size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Range {
     pub min: u64,
@@ -40,7 +40,7 @@ impl Range {
     }
 
     pub(crate) fn scaled(self, factor: f64) -> Range {
-        // Conversion saturates, as the reference's does.
+        // The conversion saturates, as in cel-go.
         let scale = |it: u64| (it as f64 * factor).ceil() as u64;
         Range { min: scale(self.min), max: scale(self.max) }
     }
@@ -50,7 +50,7 @@ impl Range {
     }
 }
 
-/// Sizes of what is in a container.
+/// The sizes of a container's contents.
 #[derive(Debug, Clone, Copy)]
 struct Entries {
     list: bool,
@@ -91,7 +91,7 @@ pub(crate) fn estimate(checked: &Checked, environment: &Environment) -> Range {
 pub(crate) struct Coster<'c> {
     checked: &'c Checked,
     environment: &'c Environment,
-    /// An expression can have two parents.
+    /// Memoized, because an expression can have two parents.
     costs: Vec<Option<Range>>,
     paths: HashMap<Id, Path>,
     sizes: HashMap<Id, Range>,
@@ -339,7 +339,7 @@ impl<'c> Coster<'c> {
         if found.is_empty() && function == "_?._" { vec!["select_optional_field"] } else { found }
     }
 
-    /// The cost of a call with its arguments', and the size of what it gives.
+    /// The cost of a call including its arguments, and the size of its result.
     fn overload(
         &mut self,
         id: Id,
@@ -376,7 +376,7 @@ impl<'c> Coster<'c> {
                 (on.scaled(TRAVERSAL).times(part.scaled(TRAVERSAL)), None)
             }
             ("logical_or" | "logical_and", _) if costs.len() == 2 => {
-                // The second may be left out.
+                // The second operand may not be evaluated.
                 return (Range::new(costs[0].min, costs[0].plus(costs[1]).max), None);
             }
             ("conditional", [_, then, otherwise]) => {
@@ -424,12 +424,12 @@ impl<'c> Coster<'c> {
         }
     }
 
-    /// The size of an argument, or of everything that fits into a request.
+    /// The size of an argument, or else the largest that fits in a request.
     pub(crate) fn size_of(&self, argument: &Argument<'_>) -> Range {
         argument.computed.or_else(|| self.declared(&argument.path)).unwrap_or(Range::UNKNOWN)
     }
 
-    /// The size of an argument as far as the expression says it.
+    /// The size of an argument, if the expression itself determines it.
     pub(crate) fn computed(&self, argument: &Argument<'_>) -> Option<Range> {
         argument.computed
     }
@@ -483,10 +483,10 @@ impl<'c> Coster<'c> {
         }
     }
 
-    /// What the declaration of a variable says of a place in it.
+    /// The size that a variable's declaration gives for a path in it.
     fn declared(&self, path: &[Arc<str>]) -> Option<Range> {
         let (variable, steps) = path.split_first()?;
-        // The reference knows one schema only, that of `self`, and takes whatever has no variable for a part of it.
+        // Upstream knows only the schema of `self`, and treats any path without a variable as part of it.
         let sized = |name: &str| self.environment.variable(name).filter(|it| has_sizes(it));
         let known = sized(variable).or_else(|| sized("self"));
         let mut declared: &Arc<DeclType> = known?;
@@ -494,9 +494,9 @@ impl<'c> Coster<'c> {
             declared = match (&declared.kind, &**step) {
                 (Kind::List { element, .. }, "@items" | "@values") => element,
                 (Kind::Map { value }, "@items" | "@values") => value,
-                // Keys are text without a bound of their own.
+                // Keys are strings without a bound of their own.
                 (Kind::Map { .. }, "@keys") => return Some(Range::new(0, 0)),
-                // A field that is a word of the language is known by its escaped name only.
+                // A field that is a reserved word is known only by its escaped name.
                 (Kind::Object(object), field) => &object.fields.get(field)?.kind,
                 _ => return None,
             };
@@ -505,7 +505,7 @@ impl<'c> Coster<'c> {
     }
 }
 
-/// Only what has a schema says anything of sizes.
+/// Only types from a schema have sizes.
 fn has_sizes(declared: &DeclType) -> bool {
     match &declared.kind {
         Kind::Plain(Type::Bool | Type::Int | Type::Double) => true,
@@ -514,5 +514,5 @@ fn has_sizes(declared: &DeclType) -> bool {
     }
 }
 
-/// The cost of asking the authorizer.
+/// The cost of an authorization check.
 pub(crate) const ASKING: Range = Range::fixed(CHECK);

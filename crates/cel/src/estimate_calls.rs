@@ -1,13 +1,13 @@
-//! The estimates of calls of the extensions' and Kubernetes' functions.
+//! Cost estimates for calls of extension and Kubernetes functions.
 
 use crate::ast::Literal;
 use crate::cost::{LIST, OBJECT, REGEX, TRAVERSAL};
 use crate::estimate::{ASKING, Argument, Coster, Range};
 use crate::types::Type;
 
-/// Characters of the longest regular expression of a named format.
+/// The length of the longest regular expression of a named format.
 const FORMAT_REGEX: f64 = 128.0;
-/// Bytes of an address.
+/// The size of an IP address in bytes.
 const ADDRESS: Range = Range::new(4, 16);
 const ONE: Range = Range::fixed(1);
 
@@ -35,7 +35,7 @@ impl Call<'_, '_> {
         self.target.map(|it| self.coster.size_of(it))
     }
 
-    /// None where the language's own rules apply.
+    /// `None` if the standard rules apply.
     pub fn estimate(&self) -> Found {
         self.extension().or_else(|| self.kubernetes())
     }
@@ -76,7 +76,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// An integer that is written out.
+    /// The value of an integer literal argument.
     fn number(&self, index: usize, otherwise: u64) -> u64 {
         match self.args.get(index).and_then(|it| self.coster.literal(it.id)) {
             Some(Literal::Int(it)) => (*it).max(0) as u64,
@@ -253,7 +253,7 @@ fn sort_factor(overload: &str) -> f64 {
     if text { 2.0 + TRAVERSAL } else { 2.0 }
 }
 
-/// The first parameter of a type that has some.
+/// The first parameter of a parameterized type.
 fn parameter(kind: &Type) -> Option<&Type> {
     match kind {
         Type::List(element) => Some(element),

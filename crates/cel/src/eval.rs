@@ -1,7 +1,7 @@
-//! The interpreter: a walk over the planned tree that counts what it costs and stops when that is too much.
+//! The interpreter. It walks the planned tree, tracks the cost, and stops at the limit.
 //!
-//! Selections have a price of their own: each step costs one, and where they start from costs one more, except in a
-//! branch of a conditional or in an index. That is the reference's way of counting, not a choice.
+//! Selections have their own cost rule: each step costs one, and the operand that they start from costs one
+//! more, except in a branch of a conditional or in an index. This matches how cel-go counts.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
 use crate::work::{self, Allowance, MADE, Meter, READ};
 use crate::{nesting, ops};
 
-/// What an evaluation gave, and what it cost.
+/// The result and cost of an evaluation.
 #[derive(Debug)]
 pub struct Outcome<'a> {
     pub value: Result<Value<'a>>,
@@ -24,13 +24,13 @@ pub struct Outcome<'a> {
 }
 
 impl Program {
-    /// Evaluates with the values of the environment's variables in their order; a variable without a value fails the
-    /// expression that needs it. Costs beyond the limit end the evaluation with [`Error::CostExceeded`].
+    /// Evaluates the program. `variables` are in the environment's order; an expression fails if it needs one
+    /// that has no value. Exceeding the cost limit ends the evaluation with [`Error::CostExceeded`].
     pub fn evaluate<'a>(&'a self, variables: &'a [Option<Value<'a>>], limit: u64) -> Outcome<'a> {
         self.evaluate_with(variables, limit, &Allowance::default())
     }
 
-    /// The same for one of several evaluations that share a budget.
+    /// Like [`Program::evaluate`], for one of several evaluations that share a budget.
     pub fn evaluate_with<'a>(
         &'a self,
         variables: &'a [Option<Value<'a>>],
@@ -42,7 +42,8 @@ impl Program {
         let meter = Meter::start(limit, allowance);
         let mut run = Run { program: self, variables, patterns: &allowance.patterns, places, cost: 0, limit };
         let value = run.eval(self.root).and_then(|value| nesting::check_result(&value).map(|()| value));
-        // Some functions take any failure for a no: what they said after the last step that was allowed means nothing.
+        // Some functions turn any error into false, so a result computed after the step limit was hit is
+        // meaningless.
         let value = work::spend(0).and(value);
         Outcome { value, cost: meter.settle(run.cost) }
     }
@@ -51,7 +52,7 @@ impl Program {
 /// A variable of a comprehension.
 #[derive(Clone)]
 enum Place<'a> {
-    /// What an accumulator starts from, worked out when it is first asked for.
+    /// An accumulator's initial value, evaluated on first use.
     Pending(NodeId),
     Ready(Result<Value<'a>>),
 }
@@ -65,10 +66,10 @@ struct Run<'a, 'p> {
     limit: u64,
 }
 
-/// Where a chain of selections has got to.
+/// The intermediate result of a chain of selections.
 enum Reached<'a> {
     Plain(Value<'a>),
-    /// Within an optional value that is there.
+    /// Inside an optional that has a value.
     Optional(Value<'a>),
     Absent,
 }
@@ -101,7 +102,7 @@ impl<'a> Run<'a, '_> {
         if self.cost > self.limit { Err(Error::CostExceeded) } else { Ok(()) }
     }
 
-    // The arms are functions of their own so that this one, which recurses, needs little stack.
+    // Each arm is a separate function, to keep the stack frame of this recursive one small.
     fn eval(&mut self, id: NodeId) -> Result<Value<'a>> {
         work::spend(1)?;
         match self.node(id) {
@@ -129,7 +130,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    /// A variable's value, without a price.
+    /// A variable's value, at no cost.
     fn named(&mut self, id: NodeId) -> Result<Value<'a>> {
         match self.node(id) {
             Node::Local(place) => self.local(*place),
@@ -169,7 +170,7 @@ impl<'a> Run<'a, '_> {
         reached.map(Reached::value)
     }
 
-    /// What stands for an expression within another's price: selections without their start.
+    /// Evaluates an expression as part of another's cost: selections are charged, but not their operand.
     fn within(&mut self, id: NodeId) -> Result<Reached<'a>> {
         match self.node(id) {
             Node::Variable { .. } | Node::Local(_) => self.named(id).map(Reached::from),
@@ -204,7 +205,7 @@ impl<'a> Run<'a, '_> {
                     Reached::Optional(value) => (value, true),
                 };
                 let present = present(&object, field);
-                // Of something optional, a step is charged only if it led somewhere.
+                // An optional step is charged only if it found a value.
                 if !optional || present != Ok(false) {
                     self.charge(1)?;
                 }
@@ -214,7 +215,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    /// After a step: what it found, charged.
+    /// Charges for a step, and returns its result.
     fn stepped(
         &mut self,
         found: Result<Option<Value<'a>>>,
@@ -242,7 +243,7 @@ impl<'a> Run<'a, '_> {
         self.within(branch).map(Reached::value)
     }
 
-    /// `||` is decided by a `true`, `&&` by a `false`; errors count only where nothing decides.
+    /// A `true` decides `||`, and a `false` decides `&&`. An error is returned only if no operand decides.
     #[inline(never)]
     fn logic(&mut self, terms: &[NodeId; 2], decides: bool) -> Result<Value<'a>> {
         let mut failed = None;
@@ -288,7 +289,7 @@ impl<'a> Run<'a, '_> {
                 if first.as_ref().is_err_and(Error::is_final) {
                     return first;
                 }
-                // Both are evaluated, whatever became of the first, and the first one's error counts.
+                // Both operands are evaluated even if the first fails, and the first error wins.
                 let second = self.eval(*other);
                 if second.as_ref().is_err_and(Error::is_final) {
                     return second;
@@ -309,7 +310,7 @@ impl<'a> Run<'a, '_> {
         }
     }
 
-    /// What failed for its parts has its price all the same.
+    /// An expression whose operands failed is still charged.
     fn failed(&mut self, cost: u64, error: Error) -> Result<Value<'a>> {
         if !error.is_final() {
             self.charge(cost)?;
@@ -319,11 +320,11 @@ impl<'a> Run<'a, '_> {
 
     #[inline(never)]
     fn apply(&mut self, function: &'a Function, values: &[Value<'a>], rule: Rule) -> Result<Value<'a>> {
-        // Results are not needed by most rules; what is over the budget already need not be worked out.
+        // Most cost rules do not need the result, so a call that is already over budget is not evaluated.
         if !matches!(rule, Rule::Output | Rule::Joined) {
             self.charge(rule.cost(values, None))?;
         }
-        // Operators count for themselves: they need not read all of both sides.
+        // Operators count their own steps, because they need not read both operands in full.
         if !matches!(function, Function::Operator(_)) {
             work::spend(values.iter().map(Value::bulk).sum::<usize>() / READ)?;
         }
@@ -448,7 +449,8 @@ impl<'a> Run<'a, '_> {
         self.eval(fold.result)
     }
 
-    /// One item; whether to go on. Errors of the step are the accumulator's value.
+    /// Runs one iteration, and returns whether to continue. An error in the step becomes the accumulator's
+    /// value.
     fn turn(&mut self, fold: &'a Fold) -> Result<bool> {
         work::spend(1)?;
         match self.eval(fold.condition) {
@@ -466,7 +468,7 @@ impl<'a> Run<'a, '_> {
         Ok(true)
     }
 
-    /// Takes the accumulator out of its place, for its price, so that it can be changed.
+    /// Moves the accumulator out of its slot so that it can be modified, and charges for reading it.
     fn take(&mut self, place: usize) -> Result<Value<'a>> {
         self.charge(1)?;
         if let Place::Pending(_) = self.places[place] {
@@ -528,7 +530,7 @@ impl<'a> Run<'a, '_> {
     }
 }
 
-/// Into an object: none when there is none to go into.
+/// The object to select from, or `None` if it is absent.
 fn step(object: Reached<'_>, optional: bool) -> Option<(Value<'_>, bool)> {
     match object {
         Reached::Plain(value) => Some((value, optional)),
@@ -602,7 +604,7 @@ fn operate<'a>(operator: Operator, values: &[Value<'a>]) -> Result<Value<'a>> {
         Operator::Negate => ops::negate(one),
         Operator::NotStrictlyFalse => Ok(Value::Bool(one.as_bool() != Some(false))),
         Operator::Equal => ops::equal(one, other).map(Value::Bool),
-        // What cannot be compared is not equal.
+        // Values that cannot be compared are not equal.
         Operator::NotEqual => Ok(Value::Bool(ops::equal(one, other) != Ok(true))),
         Operator::Less => ordered(Ordering::is_lt),
         Operator::LessEqual => ordered(Ordering::is_le),

@@ -1,13 +1,13 @@
-//! What is wrong with an expression, printed with the line and a caret as users know it.
+//! Compilation errors, printed like cel-go's with the source line and a caret.
 
 use std::fmt;
 
-/// Faults beyond this many are only counted.
+/// Further errors are only counted.
 const LIMIT: usize = 100;
 /// Lines longer than this (bytes) are not printed.
 const LONGEST_SNIPPET: usize = 16_384;
 
-/// A line (from 1) and a column (from 0), both -1 where there is no place.
+/// A line (from 1) and a column (from 0), both -1 if there is no position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub line: i32,
@@ -18,14 +18,14 @@ impl Location {
     pub const NONE: Location = Location { line: -1, column: -1 };
 }
 
-/// One fault.
+/// One compilation error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issue {
     pub location: Location,
     pub message: String,
 }
 
-/// The faults of one expression. `Display` prints them in the order of the text, as
+/// The errors of one expression. `Display` prints them in source order, as
 /// `ERROR: <input>:1:5: undeclared reference to 'x' (in container '')`, with the line and a caret below.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issues {
@@ -43,12 +43,12 @@ impl Issues {
         self.found.is_empty()
     }
 
-    /// The faults, at most a hundred.
+    /// The errors, at most a hundred.
     pub fn iter(&self) -> impl Iterator<Item = &Issue> {
         self.found.iter()
     }
 
-    /// Adds a fault at an offset in code points.
+    /// Adds an error at an offset in code points.
     pub fn report(&mut self, offset: u32, message: impl Into<String>) {
         self.report_at(self.locate(offset), message);
     }

@@ -1,4 +1,4 @@
-//! Text to tokens, with the messages of the reference lexer for what is none.
+//! The lexer, with cel-go's messages for invalid tokens.
 
 use crate::issues::Issues;
 
@@ -32,7 +32,7 @@ const SYMBOLS: &[&str] = &[
 ];
 const WORDS: &[&str] = &["in", "true", "false", "null"];
 
-/// The tokens of an expression; what is no token is reported and skipped. The last token is [`Token::End`].
+/// Splits an expression into tokens. Invalid input is reported and skipped. The last token is [`Token::End`].
 pub fn lex<'s>(source: &'s str, issues: &mut Issues) -> Vec<Lexeme<'s>> {
     let bytes = source.as_bytes();
     let mut found = Vec::new();
@@ -149,12 +149,12 @@ fn prefixed_string(rest: &str) -> Option<(usize, Token)> {
     string(&rest[prefix..], raw).ok().map(|length| (prefix + length, token))
 }
 
-/// The length of a quoted string, or where it fails to be one.
+/// The length of a quoted string, or the offset at which it is invalid.
 fn string(rest: &str, raw: bool) -> Result<usize, usize> {
     let bytes = rest.as_bytes();
     let quote = bytes[0];
     if bytes.len() >= 3 && bytes[1] == quote && bytes[2] == quote {
-        // Without its end it is an empty string, and something else after it.
+        // If it is unterminated, it lexes as an empty string followed by other tokens.
         return Ok(body(bytes, 3, quote, true, raw).unwrap_or(2));
     }
     body(bytes, 1, quote, false, raw)
@@ -182,7 +182,7 @@ fn body(bytes: &[u8], mut at: usize, quote: u8, triple: bool, raw: bool) -> Resu
     Err(bytes.len())
 }
 
-/// Past the escape sequence at `at`, or where it is none.
+/// The offset after the escape sequence at `at`, or the offset at which it is invalid.
 fn escape(bytes: &[u8], at: usize) -> Result<usize, usize> {
     let check = |count: usize, good: fn(&u8) -> bool| {
         for index in at + 2..at + 2 + count {
@@ -228,7 +228,7 @@ pub fn unquote(text: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
     Ok(out)
 }
 
-/// Appends what the sequence after a backslash means, and returns what follows it.
+/// Appends the value of the escape sequence after a backslash, and returns the rest of the input.
 fn unescape<'t>(rest: &'t str, bytes: bool, out: &mut Vec<u8>) -> Result<&'t str, &'static str> {
     const BAD: &str = "unable to unescape string";
     let first = rest.chars().next().ok_or("unable to unescape string, found '\\' as last character")?;

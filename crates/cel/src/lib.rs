@@ -1,10 +1,10 @@
-//! The Common Expression Language as Kubernetes has it: for validation rules of custom resources, admission policies,
-//! match conditions and device selectors.
+//! The Common Expression Language (CEL) as Kubernetes uses it: for CRD validation rules, admission policies,
+//! match conditions and device selectors. The counterpart of cel-go and `k8s.io/apiserver/pkg/cel`.
 //!
-//! An expression is compiled against an [`Environment`], which says what it may name: [`compile`] parses, checks types
-//! and literals, and reports faults as users know them. What it can cost at most is [`Compiled::estimate`]. Its
-//! [`Program`] is evaluated against JSON, which is viewed through its declaration ([`DeclType`]) and not copied, and
-//! every evaluation has a budget.
+//! An expression is compiled against an [`Environment`], which declares the names that it can use.
+//! [`compile`] parses it, checks types and literals, and reports errors in upstream's format.
+//! [`Compiled::estimate`] bounds its cost. Its [`Program`] is evaluated against JSON, which is viewed through
+//! its declaration ([`DeclType`]) without being copied. Every evaluation has a budget.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -20,9 +20,13 @@
 //! assert_eq!(outcome.value.unwrap().as_bool(), Some(true));
 //! ```
 //!
-//! Start reading at `parser`, `checker`, `plan`, `eval`, in the order in which an expression goes through them; the
-//! functions are in `library/` and their signatures in `functions.tsv`. What is not here: anything that asks a clock,
-//! a network or an authorizer (the caller supplies decisions, see [`authz`]).
+//! **Invariant:** an expression's result, errors and cost are upstream's (`tests/tables/`). Work that
+//! upstream does not charge for is limited separately: types (`unify`), depth (`nesting`), patterns (`re2`)
+//! and steps (`work`).
+//!
+//! Read `parser`, `checker`, `plan` and `eval`, which an expression passes through in that order. The
+//! functions are in `library/`, and their signatures in `functions.tsv`. Nothing here uses a clock, the
+//! network or an authorizer; the caller supplies decisions (see [`authz`]).
 
 mod ast;
 mod checker;
@@ -66,15 +70,15 @@ pub use types::Type;
 pub use value::{Constructed, List, Lookup, Map, Result, Text, Value};
 pub use work::Allowance;
 
-/// An expression that is well formed.
+/// A parsed and type-checked expression.
 pub struct Compiled {
     checked: checker::Checked,
 }
 
-/// Parses an expression and checks it.
+/// Parses and type-checks an expression.
 ///
 /// # Errors
-/// All faults, with their places.
+/// All compilation errors, with their positions.
 pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Compiled, Issues> {
     let ast = parser::parse(source, environment.binds())?;
     let checked = checker::check(ast, source, environment)?;
@@ -83,17 +87,18 @@ pub fn compile(source: &str, environment: &Environment) -> std::result::Result<C
 }
 
 impl Compiled {
-    /// The type of what it evaluates to.
+    /// The type of its result.
     pub fn result(&self) -> &Type {
         self.checked.result()
     }
 
-    /// Whether it names a variable.
+    /// Whether it refers to this variable.
     pub fn uses(&self, variable: &str) -> bool {
         self.checked.ast.nodes.iter().any(|it| matches!(it, ast::Expr::Ident(name) if **name == *variable))
     }
 
-    /// Whether it selects this field, plainly or optionally, of a variable or, without one, of anything.
+    /// Whether it selects this field, plainly or optionally, from `variable`, or from anything if that is
+    /// `None`.
     pub fn selects(&self, variable: Option<&str>, name: &str) -> bool {
         let ast = &self.checked.ast;
         let of = |operand: ast::Id| match variable {
@@ -110,15 +115,15 @@ impl Compiled {
         })
     }
 
-    /// What it costs at least and at most.
+    /// Its minimum and maximum cost.
     pub fn estimate(&self, environment: &Environment) -> Range {
         estimate::estimate(&self.checked, environment)
     }
 
-    /// What is evaluated.
+    /// Plans the expression for evaluation.
     ///
     /// # Errors
-    /// A conversion of a constant that fails, and a constant pattern that is none.
+    /// The conversion of a constant fails, or a constant pattern is invalid.
     pub fn program(&self, environment: &Environment) -> std::result::Result<Program, String> {
         plan::plan(&self.checked, environment)
     }

@@ -8,17 +8,17 @@ use crate::parser::Parser;
 
 /// The accumulator's name, which no expression can write.
 pub const ACCUMULATOR: &str = "@result";
-/// The name that it had once, which variables still must not take.
+/// The accumulator's former name, which variables still must not use.
 const FORMER_ACCUMULATOR: &str = "__result__";
 /// The variable of a comprehension that only binds a name.
 pub const UNUSED: &str = "#unused";
 const SORT_INPUT: &str = "@__sortBy_input__";
 
-/// A fault at an argument.
+/// An error at an argument.
 type Fault = (Id, std::borrow::Cow<'static, str>);
 
 impl Parser<'_> {
-    /// What a call stands for, if it is a macro.
+    /// Expands a call, if it is a macro.
     pub(crate) fn expand(
         &mut self,
         offset: u32,
@@ -83,7 +83,7 @@ impl Make<'_, '_> {
         self.parser.push(self.offset, expr)
     }
 
-    /// Whether a target is the namespace `cel`, with bindings in the language.
+    /// Whether the target is the namespace `cel`, and bindings are enabled.
     fn binds_to(&self, target: Id) -> bool {
         self.parser.binds && matches!(self.parser.expr(target), Expr::Ident(name) if **name == *"cel")
     }
@@ -141,7 +141,7 @@ impl Make<'_, '_> {
         Ok((one, two))
     }
 
-    /// Goes on to the end of the range, and gives the accumulator.
+    /// A comprehension that runs over the whole range and returns the accumulator.
     fn fold(&mut self, range: Id, variable: Arc<str>, second: Option<Arc<str>>, init: Id, step: Id) -> Id {
         let condition = self.literal(Literal::Bool(true));
         let result = self.accumulator();
@@ -212,7 +212,7 @@ impl Make<'_, '_> {
         })
     }
 
-    /// The accumulator with something added, where the filter holds.
+    /// A step that appends to the accumulator if the filter holds.
     fn append(&mut self, added: Id, filter: Option<Id>) -> Id {
         let so_far = self.accumulator();
         let step = self.call("_+_", vec![so_far, added]);
@@ -283,7 +283,7 @@ impl Make<'_, '_> {
         self.call(&format!("optional.{name}"), args)
     }
 
-    /// `mapped` with `name` standing for `value`: a comprehension over nothing.
+    /// `mapped` with `name` bound to `value`, as a comprehension over an empty range.
     fn bind(&mut self, name: Arc<str>, value: Id, mapped: Id) -> Id {
         let range = self.list(Vec::new());
         let condition = self.literal(Literal::Bool(false));

@@ -1,5 +1,5 @@
-//! How deep the values of an expression can get. The parser limits the expression's own depth; but what one macro has wrapped
-//! the next can wrap again, and comparing or dropping a value takes stack for each level.
+//! Limits the nesting depth of values. The parser limits the depth of the expression itself, but one macro
+//! can wrap the result of another, and comparing or dropping a value uses stack for each level.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,16 +9,17 @@ use crate::error::Error;
 use crate::value::{List, Map, Result, Value};
 use crate::work;
 
-/// Levels that an expression may add to the data that it is given.
+/// The maximum number of levels that an expression may add to its input.
 const DEEPEST: usize = 1000;
-/// Levels that a result may have above data: it can be a variable's, which the next expression wraps again.
+/// The maximum number of levels that a result may add to its input. The result can become a variable, which
+/// the next expression wraps again.
 const DEEPEST_RESULT: usize = 256;
 
 pub(crate) fn is_too_deep(ast: &Ast) -> bool {
     added(ast) > DEEPEST
 }
 
-/// Levels that an expression adds at most, in any of its parts.
+/// The maximum number of levels that any part of an expression adds.
 pub(crate) fn added(ast: &Ast) -> usize {
     let mut walk = Walk { ast, scopes: Vec::new(), found: vec![None; ast.nodes.len()] };
     walk.depth(ast.root);
@@ -26,12 +27,12 @@ pub(crate) fn added(ast: &Ast) -> usize {
 }
 
 /// # Errors
-/// A value that is too deep to be handed on.
+/// The value is nested too deeply to be passed on.
 pub(crate) fn check_result(value: &Value<'_>) -> Result<()> {
     levels(value, 0, &mut BTreeMap::new()).map(|_| ())
 }
 
-/// `known` are those of parts by their address: a value can hold the same one many times over.
+/// `known` caches depths by address, because a value can contain the same part many times.
 fn levels(value: &Value<'_>, above: usize, known: &mut BTreeMap<usize, usize>) -> Result<usize> {
     let address = match value {
         Value::List(List::Owned { items, .. }) => Arc::as_ptr(items).addr(),
@@ -39,7 +40,7 @@ fn levels(value: &Value<'_>, above: usize, known: &mut BTreeMap<usize, usize>) -
         Value::Map(Map::Owned(entries)) => Arc::as_ptr(entries).addr(),
         Value::Optional(Some(inner)) => Arc::as_ptr(inner).addr(),
         Value::Constructed(it) => Arc::as_ptr(it).addr(),
-        // A variable that held them all would hold itself, and have no bottom.
+        // A variable that contained all variables would contain itself, and be infinitely deep.
         Value::Map(Map::Lazy(lookup)) if lookup.evaluates() => {
             return Err(Error::new("the variables as a whole cannot be part of a result"));
         }
@@ -105,7 +106,7 @@ impl Walk<'_> {
                 self.scopes.truncate(outside);
                 result
             }
-            // Any call may wrap: two lists that are added become the parts of a third.
+            // Any call may add a level: adding two lists makes them the parts of a third.
             _ => ast.children(id).into_iter().map(|child| self.depth(child) + 1).max().unwrap_or(0),
         };
         self.found[id as usize] = Some(depth);

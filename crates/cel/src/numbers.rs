@@ -1,4 +1,4 @@
-//! Arithmetic that overflows into errors, comparison across the numeric types, and numbers as Go prints them.
+//! Checked arithmetic, comparison across numeric types, and Go's number formatting.
 
 use std::cmp::Ordering;
 
@@ -21,7 +21,7 @@ pub(crate) fn uint<'a>(value: Option<u64>) -> Result<Value<'a>> {
 }
 
 pub(crate) fn double_to_int(value: f64) -> Result<i64> {
-    // Both ends are excluded, as a double cannot tell them from what lies beyond.
+    // Both bounds are excluded, because a double cannot distinguish them from values out of range.
     let fits = value > i64::MIN as f64 && value < i64::MAX as f64;
     checked(fits.then_some(value as i64), INT)
 }
@@ -31,7 +31,7 @@ pub(crate) fn double_to_uint(value: f64) -> Result<u64> {
     checked(fits.then_some(value as u64), UINT)
 }
 
-/// The order of two numbers; none if one of them is not a number.
+/// Compares two numbers; `None` if either is not a number.
 pub(crate) fn compare(one: &Value<'_>, other: &Value<'_>) -> Option<Ordering> {
     match (one, other) {
         (Value::Int(one), Value::Int(other)) => Some(one.cmp(other)),
@@ -55,8 +55,8 @@ pub(crate) fn is_nan(value: &Value<'_>) -> bool {
     matches!(value, Value::Double(it) if it.is_nan())
 }
 
-/// The shortest text that reads back as the same double, as Go's `%g` (`threshold` 6) and `%v` (21) have it: with an
-/// exponent below -4 and from the threshold up.
+/// The shortest string that round-trips, like Go's `%g` (`threshold` 6) and `%v` (21). Scientific notation is
+/// used for exponents below -4 and from the threshold up.
 pub fn go_float(value: f64, threshold: i32) -> String {
     if value.is_nan() {
         return "NaN".to_owned();

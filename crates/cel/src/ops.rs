@@ -1,4 +1,4 @@
-//! What the operators do: equality, order, addition, membership.
+//! The operators: equality, ordering, arithmetic and membership.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use crate::numbers;
 use crate::value::{LONGEST, List, Map, Result, Text, Value, pass, take};
 use crate::work::{self, MADE, READ};
 
-/// Comparisons within one: lists can hold the same list many times over, so that a short expression can make values
-/// that take for ever to compare.
+/// The maximum number of nested comparisons in one operation. Lists can contain the same list many times
+/// over, so a short expression can build values that take forever to compare.
 const COMPARISONS: u32 = 10_000_000;
 
 /// # Errors
@@ -23,7 +23,7 @@ pub fn equal(one: &Value<'_>, other: &Value<'_>) -> Result<bool> {
     equal_within(one, other, &mut left)
 }
 
-/// Steps for the text that is read when two values are compared.
+/// The steps for reading the strings of two values that are compared.
 fn reading(one: &Value<'_>, other: &Value<'_>) -> usize {
     match (one, other) {
         (Value::String(_), Value::String(_)) | (Value::Bytes(_), Value::Bytes(_)) => {
@@ -84,7 +84,7 @@ fn equal_within(one: &Value<'_>, other: &Value<'_>, left: &mut u32) -> Result<bo
     })
 }
 
-/// What cannot be compared with values of other types.
+/// Whether comparing this value with another type is an error.
 fn refuses_others(value: &Value<'_>) -> bool {
     match value {
         Value::Quantity(_)
@@ -143,7 +143,7 @@ fn lists_equal(one: &List<'_>, other: &List<'_>, left: &mut u32) -> Result<bool>
                     Ok(true) => {}
                     Ok(false) => return Ok(false),
                     Err(error) if declared || error.is_final() => return Err(error),
-                    // Undeclared lists take what cannot be compared for equal, as the reference does.
+                    // As in cel-go, undeclared lists treat items that cannot be compared as equal.
                     Err(_) => {}
                 }
             }
@@ -192,7 +192,7 @@ fn maps_equal(one: &Map<'_>, other: &Map<'_>, left: &mut u32) -> Result<bool> {
             _ => return Ok(false),
         }
     }
-    // What is not declared is compared as it is.
+    // Undeclared fields are compared as raw JSON.
     if let (Map::Json { object, declared: Some(declared) }, Map::Json { object: others, .. }) = (one, other)
         && let Kind::Object(known) = &declared.kind
     {
@@ -252,7 +252,7 @@ pub fn add<'a>(one: &Value<'a>, other: &Value<'a>) -> Result<Value<'a>> {
     }
 }
 
-/// One list after the other; sets and maps keep one of each.
+/// Concatenates two lists. Set and map lists keep one item per key.
 fn concat<'a>(one: &List<'a>, other: &List<'a>) -> Result<Value<'a>> {
     let declared = one.declared();
     if declared.is_none() {
@@ -262,7 +262,7 @@ fn concat<'a>(one: &List<'a>, other: &List<'a>) -> Result<Value<'a>> {
         if other.is_empty() {
             return Ok(Value::List(one.clone()));
         }
-        // Adding costs next to nothing, so it must not copy.
+        // Concatenation is charged almost nothing, so it must not copy.
         let length = one.len() + other.len();
         if length > LONGEST {
             return Err(Error::CostExceeded);
@@ -372,7 +372,7 @@ pub(crate) fn list_contains(list: &List<'_>, item: &Value<'_>) -> Result<bool> {
     for it in list.iter() {
         let it = it?;
         let same = match (&it, item) {
-            // These take no more than the step that the item has been.
+            // These need no more than the step already counted for the item.
             (Value::Int(one), Value::Int(other)) => Ok(one == other),
             (Value::String(one), Value::String(other)) if other.len() < READ => Ok(**one == **other),
             _ => equal(&it, item),
@@ -384,7 +384,7 @@ pub(crate) fn list_contains(list: &List<'_>, item: &Value<'_>) -> Result<bool> {
             Err(error) => failed = failed.or(Some(error)),
         }
     }
-    // Only declared data says that it could not compare.
+    // Only declared data reports comparison errors.
     match failed {
         Some(error) if list.declared().is_some() => Err(error),
         _ => Ok(false),

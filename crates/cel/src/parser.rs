@@ -1,5 +1,5 @@
-//! The grammar, by recursive descent. Faults are worded as the reference parser words them, as far as a parser
-//! without error recovery can know: it mends one surplus token and otherwise stops at the first fault.
+//! A recursive descent parser. Its errors match cel-go's as far as is possible without error recovery: it
+//! skips one extraneous token, and otherwise stops at the first error.
 //!
 //! Source: the cel-spec grammar, with the optional syntax (`a.?b`, `a[?b]`, `[?a]`, `{?k: v}`).
 
@@ -10,12 +10,12 @@ use crate::escaping::is_reserved;
 use crate::issues::{Issues, Location};
 use crate::lexer::{self, Lexeme, Token};
 
-/// Code points of the longest expression.
+/// The maximum length of an expression in code points.
 const LONGEST: usize = 100_000;
-/// Nesting of one grammar rule within itself.
+/// The maximum recursion depth of one grammar rule.
 const DEEPEST: usize = 250;
-/// Depth of the tree after the macros have been expanded: what everything after the parser recurses over. An
-/// expression within the other limits gets here only by nesting macros a hundred deep.
+/// The maximum depth of the tree after macro expansion, which all later stages recurse over. Within the other
+/// limits, only macros nested a hundred deep reach it.
 const DEEPEST_TREE: usize = 512;
 
 const FIRST: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
@@ -24,14 +24,14 @@ const FIRST_IN_LIST: &str = "{'[', ']', '{', '(', '.', ',', '-', '!', '?', 'true
 const FIRST_IN_MAP: &str = "{'[', '{', '}', '(', '.', ',', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 const FIRST_IN_INDEX: &str = "{'[', '{', '(', '.', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
-/// Parsing cannot go on; the fault has been reported.
+/// Parsing cannot continue. The error has been reported.
 struct Stop;
 type Parsed<T> = Result<T, Stop>;
 
-/// Reads an expression.
+/// Parses an expression.
 ///
 /// # Errors
-/// All faults found.
+/// All syntax errors found.
 pub fn parse(source: &str, binds: bool) -> Result<Ast, Issues> {
     let mut issues = Issues::new(source);
     let size = source.chars().count();
@@ -84,7 +84,7 @@ impl<'s> Parser<'s> {
         self.ahead(0)
     }
 
-    /// The last lexeme is the end, and stays so however far one looks.
+    /// Looks ahead. Beyond the input, this keeps returning the end lexeme.
     fn ahead(&self, by: usize) -> Lexeme<'s> {
         self.lexemes[(self.at + by).min(self.lexemes.len() - 1)]
     }
@@ -112,8 +112,8 @@ impl<'s> Parser<'s> {
         Stop
     }
 
-    /// A symbol that must follow. One surplus token before it is reported and skipped; a missing one is reported,
-    /// and taken as read where what follows would fit.
+    /// Consumes a required symbol. One extraneous token before it is reported and skipped. A missing symbol
+    /// is reported, and assumed if the following token would fit.
     fn expect(&mut self, symbol: &'static str, expecting: &str) -> Parsed<Lexeme<'s>> {
         if let Some(lexeme) = self.accept(symbol) {
             return Ok(lexeme);
@@ -348,7 +348,7 @@ impl<'s> Parser<'s> {
         Ok(self.push(dot.offset, select))
     }
 
-    /// What is between the brackets of a call, and the closing one.
+    /// Parses the arguments of a call, and the closing parenthesis.
     fn arguments(&mut self) -> Parsed<Vec<Id>> {
         let mut args = Vec::new();
         if self.accept(")").is_some() {

@@ -1,5 +1,5 @@
-//! From a checked expression to what is evaluated: names become places, constants are worked out, functions are found,
-//! patterns checked, and every call knows its cost rule.
+//! Plans a checked expression for evaluation: it resolves names to slots, folds constants, looks up
+//! functions, checks patterns, and gives every call its cost rule.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,11 @@ use crate::{nesting, re2};
 
 pub(crate) type NodeId = u32;
 
-/// Of all constant patterns, which one evaluation may have to compile: see [`re2::check`].
+/// The maximum total weight of constant patterns, all of which one evaluation may have to compile. See
+/// [`re2::check`].
 const HEAVIEST: u64 = 1_000_000;
-/// Nearly all that are heavier compile to too much. Who writes one is told at once, not at each evaluation.
+/// The maximum weight of one pattern. Nearly all heavier ones exceed the size limit when compiled, so their
+/// author gets the error now rather than at each evaluation.
 const HEAVIEST_ONE: u64 = 600_000;
 
 /// Operators, and functions that are evaluated like them.
@@ -46,7 +48,7 @@ pub(crate) enum Function {
         run: Implementation,
         overload: &'static str,
     },
-    /// One of those that take a pattern, by its name.
+    /// A function that takes a pattern, by name.
     Pattern(Arc<str>),
 }
 
@@ -101,12 +103,12 @@ pub(crate) enum Node {
         fields: Vec<(Arc<str>, NodeId, bool)>,
     },
     Fold(Box<Fold>),
-    /// A list appended to the accumulator in its place.
+    /// Appends a list to the accumulator, in place.
     Append {
         place: usize,
         list: NodeId,
     },
-    /// An entry, or a map, put into the accumulator in its place.
+    /// Inserts an entry or a map into the accumulator, in place.
     Insert {
         place: usize,
         args: Vec<NodeId>,
@@ -133,7 +135,8 @@ pub struct Program {
 }
 
 impl Program {
-    /// Levels that can be on the stack when it asks a [`crate::Lookup`] for a value: of its nodes, and of values that it goes through.
+    /// The maximum stack depth, in nodes and in levels of traversed values, when the program asks a
+    /// [`crate::Lookup`] for a value.
     pub fn height(&self) -> usize {
         self.height
     }
@@ -142,7 +145,7 @@ impl Program {
 /// Plans a checked expression.
 ///
 /// # Errors
-/// A constant conversion that fails, or a constant pattern that is none.
+/// The conversion of a constant fails, or a constant pattern is invalid.
 pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Program, String> {
     let mut planner = Planner {
         checked,
@@ -162,11 +165,11 @@ struct Planner<'c> {
     checked: &'c Checked,
     environment: &'c Environment,
     nodes: Vec<Node>,
-    /// What has been planned: an expression can have two parents.
+    /// The nodes planned so far, because an expression can have two parents.
     planned: Vec<Option<NodeId>>,
     scopes: Vec<(Arc<str>, usize)>,
     places: usize,
-    /// Of the patterns so far.
+    /// The total weight of the patterns so far.
     weight: u64,
 }
 
@@ -244,7 +247,7 @@ impl Planner<'_> {
         self.push(Node::Variable { place, name: name.clone() })
     }
 
-    /// Whether what selections start from is a conditional, which has no cost of its own.
+    /// Whether the operand of a selection is a conditional, which has no cost of its own.
     fn conditional(&self, id: NodeId) -> bool {
         match &self.nodes[id as usize] {
             Node::Conditional(_) => true,
@@ -305,7 +308,7 @@ impl Planner<'_> {
             return Ok(self.push(Node::Conditional([condition, then, otherwise])));
         }
         if let Some(value) = args.is_empty().then(|| library::format::constant(name)).flatten() {
-            // A call all the same, so that it costs what a call costs.
+            // Keep the call, so that it is still charged as one.
             let constant = self.push(Node::Constant(value));
             let function = Function::Library { run: |args, _| Ok(args[0].clone()), overload };
             return Ok(self.push(Node::Call { function, args: vec![constant], rule: Rule::Fixed(1) }));
@@ -339,7 +342,8 @@ impl Planner<'_> {
         Ok(self.push(Node::Call { function, args, rule }))
     }
 
-    /// Additions to the accumulator of a comprehension, which nothing else holds.
+    /// Plans an addition to a comprehension's accumulator in place, which is safe because nothing else holds
+    /// it.
     fn in_place(&mut self, name: &str, ids: &[Id]) -> Result<Option<NodeId>, String> {
         let Some(first) = ids.first() else { return Ok(None) };
         if !matches!(self.checked.ast.expr(*first), Expr::Ident(it) if **it == *ACCUMULATOR) {
@@ -376,7 +380,8 @@ impl Planner<'_> {
     fn fold(&mut self, it: &Comprehension) -> Planned {
         let init = self.plan(it.init)?;
         let range = self.plan(it.range)?;
-        // Every comprehension has places of its own, since what it starts from can be worked out within another.
+        // Every comprehension has its own slots, because its initial value can be evaluated inside another
+        // comprehension.
         let accumulator = self.places;
         let (variable, second) = (accumulator + 1, it.second.as_ref().map(|_| accumulator + 2));
         self.places += 3;
@@ -396,7 +401,7 @@ impl Planner<'_> {
     }
 }
 
-/// How a value is looked up in a set of constants; none for what has to be compared.
+/// The key of a value in a set of constants; `None` for values that must be compared one by one.
 pub(crate) fn set_key<'a>(value: &Value<'a>) -> Option<(u8, Key<'a>)> {
     Some(match value {
         Value::Int(_) | Value::Uint(_) | Value::Double(_) => (0, value.key()),

@@ -1,4 +1,4 @@
-//! Timestamps: an instant, and the offset it was written with, which only its text shows.
+//! Timestamps: an instant, plus the UTC offset that it was written with, which affects only its string form.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub struct Time {
     pub offset: i32,
 }
 
-/// A time of the calendar.
+/// A calendar date and time.
 pub(crate) struct Civil {
     pub year: i64,
     pub month: i64,
@@ -108,10 +108,10 @@ impl Time {
         Ok(Time { offset: self.offset, ..moved })
     }
 
-    /// The nanoseconds from the other one to this.
+    /// The nanoseconds from `other` to this time.
     ///
     /// # Errors
-    /// More than fit.
+    /// The result overflows.
     pub(crate) fn since(self, other: Time) -> Result<i64> {
         let nanos = i128::from(self.seconds - other.seconds) * i128::from(NANOS) + i128::from(self.nanos)
             - i128::from(other.nanos);
@@ -136,7 +136,7 @@ impl Time {
 }
 
 impl fmt::Display for Time {
-    /// RFC 3339 with the nanoseconds that there are.
+    /// RFC 3339, with as many fractional digits as needed.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let it = self.civil(self.offset.into());
         write!(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Type {
     Dyn,
-    /// Of an expression that has been reported already; fits everywhere.
+    /// The type of an expression whose error has been reported. It is assignable to anything.
     Error,
     Null,
     Bool,
@@ -32,7 +32,7 @@ pub enum Type {
     Type(Option<Arc<Type>>),
 }
 
-/// What [`Type`]s are named in [`crate::decls`]' table.
+/// The names of [`Type`]s in the table of [`crate::decls`].
 const SIMPLE: &[(&str, Type)] = &[
     ("dyn", Type::Dyn),
     ("null", Type::Null),
@@ -97,7 +97,7 @@ impl Type {
         }
     }
 
-    /// Reads a type as the table of functions writes it.
+    /// Parses a type in the notation of the function table.
     pub(crate) fn parse(text: &str) -> Option<Type> {
         let text = text.trim();
         if let Some((_, simple)) = SIMPLE.iter().find(|(name, _)| *name == text) {
@@ -121,7 +121,7 @@ impl Type {
         Some(if text.starts_with("net.") { Type::Opaque(text.into(), None) } else { Type::structure(text) })
     }
 
-    /// What a value's type is called at run time: `type(x)` prints it.
+    /// The runtime name of the type, as `type(x)` prints it.
     pub fn runtime_name(&self) -> String {
         match self {
             Type::Duration => "google.protobuf.Duration".to_owned(),

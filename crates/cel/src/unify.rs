@@ -1,20 +1,21 @@
-//! Which types fit where, and what that says about the types not yet known.
+//! Type unification: decides assignability, and binds type variables.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
 use crate::types::Type;
 
-/// Of one type, with what is known put in. Each step of an expression can double a type, or deepen it by hundreds.
+/// The maximum size of one type after substitution. Each step of an expression can double a type, or deepen
+/// it by hundreds of levels.
 const MOST_PARTS: usize = 512;
-/// Of all types of an expression.
+/// The maximum total size of an expression's types.
 const MOST_COPIED: usize = 1 << 20;
 
-/// What is known of the type variables so far.
+/// The current bindings of the type variables.
 #[derive(Default)]
 pub struct Bindings {
     known: Vec<Option<Type>>,
-    /// Earlier values, so that a failed attempt leaves nothing behind.
+    /// Previous bindings, for rolling back a failed attempt.
     trail: Vec<(u32, Option<Type>)>,
     copied: Cell<usize>,
     overflowed: Cell<bool>,
@@ -55,12 +56,12 @@ impl Bindings {
         }
     }
 
-    /// A type was too large. No answer since then means anything.
+    /// Whether a type was too large. All results since then are meaningless.
     pub fn has_overflowed(&self) -> bool {
         self.overflowed.get()
     }
 
-    /// Counts a part of a type that is walked; whether to go on.
+    /// Counts one visited part of a type, and returns whether to continue.
     fn step(&self, parts: &mut usize) -> bool {
         *parts += 1;
         if *parts > MOST_PARTS || self.copied.get() > MOST_COPIED {
@@ -74,7 +75,7 @@ impl Bindings {
         if self.free_of(u32::MAX, &it, &mut 0) { it } else { Type::Error }
     }
 
-    /// The type with what is known put in; with `settle`, what is not known is `dyn`.
+    /// Substitutes the bound variables in a type. With `settle`, unbound ones become `dyn`.
     pub fn substitute(&self, it: &Type, settle: bool) -> Type {
         self.copy(it, settle, &mut 0)
     }
@@ -99,7 +100,7 @@ impl Bindings {
         }
     }
 
-    /// Whether the second type fits where the first one is wanted; variables are bound as needed if so.
+    /// Whether the second type is assignable to the first. If so, variables are bound as needed.
     pub fn assignable(&mut self, one: &Type, other: &Type) -> bool {
         self.attempt(|this| this.fits(one, other, &mut 0))
     }
@@ -167,7 +168,7 @@ impl Bindings {
         }
     }
 
-    /// Whether a variable can stand for a type, and whether something was known of it already.
+    /// Whether a variable can be bound to a type, and whether it already had a binding.
     fn stands_for(&mut self, it: &Type, variable: u32, parts: &mut usize) -> (bool, bool) {
         if *it == Type::Variable(variable) {
             return (true, true);
@@ -210,7 +211,7 @@ impl Bindings {
     }
 }
 
-/// The one of two types that says less.
+/// The less specific of two types.
 pub fn most_general(one: &Type, other: &Type) -> Type {
     if says_less(one, other) { one.clone() } else { other.clone() }
 }

@@ -1,4 +1,4 @@
-//! What is checked after the types: literals that cannot mean anything, and lists and maps of mixed types.
+//! Validators that run after type checking. They reject invalid literals, and lists and maps of mixed types.
 
 use crate::ast::{Expr, Id, Literal};
 use crate::checker::Checked;
@@ -9,7 +9,7 @@ use crate::value::Value;
 use crate::{nesting, re2};
 
 /// # Errors
-/// All faults.
+/// All validation errors.
 pub(crate) fn validate(checked: &Checked, source: &str) -> Result<(), Issues> {
     let mut issues = Issues::new(source);
     if nesting::is_too_deep(&checked.ast) {
@@ -47,7 +47,7 @@ fn literal_argument(checked: &Checked, id: Id, issues: &mut Issues) {
     }
 }
 
-/// Types that are the same, or of which one can be anything.
+/// Whether two types are equal, or one of them is dynamic.
 fn equivalent(one: &Type, other: &Type) -> bool {
     match (one, other) {
         (Type::List(one), Type::List(other)) => equivalent(one, other),
@@ -105,7 +105,7 @@ fn mixed(checked: &Checked, issues: &mut Issues) {
     }
 }
 
-/// What is within a call of `format`, which takes mixed lists.
+/// Marks the nodes inside calls of `format`, which accepts mixed lists.
 fn formatted(checked: &Checked) -> Vec<bool> {
     let mut exempt = vec![false; checked.ast.nodes.len()];
     // Parents come after their children, so going backwards passes it down.

@@ -1,5 +1,5 @@
-//! Values at run time. Data stays the JSON it is: a list or an object is a view on it through its declaration, and
-//! only what an expression touches is converted.
+//! Runtime values. Input data stays JSON: a list or object is a view of it through its declared type, and
+//! only the parts that an expression touches are converted.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,14 +18,14 @@ use crate::work::{self, MADE, MEASURED, READ};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Items of the longest list that is made, where a request holds a million and a half at most.
+/// The maximum length of a created list. A request holds at most a million and a half items.
 pub(crate) const LONGEST: usize = 2_000_000;
-/// Bytes of a value in a message.
+/// The maximum size of a value in a message, in bytes.
 const SHOWN: usize = 64 << 10;
-/// Parts of a value that is made JSON.
+/// The maximum number of parts in a value that is converted to JSON.
 const PARTS: u32 = 2_000_000;
 
-/// Text, of the data or made by the expression.
+/// A string, borrowed from the data or created by the expression.
 #[derive(Clone)]
 pub enum Text<'a> {
     Borrowed(&'a str),
@@ -48,13 +48,13 @@ impl fmt::Debug for Text<'_> {
     }
 }
 
-/// Values that the caller works out when they are asked for: the `variables` of a policy.
+/// Values that the caller computes on demand, such as a policy's `variables`.
 pub trait Lookup: Sync {
     /// The value of a field; none if there is no such field.
     fn get(&self, name: &str) -> Option<Result<Value<'_>>>;
-    /// The fields that there are.
+    /// The names of all fields.
     fn names(&self) -> Vec<&str>;
-    /// Whether its values are the results of expressions that can name it.
+    /// Whether its values are the results of expressions that can refer back to it.
     fn evaluates(&self) -> bool {
         false
     }
@@ -92,7 +92,7 @@ pub enum Value<'a> {
     Format(&'static NamedFormat),
     Authz(authz::Subject<'a>),
     Constructed(Arc<Constructed<'a>>),
-    /// Data without a declared type: good for comparing only.
+    /// Data without a declared type, which can only be compared.
     Preserved(&'a Json),
 }
 
@@ -112,7 +112,7 @@ pub enum List<'a> {
         items: Arc<Vec<Value<'a>>>,
         declared: Option<&'a DeclType>,
     },
-    /// One after the other, as deep as the expression adds.
+    /// A concatenation of two lists, nested as deeply as the expression adds them.
     Joined {
         parts: Arc<(List<'a>, List<'a>)>,
         length: usize,
@@ -126,15 +126,15 @@ pub enum Map<'a> {
     Lazy(&'a dyn Lookup),
 }
 
-/// A map made by the expression: the key to look up by, and the key and value themselves.
+/// A map created by the expression: from lookup key to the actual key and value.
 pub type Entries<'a> = BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>;
 
-/// What a map is looked up by: numbers of different types are one key if they are equal.
+/// A map's lookup key. Equal numbers of different types are the same key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key<'a> {
     Bool(bool),
     Number(i128),
-    /// The bits of a number that is no integer.
+    /// The bits of a non-integer number.
     Fraction(u64),
     String(Cow<'a, str>),
     /// Anything else, as text.
@@ -149,7 +149,7 @@ impl<'a> Value<'a> {
     /// A semantic version.
     ///
     /// # Errors
-    /// When the text is none.
+    /// The string is not a semantic version.
     pub fn semver(text: &str) -> std::result::Result<Value<'a>, String> {
         semver::Version::parse(text).map(|version| Value::Semver(Arc::new(version)))
     }
@@ -187,10 +187,10 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// JSON as its declaration has it.
+    /// JSON viewed through its declared type.
     ///
     /// # Errors
-    /// Data that does not fit the declaration.
+    /// The data does not match the declaration.
     pub fn declared(json: &'a Json, declared: &'a DeclType) -> Result<Value<'a>> {
         crate::view::declared(json, declared)
     }
@@ -216,7 +216,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Bytes that a function may go through which is given this value. Items and entries are counted as they are looked at.
+    /// The number of bytes that a function may process when given this value. Items and entries are counted
+    /// separately, as they are accessed.
     pub(crate) fn bulk(&self) -> usize {
         match self {
             Value::String(text) => text.len(),
@@ -272,7 +273,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// How large the value is to the cost rules: characters, bytes, items or entries; 1 for the rest.
+    /// The size for the cost rules: characters, bytes, items or entries, and 1 for other values.
     pub fn size(&self) -> u64 {
         match self {
             Value::String(text) => {
@@ -289,7 +290,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether `optional.ofNonZeroValue` takes it for nothing. Declared data is always something.
+    /// Whether `optional.ofNonZeroValue` treats it as zero. Declared data is never zero.
     pub(crate) fn is_zero(&self) -> bool {
         match self {
             Value::Null => true,
@@ -346,7 +347,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Stops when there is enough: values can hold the same list many times over.
+    /// Stops at the size limit, because values can contain the same list many times over.
     fn show_into(&self, out: &mut String) {
         if out.len() > SHOWN {
             return;
@@ -388,11 +389,11 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The value as JSON, for patches and messages to be made of.
+    /// Converts the value to JSON, for patches and messages.
     ///
     /// # Errors
-    /// A map with keys that are no strings, a number that JSON cannot write, a value of a library's type; a value too
-    /// large.
+    /// A map with non-string keys, a number that JSON cannot represent, a value of a library type, or a value
+    /// that is too large.
     pub fn to_json(&self) -> Result<Json> {
         let mut left = PARTS;
         self.json_within(&mut left)
@@ -458,14 +459,14 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Takes parts of those that are left to one operation, and counts them as steps.
+/// Deducts parts from one operation's remaining limit, and counts them as steps.
 pub(crate) fn take(left: &mut u32, parts: usize) -> Result<()> {
     let rest = u32::try_from(parts).ok().and_then(|parts| left.checked_sub(parts));
     *left = rest.ok_or(Error::CostExceeded)?;
     work::spend(parts)
 }
 
-/// Takes the parts of data that is written or compared as a whole.
+/// Deducts the parts of data that is written or compared as a whole.
 pub(crate) fn pass(json: &Json, left: &mut u32) -> Result<()> {
     take(left, 1 + json.as_str().map_or(0, str::len) / READ)?;
     match json {
@@ -539,7 +540,7 @@ impl<'a> List<'a> {
         self.iter().collect()
     }
 
-    /// The item that an index value means, or none past the ends.
+    /// The item at an index value, or `None` if it is out of range.
     pub fn index(&self, index: &Value<'_>) -> Result<Option<Value<'a>>> {
         let unsupported = || Error::new(format!("unsupported index value {} in list", index.show()));
         let at = match index {
@@ -579,7 +580,7 @@ impl<'a> Map<'a> {
 
     /// The keys, in order.
     pub fn keys(&self) -> Vec<Value<'a>> {
-        // Listing one is much less than a node.
+        // Listing a key is much cheaper than evaluating a node.
         work::count(self.len() / 4);
         match self {
             Map::Json { object, declared: None } => {
@@ -594,7 +595,7 @@ impl<'a> Map<'a> {
     /// The value of a key.
     ///
     /// # Errors
-    /// Data that does not fit its declaration; a key that is no string where only strings are.
+    /// The data does not match its declaration, or the map needs a string key and got another type.
     pub fn find(&self, key: &Value<'_>) -> Result<Option<Value<'a>>> {
         work::spend(1)?;
         match (self, key) {
@@ -605,10 +606,10 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Whether there is a key. A lookup may have values for others too.
+    /// Whether the map has a key. A lookup may also have values for keys that it does not list.
     ///
     /// # Errors
-    /// As [`Map::find`].
+    /// Those of [`Map::find`].
     pub fn contains(&self, key: &Value<'_>) -> Result<bool> {
         match (self, key) {
             (Map::Lazy(lookup), Value::String(name)) => Ok(names(*lookup).contains(&&**name)),

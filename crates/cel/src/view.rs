@@ -1,4 +1,4 @@
-//! JSON as its declaration has it.
+//! Views JSON as CEL values through its declared type.
 
 use std::borrow::Cow;
 
@@ -60,7 +60,7 @@ fn plain<'a>(json: &'a Json, kind: &Type) -> Result<Value<'a>> {
         Type::Double => Value::Double(json.as_f64().ok_or_else(|| unfit("float"))?),
         Type::String | Type::Bytes | Type::Duration | Type::Timestamp => {
             let text = json.as_str().ok_or_else(|| unfit("string"))?;
-            // It is decoded whenever it is looked at.
+            // The string is decoded on every access.
             if *kind != Type::String {
                 work::spend(text.len() / MADE)?;
             }
@@ -145,7 +145,7 @@ fn date_time(text: &str) -> Result<Value<'static>> {
     time.map(Value::Timestamp).ok_or_else(invalid)
 }
 
-/// The keys that an expression sees: those that are declared, as identifiers in objects.
+/// The keys visible to an expression: the declared ones, escaped as identifiers for objects.
 pub(crate) fn keys<'a>(object: &'a JsonMap, declared: &'a DeclType) -> Vec<Value<'a>> {
     let Kind::Object(declaration) = &declared.kind else {
         return object.keys().map(|key| Value::String(Text::Borrowed(key))).collect();
@@ -182,7 +182,7 @@ pub(crate) fn field<'a>(
     }
 }
 
-/// A property's value: null is as good as absent.
+/// A property's value. Null counts as absent.
 fn present<'a>(object: &'a JsonMap, property: &str, kind: &'a DeclType) -> Result<Option<Value<'a>>> {
     match object.get(property) {
         None | Some(Json::Null) => Ok(None),

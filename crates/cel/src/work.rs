@@ -1,8 +1,10 @@
-//! Work that has no price, or much too low a one, is counted beside the cost, in steps: a node is one, and so is an item that is
-//! looked at. Upstream ends such evaluations by the clock.
+//! Limits work that the cost model charges too little or nothing for. It is counted in steps, separately from
+//! the cost: one per evaluated node, and one per visited item. Upstream stops such evaluations with a
+//! timeout.
 //!
-//! Steps are counted where values are gone through, whichever function does it. An evaluation never leaves its thread, so the
-//! count is the thread's, and need not be handed to each of them. Outside of an evaluation there is no limit.
+//! Any code that walks a value must count steps, with `List::at`, `Map::find` or [`spend`]. An evaluation
+//! never leaves its thread, so the counter is thread-local and need not be passed around. Expressions that
+//! share a budget share an [`Allowance`]. Outside an evaluation there is no limit.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,24 +13,25 @@ use crate::error::Error;
 use crate::re2::Patterns;
 use crate::value::Result;
 
-/// So many are allowed for each unit of the limit.
+/// The steps allowed per unit of the cost limit.
 const STEPS_PER_COST: u64 = 20;
-/// So many more never show in the cost.
+/// Additional steps that never appear in the cost.
 const FREE_STEPS: u64 = 1_000_000;
 
-/// Bytes of text for a step, where it is made or decoded.
+/// Bytes per step for strings that are created or decoded.
 pub(crate) const MADE: usize = 16;
-/// Where it is compared, searched or copied.
+/// Bytes per step for strings that are compared, searched or copied.
 pub(crate) const READ: usize = 64;
-/// Where its characters are only counted.
+/// Bytes per step for strings whose characters are only counted.
 pub(crate) const MEASURED: usize = 256;
 
-/// What expressions that share a budget get for nothing. Were it each one's own, millions of cheap ones would have it.
+/// The free work of the expressions that share a budget. If each had its own, millions of cheap expressions
+/// could each use it.
 #[derive(Default)]
 pub struct Allowance {
-    /// Of the free steps.
+    /// The free steps used so far.
     used: AtomicU64,
-    /// Each is paid for once.
+    /// Each pattern is charged once.
     pub(crate) patterns: Patterns,
 }
 
@@ -42,7 +45,7 @@ thread_local! {
     static COUNT: Cell<Count> = const { Cell::new(Count { steps: 0, most: u64::MAX }) };
 }
 
-/// Counts steps, and fails from the first one too many on.
+/// Counts steps. Fails once the limit is exceeded, and on every later call.
 pub(crate) fn spend(steps: usize) -> Result<()> {
     let mut count = COUNT.get();
     count.steps = count.steps.saturating_add(steps as u64);
@@ -50,12 +53,13 @@ pub(crate) fn spend(steps: usize) -> Result<()> {
     if count.steps > count.most { Err(Error::CostExceeded) } else { Ok(()) }
 }
 
-/// Counts steps where nothing can fail: whoever spends next does.
+/// Counts steps where failing is not possible. The next [`spend`] fails instead.
 pub(crate) fn count(steps: usize) {
     let _ = spend(steps);
 }
 
-/// The count of one evaluation, for as long as it lives. That of a variable begins within another, which goes on afterwards.
+/// A guard that counts the steps of one evaluation. A variable's evaluation starts inside another, whose
+/// count resumes afterwards.
 pub(crate) struct Meter<'a> {
     outer: Count,
     allowance: &'a Allowance,
@@ -70,7 +74,8 @@ impl<'a> Meter<'a> {
         Meter { outer: COUNT.replace(Count { steps: 0, most }), allowance, free, limit }
     }
 
-    /// What is charged for an evaluation of this cost: more only if its steps are out of proportion, and none are free any more.
+    /// The final charge for an evaluation of this cost. It is higher only if the steps are disproportionate
+    /// and no free ones remain.
     pub fn settle(self, cost: u64) -> u64 {
         let steps = COUNT.get().steps;
         let free = steps.saturating_sub(cost.saturating_mul(STEPS_PER_COST)).min(self.free);

@@ -1,4 +1,5 @@
-//! What the tables cannot say: budgets, hostile expressions, the authorizer, mutation, lazy variables.
+//! Tests for what the tables cannot cover: budgets, malicious expressions, the authorizer, mutation and lazy
+//! variables.
 
 use std::sync::{Arc, Mutex};
 
@@ -34,8 +35,8 @@ fn budgets() {
     }
 }
 
-/// As deep and as long as anybody can write: an answer or a fault, and no more memory or stack than there is.
-/// Most of these ended the process, or kept it for hours.
+/// Expressions at the limits of depth and length must give a result or an error, within bounded memory and
+/// stack. Without limits, most of these would crash the process or run for hours.
 #[test]
 fn short_expressions_that_grow() {
     let wrapped = format!("{}x{}", "[".repeat(20), "]".repeat(20));
@@ -95,7 +96,7 @@ fn bulky() -> (Environment, [tree::Value; 3]) {
     (environment, [nested(), nested(), "a".repeat(1 << 20).into()])
 }
 
-/// Each of these costs next to nothing, however much it goes through.
+/// Each of these costs almost nothing, however much data it traverses.
 #[test]
 fn work_without_a_price_is_counted() {
     let (environment, data) = bulky();
@@ -142,7 +143,8 @@ fn find_all_is_charged_for_what_it_can_read_again() {
     assert_eq!(found(".*[^A-Z]|b{999}|[A-Z]", "A".repeat(1 << 16)), Err(Error::CostExceeded));
 }
 
-/// In a list whose type is not known, `in` costs one. Here are steps for 720,000 items, but not for twice as many.
+/// For a list of unknown type, `in` costs one. The step limit here allows 720,000 items, but not twice as
+/// many.
 #[test]
 fn a_plain_item_that_is_searched_is_one_step() {
     let environment = Environment::new().with("a", Type::Dyn);
@@ -229,7 +231,7 @@ fn zones_hold_on_the_last_day() {
     }
 }
 
-/// Answers what it has been told, and remembers what it was asked.
+/// A fake authorizer that returns preset decisions, and records its checks.
 #[derive(Default)]
 struct Told {
     answers: Vec<(Check, Decision)>,

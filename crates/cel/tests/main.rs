@@ -1,8 +1,9 @@
-//! The reference's answers, in tables: what an expression evaluates to, the faults it has, what it is estimated to cost
-//! and what it costs. Each line of `tables/*.jsonl` is an expression with what upstream's v1.36 says of it: `compile`
-//! (the faults) or `type`, `min` and `max` (the estimate), then `program` (why it cannot be planned), or `result` or
-//! `error`, and `cost`. With `schema`, the variables `self` and `oldSelf` have it and their values; a `case` has all three
-//! in `tables/cases.json`; `vars` are dynamic.
+//! Compares results, errors, estimated costs and actual costs with tables recorded from upstream v1.36.
+//!
+//! Each line of `tables/*.jsonl` is an expression with upstream's output: `compile` (the errors) or `type`,
+//! `min` and `max` (the estimate), then `program` (why it cannot be planned), or `result` or `error`, and
+//! `cost`. With `schema`, the variables `self` and `oldSelf` have that schema and the given values. A `case`
+//! takes all three from `tables/cases.json`. `vars` are dynamic.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ fn show_map(map: &Map<'_>) -> String {
     format!("{{{}}}", entries.join(", "))
 }
 
-/// What is said of the expression in a line, in the order in which the reference says it.
+/// Our output for the expression in a line, in the order of the recorded output.
 fn answer(line: &Json) -> Vec<(&'static str, Json)> {
     let mut environment = Environment::new();
     let mut declared = None;

@@ -1,6 +1,6 @@
 //! Go's `time.Duration` as text.
 
-/// Text that is no duration, in Go's words.
+/// A string that is not a valid duration, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("time: {reason} {}", crate::quote_in_time_error(.text))]
 pub struct DurationError {
@@ -56,7 +56,7 @@ pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
             return Err(fail(&format!("unknown unit {} in duration", crate::quote_in_time_error(name))));
         };
         let mut nanos = value.checked_mul(unit).ok_or_else(invalid)?;
-        // more than fifteen digits are below a nanosecond for every unit
+        // Digits after the fifteenth are below a nanosecond for every unit.
         let fraction = &fraction[..fraction.len().min(15)];
         if let Ok(numerator) = fraction.parse::<u64>() {
             let scaled = u128::from(numerator) * u128::from(unit) / 10u128.pow(fraction.len() as u32);
@@ -103,7 +103,7 @@ pub fn format_std_duration(duration: std::time::Duration) -> String {
     format_duration(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// `value / unit` with as many decimals as are not zero.
+/// `value / unit` as a decimal without trailing zeros.
 fn decimal(value: u64, unit: u64) -> String {
     let width = unit.ilog10() as usize;
     let text = format!("{}.{:0width$}", value / unit, value % unit);

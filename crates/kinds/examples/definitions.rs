@@ -1,6 +1,6 @@
-//! What published definitions are told, and what they take: `cargo run -p kinds --example definitions FILE.json…`, each
-//! a CustomResourceDefinition in JSON. Prints the bytes of the file, of the compiled schemas, and of their rules once
-//! all of them are compiled, and every fault.
+//! Validates published CRDs and measures their memory: `cargo run -p kinds --example definitions FILE.json…`,
+//! with one CRD in JSON per file. Prints every error, and the size in bytes of the file, the compiled
+//! schemas, and their fully compiled rules.
 
 use apiextensions::expressions::Rules;
 use apiextensions::structural;
@@ -46,7 +46,7 @@ fn main() {
     }
 }
 
-/// An object in which every node of a schema is.
+/// An object with a value for every node of a schema.
 fn sample(schema: &structural::Structural) -> Value {
     use structural::Kind;
     match schema.kind {

@@ -1,5 +1,5 @@
-//! CustomResourceDefinition: names, scope, versions, subresources, columns, conversion; the schemas are judged by
-//! crate `apiextensions`.
+//! The strategy and validation of CRDs: names, scope, versions, subresources, columns and conversion. The
+//! `apiextensions` crate validates the schemas.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -20,10 +20,10 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
-/// Versions of ConversionReview that the server before this one spoke.
+/// The ConversionReview versions that the previous API server release supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-/// Of versions, of short names and of categories. Upstream has no limit; but each version is a resource that has all the
-/// names, and is described from all of the definition.
+/// The maximum number of versions, of short names and of categories. Upstream has no limit, but each version
+/// is a resource that carries all the names, and is described from the whole CRD.
 pub const MOST_LISTED: usize = 128;
 
 mod schemas;
@@ -50,7 +50,7 @@ fn prepare_for_update(new: &mut Value, _old: &Value, subresource: &str) {
     }
 }
 
-/// The version that is stored from now on is one of those that may be found in the store.
+/// Adds the current storage version to `status.storedVersions`.
 fn note_storage_version(definition: &mut Value) {
     let stored = items(&definition["spec"], "versions").iter().find(|version| flag(version, "storage"));
     let Some(name) = stored.map(|version| text(version, "name").to_owned()) else { return };
@@ -123,7 +123,8 @@ fn definition(new: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     }
 }
 
-/// A field that all versions have alike is told of as the spec's own: so upstream holds it.
+/// Whether all versions have the same value for a field. Upstream then moves it to the spec, and reports
+/// errors there.
 fn is_common(spec: &Value, field: &str) -> bool {
     let versions = items(spec, "versions");
     versions.first().is_some_and(|first| versions.iter().all(|version| same(&version[field], &first[field])))
@@ -205,7 +206,7 @@ fn old_version<'a>(old: Option<&'a Value>, name: &str) -> Option<&'a Value> {
     items(&old?["spec"], "versions").iter().find(|version| text(version, "name") == name)
 }
 
-/// The faults as one, with commas between them.
+/// Reports the messages as one error, joined by commas.
 fn joined(value: &str, faults: Vec<String>, path: &Path<'_>, errors: &mut ErrorList) {
     if !faults.is_empty() {
         errors.push(Error::invalid(path, value, faults.join(",")));
@@ -233,7 +234,7 @@ fn deprecation(version: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     messages(faults, warning, path, errors);
 }
 
-/// Subresources and columns of a version, if they are asked for.
+/// Validates a version's subresources and columns, as selected by the flags.
 fn parts(version: &Value, subresources: bool, columns: bool, path: &Path<'_>, errors: &mut ErrorList) {
     if subresources && let Some(scale) = present(&version["subresources"], "scale") {
         self::scale(scale, &path.child("subresources"), errors);
@@ -347,7 +348,7 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
         Some(config) => {
             match (present(config, "url").and_then(Value::as_str), present(config, "service")) {
                 (Some(url), None) => webhook::url(url, &config_at.child("url"), errors),
-                // Upstream takes the name for the namespace here and the other way round.
+                // Upstream swaps the name and the namespace here.
                 (None, Some(service)) => {
                     webhook::service(service, ["namespace", "name"], &config_at.child("service"), errors);
                 }
@@ -384,12 +385,12 @@ fn conversion(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut E
     }
 }
 
-/// Whether a definition names authorities for its conversion webhook that do not read.
+/// Whether the CA bundle of a CRD's conversion webhook does not parse.
 pub fn has_bad_bundle(definition: &Value) -> bool {
     bundle_fault(text(&definition["spec"]["conversion"]["webhook"]["clientConfig"], "caBundle")).is_some()
 }
 
-/// What is wrong with certificates of authorities, given in PEM in base64; none at all are fine.
+/// The error in a base64-encoded PEM CA bundle, if any. An empty bundle is valid.
 fn bundle_fault(encoded: &str) -> Option<&'static str> {
     if encoded.is_empty() {
         return None;
@@ -463,7 +464,7 @@ fn approval_of(definition: &Value) -> Approval {
     }
 }
 
-/// Groups of the community need a link to where they were approved.
+/// CRDs in the community's groups need a link to their approval.
 fn approval(new: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     let group = text(&new["spec"], "group");
     let guarded = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));

@@ -1,4 +1,4 @@
-//! API services: which server answers for a group and version.
+//! The strategy and validation of APIService, which says which server serves a group and version.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -22,7 +22,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     (kind == "APIService").then_some(&API_SERVICE)
 }
 
-/// What the server itself answers for is available at once.
+/// A local APIService is available immediately.
 fn stamp_new(service: &mut Value, now: &str) {
     if present(&service["spec"], "service").is_none() {
         service["status"] = json!({"conditions": [{"type": "Available", "status": "True", "reason": "Local",
@@ -92,7 +92,7 @@ fn service(object: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// How many bytes a base64 text stands for.
+/// The decoded length of a base64 string.
 fn bytes(text: &str) -> usize {
     text.len() / 4 * 3 - text.bytes().rev().take_while(|byte| *byte == b'=').count().min(2)
 }

@@ -1,4 +1,4 @@
-//! Reviews of access: who may do what. Their answers come from the server; nothing is stored.
+//! Validation of access reviews. The API server computes their results, and nothing is stored.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
@@ -34,7 +34,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     })
 }
 
-/// Of a resource or of a path, not both.
+/// A review has either resource or non-resource attributes, not both.
 fn attributes(review: &Value, errors: &mut ErrorList) {
     let path = Path::new("spec");
     let spec = &review["spec"];
@@ -61,7 +61,8 @@ fn subject(review: &Value, errors: &mut ErrorList) {
     selectors(review, errors);
 }
 
-/// Which objects are meant: as text or as requirements. Operators that nobody here knows pass, for newer clients.
+/// Validates selectors, which are a string or a list of requirements. Unknown operators are accepted, for
+/// newer clients.
 fn selectors(review: &Value, errors: &mut ErrorList) {
     let Some(resource) = present(&review["spec"], "resourceAttributes") else { return };
     let path = Path::new("spec.resourceAttributes");
@@ -109,7 +110,7 @@ fn requirement(requirement: &Value, label: bool, path: &Path<'_>, errors: &mut E
     }
 }
 
-/// A review has no name and nothing of the kind.
+/// A review has no name or similar metadata.
 fn metadata(review: &Value, allowed: &[&str], errors: &mut ErrorList) {
     let fields = review["metadata"].as_object().into_iter().flatten();
     let odd = |(field, value): (&Text, &Value)| {

@@ -1,4 +1,4 @@
-//! Small checks that validation of many kinds shares. Each appends its faults to the list.
+//! Small validation checks that many kinds share. Each appends its errors to the list.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -36,24 +36,24 @@ pub fn entries<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = (&'a T
     value.get(field).and_then(Value::as_object).into_iter().flatten()
 }
 
-/// The elements of a list by one of their texts. A check that searched the list for each element of another would take
-/// minutes for a body with a hundred thousand.
+/// Finds list elements by one of their string fields. A linear search for each element of another list would
+/// take minutes for a request with a hundred thousand elements.
 pub struct Lookup<'a> {
     list: &'a [Value],
     field: &'a str,
-    /// Made when a long list is first asked.
+    /// Built on the first lookup in a long list.
     index: OnceCell<HashMap<&'a str, &'a Value>>,
 }
 
 impl<'a> Lookup<'a> {
-    /// Elements up to which searching is faster than an index.
+    /// Up to this many elements, a linear search is faster than an index.
     const FEW: usize = 16;
 
     pub fn by(field: &'a str, list: &'a [Value]) -> Lookup<'a> {
         Lookup { list, field, index: OnceCell::new() }
     }
 
-    /// The first element that has this text.
+    /// The first element whose field has this value.
     pub fn get(&self, wanted: &str) -> Option<&'a Value> {
         let mut all = self.list.iter().map(|element| (text(element, self.field), element));
         match self.list.len() {
@@ -72,7 +72,7 @@ pub fn invalid_without_value(path: &Path<'_>, why: &str) -> Error {
     Error { bad_value: None, ..Error::invalid(path, Value::Null, why) }
 }
 
-/// Every message about a value as an `Invalid`.
+/// Reports each message about a value as an `Invalid` error.
 pub fn messages(
     faults: Vec<String>,
     value: impl Into<Value> + Copy,
@@ -90,7 +90,8 @@ pub fn subdomain(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
     messages(names::is_dns1123_subdomain(value), value, path, errors);
 }
 
-/// One of the values that upstream names in its answer; empty is "required".
+/// Checks for one of the supported values, which upstream's error lists. An empty value is a `Required`
+/// error.
 pub fn one_of(value: &str, supported: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
     if value.is_empty() {
         errors.push(Error::required(path, ""));
@@ -99,7 +100,7 @@ pub fn one_of(value: &str, supported: &[&str], path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// The same where leaving it out is allowed.
+/// Like [`one_of`], for an optional field.
 pub fn one_of_if_set(value: Option<&Value>, supported: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(value) = value.and_then(Value::as_str)
         && !supported.contains(&value)
@@ -128,7 +129,7 @@ pub fn port(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// A quantity that parses (the schema has seen to that) and is not negative.
+/// Checks that a quantity is not negative. Decoding has already ensured that it parses.
 pub fn quantity(value: &Value, path: &Path<'_>, errors: &mut ErrorList) -> Option<Quantity> {
     let quantity = Quantity::from_value(value).ok()?;
     if quantity.sign() < 0 {
@@ -173,7 +174,8 @@ pub fn qualified(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
     messages(names::is_qualified_name(value), value, path, errors);
 }
 
-/// Annotations of an object's or a template's metadata: qualified names in any case, 256 KiB in all.
+/// Validates the annotations of an object or template: qualified names in any letter case, and 256 KiB in
+/// total.
 pub fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const MOST: usize = 256 * 1024;
     let mut size = 0;

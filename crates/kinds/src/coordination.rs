@@ -1,4 +1,4 @@
-//! The group `coordination.k8s.io`: Lease and LeaseCandidate.
+//! Strategies and validation for `coordination.k8s.io`: Lease and LeaseCandidate.
 
 use std::cmp::Ordering;
 
@@ -75,10 +75,10 @@ fn lease(lease: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// The one way to choose a leader that the API server knows.
+/// The only election strategy that the API server knows.
 pub const OLDEST: &str = "OldestEmulationVersion";
 
-/// How a leader is chosen. Upstream names the field twice.
+/// Validates the election strategy. Upstream's path repeats the field name.
 fn election(strategy: &str, errors: &mut ErrorList) {
     let path = SPEC.child("strategy.strategy");
     if strategy.contains('/') {
@@ -159,7 +159,7 @@ impl<'a> Version<'a> {
     }
 }
 
-/// Numbers before words, fewer parts before more.
+/// Numeric identifiers sort before alphanumeric ones, and fewer parts before more.
 fn compare_pre(one: &str, other: &str) -> Ordering {
     let parts = |text: &str| -> Vec<(bool, u64, String)> {
         let part =
@@ -169,7 +169,7 @@ fn compare_pre(one: &str, other: &str) -> Ordering {
     parts(one).cmp(&parts(other))
 }
 
-/// Digits without zeros in front.
+/// Parses digits without leading zeros.
 fn number(text: &str) -> Option<u64> {
     let good = text == "0" || !text.starts_with('0');
     (good && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok())?
@@ -194,7 +194,7 @@ mod tests {
             &["spec.leaseDurationSeconds: Invalid", "spec.leaseTransitions: Invalid"],
         );
         check(json!({"leaseDurationSeconds": -1}), &["spec.leaseDurationSeconds: Invalid"]);
-        // Not taken while the gate is off.
+        // The fields are dropped while the gate is off.
         check(json!({"strategy": "x", "preferredHolder": "y"}), &[]);
         subject.updated(
             json!({}),

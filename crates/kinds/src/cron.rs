@@ -1,12 +1,12 @@
-//! Cron schedules as CronJobs have them: five fields (`*/5 0-4,8 * jan MON`), or `@daily` and the like, or
-//! `@every 1h30m`. The grammar, and the words for what is wrong, are those of the parser that upstream uses
-//! (`robfig/cron`, its standard parser).
+//! Parses CronJob schedules: five fields (`*/5 0-4,8 * jan MON`), a descriptor such as `@daily`, or `@every
+//! 1h30m`. The grammar and error messages are those of upstream's parser, the standard parser of
+//! `robfig/cron`.
 
 mod next;
 
 use jiff::tz::TimeZone;
 
-/// Why a schedule cannot be read; upstream's text.
+/// Why a schedule cannot be parsed, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
@@ -15,12 +15,12 @@ fn error<T>(text: String) -> Result<T, Error> {
     Err(Error(text))
 }
 
-/// When something happens again and again.
+/// A recurring schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Schedule {
-    /// At every minute that all fields let pass.
+    /// At every minute that matches all fields.
     At(Box<Fields>),
-    /// Again and again after this many seconds, at least one.
+    /// At an interval of this many seconds, at least one.
     Every(i64),
 }
 
@@ -65,10 +65,10 @@ pub fn time_zone(name: &str) -> Option<TimeZone> {
     TimeZone::tzif(canonical, data).ok()
 }
 
-/// Reads a schedule.
+/// Parses a schedule.
 ///
 /// # Errors
-/// Text that upstream does not take either, in its words.
+/// Upstream's message for an invalid schedule.
 pub fn parse(text: &str) -> Result<Schedule, Error> {
     if text.is_empty() {
         return error("empty spec string".to_owned());
@@ -77,7 +77,7 @@ pub fn parse(text: &str) -> Result<Schedule, Error> {
         None => (None, text),
         Some(rest) => {
             let Some((name, rest)) = rest.split_once(' ') else {
-                // Upstream's parser falls over here and is picked up again.
+                // Upstream's parser panics here, and recovers.
                 let why = "runtime error: slice bounds out of range [:-1]";
                 return error(format!("invalid schedule format: {why}"));
             };

@@ -1,12 +1,12 @@
-//! Rules that upstream declares on a type's fields (`+k8s:required` and the like, KEP-5073), for the kinds that have no
-//! others. Their words differ a little from those of the rules that are written by hand.
+//! Declarative validation rules (`+k8s:required` and the like, KEP-5073), for the kinds that have no others.
+//! Their messages differ slightly from those of hand-written validation.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
 use crate::check::{int, present, text};
 
-/// A text that must be there, and of a format.
+/// A required string with a format.
 pub fn required(
     object: &Value,
     field: &str,
@@ -20,7 +20,7 @@ pub fn required(
     }
 }
 
-/// A number that, if it is there, is no less than this.
+/// An optional number with a minimum.
 pub fn minimum(object: &Value, field: &str, least: i64, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(number) = int(object, field).filter(|number| *number < least) {
         errors.push(Error::invalid(
@@ -31,7 +31,7 @@ pub fn minimum(object: &Value, field: &str, least: i64, path: &Path<'_>, errors:
     }
 }
 
-/// The same for one that Go cannot tell from none if it is zero.
+/// A required number with a minimum. Go cannot distinguish zero from unset.
 pub fn required_minimum(object: &Value, field: &str, least: i64, path: &Path<'_>, errors: &mut ErrorList) {
     match int(object, field).unwrap_or(0) {
         0 => errors.push(Error::required(&path.child(field), "")),
@@ -54,7 +54,7 @@ pub fn union(object: &Value, members: &[&str], path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// A field stays as it was made.
+/// An immutable field.
 pub fn immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if !crate::meta::same(new, old) {
         errors.push(Error::invalid(path, Value::Null, "field is immutable"));

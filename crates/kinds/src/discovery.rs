@@ -1,4 +1,4 @@
-//! The group `discovery.k8s.io`: EndpointSlice.
+//! The strategy and validation of EndpointSlice, in `discovery.k8s.io`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const MAX_ADDRESSES: usize = 100;
 const MAX_PORTS: usize = 20_000;
 const MAX_HINTS: usize = 8;
 
-/// Controllers whose addresses come from elsewhere in the cluster and are warned about there.
+/// Controllers that copy addresses from other objects, which get the warnings instead.
 const OURS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -33,7 +33,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     (kind == "EndpointSlice").then_some(&ENDPOINT_SLICE)
 }
 
-/// Labels say whose the slice is, so they count as a change.
+/// Labels identify the slice's owner, so changing them bumps the generation.
 fn prepare_for_update(new: &mut Value, old: &Value, _subresource: &str) {
     let labels =
         |slice: &Value| slice["metadata"]["labels"].as_object().filter(|map| !map.is_empty()).cloned();
@@ -43,8 +43,8 @@ fn prepare_for_update(new: &mut Value, old: &Value, _subresource: &str) {
     drop_topology(new, Some(old));
 }
 
-/// `v1` does not take the topology of `v1beta1`. An update that touches the endpoints moves the node's name to its
-/// own field, where the old object shows that it was one.
+/// `v1` does not accept the topology of `v1beta1`. An update that changes the endpoints moves the node name
+/// to its own field, if the old object had it in its topology.
 fn drop_topology(slice: &mut Value, old: Option<&Value>) {
     let hostname = |endpoint: &Value| endpoint["deprecatedTopology"][HOSTNAME].as_str().map(str::to_owned);
     if old.is_some_and(|old| old.get("endpoints") == slice.get("endpoints")) {
@@ -75,7 +75,7 @@ fn validate(slice: &Value, errors: &mut ErrorList) {
 fn validate_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     address_type(new, errors);
     ports(new, errors);
-    // Endpoints that were stored in spite of faults may stay.
+    // Stored endpoints that are invalid may stay.
     if new.get("endpoints") != old.get("endpoints") {
         endpoints(new, errors);
     }

@@ -1,5 +1,5 @@
-//! The group `events.k8s.io`: Event, under other field names the same as core's, with the rules that are in
-//! [`crate::core::event`].
+//! The strategy of Event in `events.k8s.io`. It is the core Event with other field names, and uses the rules
+//! in [`crate::core::event`].
 
 use apimachinery::field::ErrorList;
 use tree::Value;
@@ -37,7 +37,7 @@ fn validate_update(new: &Value, old: &Value, _subresource: &str, errors: &mut Er
     event::validate_update(&as_core(new), &as_core(old), GROUP, errors);
 }
 
-/// Core's names for the fields; faults are told with them.
+/// The core group's names for the fields, which errors use.
 const NAMES: [(&str, &str); 7] = [
     ("regarding", "involvedObject"),
     ("note", "message"),

@@ -1,4 +1,4 @@
-//! Flow schemas and priority levels.
+//! The strategies and validation of FlowSchema and PriorityLevelConfiguration.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::strategy::{GENERIC, Strategy};
 
 const HIGHEST_PRECEDENCE: i64 = 10_000;
 const MOST_QUEUES: i64 = 10_000_000;
-/// Of the hash that deals requests to queues, as many bits may be used.
+/// How many bits of the hash shuffle sharding may use.
 const HASH_BITS: i64 = 60;
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
@@ -48,7 +48,7 @@ fn level_update(new: &Value, _old: &Value, subresource: &str, errors: &mut Error
     }
 }
 
-/// Conditions of flow schemas and levels have a type, each once; the rest is free.
+/// Conditions must have a unique type. Nothing else is checked.
 fn status(object: &Value, errors: &mut ErrorList) {
     let path = Path::new("status");
     let list = path.child("conditions");
@@ -65,7 +65,7 @@ fn status(object: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// The two schemas and levels that a server cannot do without; their specs are fixed.
+/// The fixed specs of the two mandatory flow schemas and priority levels.
 fn mandatory(kind: &str, name: &str) -> Option<Value> {
     let everything = |groups: &[&str]| {
         let subjects: List =
@@ -290,7 +290,7 @@ fn url_fault(path: &str) -> Option<&'static str> {
     }
 }
 
-/// The annotation by which `v1beta3` tells no shares from none that are named.
+/// The annotation with which `v1beta3` distinguishes zero shares from unset ones.
 pub const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 
 fn priority_level(level: &Value, errors: &mut ErrorList) {

@@ -1,4 +1,4 @@
-//! StorageVersion: how the servers of a cluster encode a resource.
+//! Validation and status of StorageVersion, which records how a cluster's API servers encode a resource.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,8 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     (kind == "StorageVersion").then_some(&STORAGE_VERSION)
 }
 
-/// The status with these servers in place of those `before`, and with whether they agree.
+/// The status with these servers replacing those in `before`, and with the condition that says whether they
+/// agree.
 pub fn with_servers(
     before: StorageVersionStatus,
     servers: Vec<ServerStorageVersion>,
@@ -100,7 +101,7 @@ fn status(object: &Value, errors: &mut ErrorList) {
     common(status, &path, errors);
     let conditions = items(status, "conditions");
     for (index, condition) in conditions.iter().enumerate() {
-        // The list's name is missing in upstream's answers.
+        // Upstream's errors omit the name of the list.
         let at = path.index(index);
         let kind = text(condition, "type");
         if let Some(first) = conditions.iter().take(index).rposition(|earlier| text(earlier, "type") == kind)

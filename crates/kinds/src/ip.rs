@@ -1,13 +1,13 @@
-//! IP addresses and address blocks as they stand in objects: the forms that are read, those that new objects may
-//! have, and the words for the others (upstream's `apimachinery/pkg/util/validation/ip.go`, with
-//! `StrictIPCIDRValidation` on, as v1.36 has it).
+//! Parses and validates the IP addresses and CIDRs in objects: the forms that are accepted, those allowed in
+//! new objects, and the errors and warnings for the rest (upstream's
+//! `apimachinery/pkg/util/validation/ip.go`, with `StrictIPCIDRValidation` on, as in v1.36).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use apimachinery::field::{Error, ErrorList, Path, quote};
 
-/// An address as old objects may hold it: numbers of an IPv4 address may begin with zeros. An IPv4 address
-/// mapped into IPv6 is that IPv4 address.
+/// Parses an address leniently, for old objects: IPv4 octets may have leading zeros. An IPv4-mapped IPv6
+/// address becomes its IPv4 address.
 pub fn parse(text: &str) -> Option<IpAddr> {
     Some(unmapped(parse_as_written(text)?))
 }
@@ -46,7 +46,7 @@ fn parse_v6(text: &str) -> Option<Ipv6Addr> {
     }
 }
 
-/// Digits only, zeros in front allowed.
+/// Parses digits, allowing leading zeros.
 fn decimal(text: &str, max: u32) -> Option<u32> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -59,7 +59,7 @@ fn decimal(text: &str, max: u32) -> Option<u32> {
     (number <= max).then_some(number)
 }
 
-/// An address and how many of its bits count.
+/// An address and its prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
     ip: IpAddr,
@@ -67,7 +67,7 @@ pub struct Cidr {
 }
 
 impl Cidr {
-    /// A block as old objects may hold it.
+    /// Parses a CIDR leniently, for old objects.
     pub fn parse(text: &str) -> Option<Cidr> {
         let (address, bits) = text.split_once('/')?;
         let ip = parse_v4(address).map(IpAddr::V4).or_else(|| parse_v6(address).map(IpAddr::V6))?;
@@ -78,12 +78,12 @@ impl Cidr {
         unmapped(self.ip).is_ipv4()
     }
 
-    /// How many bits are fixed, as the text says.
+    /// The prefix length as written.
     pub fn bits(self) -> u32 {
         self.bits
     }
 
-    /// The first address of the block, in the width of the text.
+    /// The network address, in the IP family as written.
     fn network(self) -> IpAddr {
         match self.ip {
             IpAddr::V4(ip) => {
@@ -97,13 +97,13 @@ impl Cidr {
         }
     }
 
-    /// Whether the other block lies inside this one and is smaller.
+    /// Whether the other CIDR is inside this one and smaller.
     pub fn strictly_contains(self, other: Cidr) -> bool {
         let inner = Cidr { ip: other.network(), bits: self.bits };
         width(self.ip) == width(other.ip) && self.bits < other.bits && inner.network() == self.network()
     }
 
-    /// `10.0.0.0/8`, as the block is written properly.
+    /// The canonical form: `10.0.0.0/8`.
     pub fn canonical(self) -> String {
         let network = self.network();
         match unmapped(network) {
@@ -117,7 +117,7 @@ fn width(ip: IpAddr) -> u32 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-/// An address in a field that has existed for long: old values stay, new ones are unambiguous (upstream's
+/// Validates an address in a legacy field: old values may stay, and new ones must be unambiguous (upstream's
 /// `IsValidIPForLegacyField`).
 pub fn legacy(text: &str, old: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
     unless_old(text, old, errors, |errors| unambiguous(text, path, errors));
@@ -138,7 +138,7 @@ fn unambiguous(text: &str, path: &Path<'_>, errors: &mut ErrorList) -> Option<Ip
     (errors.found() == before).then_some(ip)
 }
 
-/// An address in its one proper form (upstream's `IsValidIP`).
+/// Checks that an address is in canonical form (upstream's `IsValidIP`).
 pub fn strict(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(ip) = unambiguous(text, path, errors) {
         let canonical = ip.to_string();
@@ -149,12 +149,12 @@ pub fn strict(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// A block in a field that has existed for long (upstream's `IsValidCIDRForLegacyField`).
+/// Validates a CIDR in a legacy field (upstream's `IsValidCIDRForLegacyField`).
 pub fn legacy_cidr(text: &str, old: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
     unless_old(text, old, errors, |errors| unambiguous_cidr(text, path, errors));
 }
 
-/// The old values are searched only for one that is at fault: there may be as many of them as of the new.
+/// Searches the old values only for an invalid value, because there may be as many old values as new ones.
 fn unless_old<T>(text: &str, old: &[&str], errors: &mut ErrorList, check: impl FnOnce(&mut ErrorList) -> T) {
     let mut own = ErrorList::new();
     check(&mut own);
@@ -182,13 +182,13 @@ fn unambiguous_cidr(text: &str, path: &Path<'_>, errors: &mut ErrorList) -> Opti
     None
 }
 
-/// No zeros in front anywhere.
+/// Whether the CIDR has no leading zeros.
 fn is_strict_cidr(text: &str, cidr: Cidr) -> bool {
     text.split_once('/')
         .is_some_and(|(ip, bits)| ip.parse::<IpAddr>().is_ok() && bits == cidr.bits.to_string())
 }
 
-/// A block in its one proper form (upstream's `IsValidCIDR`).
+/// Checks that a CIDR is in canonical form (upstream's `IsValidCIDR`).
 pub fn strict_cidr(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(cidr) = unambiguous_cidr(text, path, errors) {
         let canonical = cidr.canonical();
@@ -199,7 +199,7 @@ pub fn strict_cidr(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// An address where traffic may be sent (upstream's `ValidateEndpointIP`).
+/// Checks that an address can receive traffic (upstream's `ValidateEndpointIP`).
 pub fn endpoint(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(ip) = parse(text) else {
         errors.push(Error::invalid(path, text, "must be a valid IP address"));
@@ -226,7 +226,7 @@ pub fn endpoint(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a client should write instead of a valid but unusual address.
+/// The warning for a valid but non-standard address, which gives the preferred form.
 pub fn warning(text: &str, path: &Path<'_>) -> Option<String> {
     let ip = parse_as_written(text)?;
     let (quoted, proper) = (quote(text), quote(&unmapped(ip).to_string()));
@@ -237,7 +237,7 @@ pub fn warning(text: &str, path: &Path<'_>) -> Option<String> {
         .then(|| format!("{path}: IPv6 address {quoted} should be in RFC 5952 canonical format ({proper})"))
 }
 
-/// The same for a block; there may be two reasons at once.
+/// The warnings for a valid but non-standard CIDR. There may be two.
 pub fn cidr_warnings(text: &str, path: &Path<'_>) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else { return Vec::new() };
     let (quoted, proper) = (quote(text), quote(&cidr.canonical()));

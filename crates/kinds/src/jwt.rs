@@ -1,4 +1,5 @@
-//! JSON web tokens, as thin as service accounts need them: compact form, ES256, ES384, ES512 and RS256, keys from PEM.
+//! A minimal JSON Web Token implementation for service accounts: compact form, ES256, ES384, ES512 and RS256,
+//! with keys from PEM.
 
 use std::sync::Arc;
 
@@ -19,19 +20,19 @@ use crate::private_key::{self, PrivateKey};
 /// Why a key or a token cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A key that cannot be read, or is of a kind that does not sign tokens.
+    /// A key that cannot be parsed, or whose type cannot sign tokens.
     #[error("reading a key: {0}")]
     Key(String),
-    /// The key would not sign.
+    /// The signing operation failed.
     #[error("signing a token failed")]
     Sign,
-    /// It is no such token.
+    /// The token is not a well-formed JWT.
     #[error("token is malformed: {0}")]
     Malformed(&'static str),
     /// None of the keys has the token's key id.
     #[error("invalid signature, no keys found")]
     NoKey,
-    /// No key has signed it.
+    /// No key verifies the signature.
     #[error("invalid signature")]
     Signature,
 }
@@ -56,11 +57,11 @@ pub enum Algorithm {
 /// A key that verifies tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifyingKey {
-    /// What it verifies.
+    /// The algorithm that it verifies.
     pub algorithm: Algorithm,
     /// Upstream's `kid`: the SHA-256 of the key's SubjectPublicKeyInfo, base64url. An external signer names its keys itself.
     pub id: String,
-    /// An uncompressed point, or an `RSAPublicKey` in DER: what ring takes.
+    /// The key as ring takes it: an uncompressed point, or an `RSAPublicKey` in DER.
     raw: Vec<u8>,
 }
 
@@ -173,7 +174,7 @@ impl VerifyingKey {
     }
 }
 
-/// Whether the key with this point on P-521 has signed a message. `ring` lacks the curve.
+/// Verifies an ES512 signature with this P-521 point. `ring` lacks the curve.
 pub fn is_es512(point: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let Ok(key) = p521::ecdsa::VerifyingKey::from_sec1_bytes(point) else { return false };
     let Ok(signature) = p521::ecdsa::Signature::from_slice(signature) else { return false };
@@ -191,14 +192,14 @@ fn rsa_parts(raw: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((unsigned(0)?, unsigned(1)?))
 }
 
-/// A key that signs tokens. New clusters have P-256; the other keys of clusters that are taken over go on signing.
+/// A key that signs tokens. New clusters use P-256; adopted clusters keep their existing keys.
 pub struct SigningKey {
     key: PrivateKey,
-    /// What verifies them.
+    /// The key that verifies its tokens.
     pub public: VerifyingKey,
 }
 
-/// Says which key it is, nothing of the key itself.
+/// Identifies the key without revealing it.
 impl std::fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("SigningKey").field(&self.public.id).finish()
@@ -248,8 +249,8 @@ struct Header {
     crit: Option<Value>,
 }
 
-/// The claims of a token in compact form, nothing checked: to see whose token it claims to be. `None` if it is
-/// no such token.
+/// The claims of a compact token, without verification, to see whom it claims to identify. `None` if it is
+/// malformed.
 pub fn unverified_claims<T: for<'a> Deserialize<'a>>(token: &str) -> Option<T> {
     let mut parts = token.split('.');
     let (_, payload, _) = (parts.next()?, parts.next()?, parts.next()?);
@@ -259,8 +260,8 @@ pub fn unverified_claims<T: for<'a> Deserialize<'a>>(token: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
-/// Checks the signature with the keys of the token's key id (all, if it has none) and gives the claims. Times,
-/// issuer and audience are the caller's to check.
+/// Verifies the signature with the keys that match the token's key id (all keys if it has none), and returns
+/// the claims. The caller must check times, issuer and audience.
 pub fn verify<T: for<'a> Deserialize<'a>>(token: &str, keys: &[Arc<VerifyingKey>]) -> Result<T, Error> {
     let (signed, signature) = token.rsplit_once('.').ok_or(Error::Malformed("not three parts"))?;
     let (header, payload) = signed.split_once('.').ok_or(Error::Malformed("not three parts"))?;

@@ -1,9 +1,12 @@
-//! What each kind needs besides its shape: defaults, validation, strategies, table columns, and what several
-//! components work out from it.
+//! Per-kind logic: defaults, validation, strategies and table columns. The counterpart of upstream's
+//! `pkg/apis/*` and the strategies in `pkg/registry`.
 //!
-//! Start at [`strategy()`], the rules of a kind, [`defaults::apply`], and [`columns()`], what `kubectl get` shows.
-//! [`pod`] and [`pod_template`] are for the parties that use typed objects. Nothing here does I/O or knows
-//! the time.
+//! Start at [`strategy()`], which finds the rules of a kind; a kind without an entry gets the generic
+//! strategy. [`defaults::apply`] applies defaults, and [`columns()`] gives what `kubectl get` shows.
+//!
+//! Pure rules that several components share are here too: pod resources and affinity ([`pod`]),
+//! [`pod_template`] hashes, Pod Security, quota, cron schedules and JWTs. Nothing here does I/O or reads the
+//! clock.
 
 pub mod admissionregistration;
 pub mod apiextensions;

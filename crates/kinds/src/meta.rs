@@ -1,5 +1,5 @@
-//! Parts that objects of many groups share: label selectors, conditions, names of drivers and signers, labels of
-//! nodes that are going away, and what an update of the status may not touch.
+//! Validation shared by many groups: label selectors, conditions, driver and signer names, deprecated node
+//! labels, and the metadata that a status update cannot change.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::{LabelSelector, Validation, validate_label_name};
@@ -8,8 +8,8 @@ use tree::Value;
 
 use crate::check::{int, items, messages, subdomain, text};
 
-/// Every fault of a `meta/v1.LabelSelector`, none if it is absent. With `lenient`, values of labels in expressions
-/// may be malformed, as they may be in objects from before the rule.
+/// Validates a `meta/v1.LabelSelector`, which may be absent. With `lenient`, label values in expressions may
+/// be invalid, as in objects that predate the rule.
 pub fn selector(selector: &Value, lenient: bool, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(selector) = LabelSelector::from_value(selector) {
         let options = Validation { allow_invalid_label_value: lenient, allow_unknown_operator: false };
@@ -17,7 +17,7 @@ pub fn selector(selector: &Value, lenient: bool, path: &Path<'_>, errors: &mut E
     }
 }
 
-/// Whether [`selector`] finds nothing, which earns the object leniency in its next updates.
+/// Whether [`selector`] finds no errors. If it finds some, updates of the object are validated leniently.
 pub fn selector_is_good(value: &Value) -> bool {
     let mut errors = ErrorList::new();
     selector(value, false, &Path::NIL, &mut errors);
@@ -52,7 +52,7 @@ pub fn conditions(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a condition's status may be, as upstream lists it.
+/// The valid statuses of a condition, in upstream's order.
 pub const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
 fn condition_reason(reason: &str, path: &Path<'_>, errors: &mut ErrorList) {
@@ -117,7 +117,7 @@ pub fn signer_name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The faults of the first bad part; those of several could not be told apart.
+/// Reports only the first invalid part, because errors for several parts would be indistinguishable.
 fn dotted(whole: &str, rule: fn(&str) -> Vec<String>, path: &Path<'_>, errors: &mut ErrorList) {
     let bad = whole.split('.').map(|part| (part, rule(part))).find(|(_, faults)| !faults.is_empty());
     if let Some((part, faults)) = bad {
@@ -126,7 +126,7 @@ fn dotted(whole: &str, rule: fn(&str) -> Vec<String>, path: &Path<'_>, errors: &
     }
 }
 
-/// Labels of nodes that have been replaced, and what the warning about them says.
+/// The warning for a deprecated node label.
 pub fn deprecated_node_label(key: &str) -> Option<&'static str> {
     Some(match key {
         "beta.kubernetes.io/arch" => "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
@@ -149,7 +149,7 @@ pub fn deprecated_node_label(key: &str) -> Option<&'static str> {
     })
 }
 
-/// The values are the same to the API: as Go's semantic equality, no list and an empty one are one.
+/// Go's semantic equality, under which an absent list equals an empty one.
 pub fn same(a: &Value, b: &Value) -> bool {
     let nothing = |value: &Value| match value {
         Value::Null => true,
@@ -168,8 +168,8 @@ pub fn unchanged(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLi
     }
 }
 
-/// An update of the status changes of the metadata only who manages which fields, and what the system keeps
-/// (upstream's `ResetObjectMetaForStatus`).
+/// Restores the metadata in a status update, except for managed fields and the fields that the system
+/// maintains (upstream's `ResetObjectMetaForStatus`).
 pub fn keep_for_status(new: &mut Value, old: &Value) {
     for field in ["generation", "labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"]
     {
@@ -177,7 +177,7 @@ pub fn keep_for_status(new: &mut Value, old: &Value) {
     }
 }
 
-/// An update of the status changes nothing of the metadata but who manages which fields.
+/// Restores all metadata in a status update, except for managed fields.
 pub fn keep_all_for_status(new: &mut Value, old: &Value) {
     let managed = new["metadata"]["managedFields"].take();
     new["metadata"] = old["metadata"].clone();
@@ -187,7 +187,7 @@ pub fn keep_all_for_status(new: &mut Value, old: &Value) {
     }
 }
 
-/// A field of the metadata stays as it was.
+/// Restores a metadata field to its old value.
 pub fn keep(new: &mut Value, old: &Value, field: &str) {
     match old["metadata"].get(field) {
         Some(value) => new["metadata"][field] = value.clone(),
@@ -195,7 +195,7 @@ pub fn keep(new: &mut Value, old: &Value, field: &str) {
     }
 }
 
-/// These annotations stay as they were.
+/// Restores these annotations to their old values.
 pub fn keep_annotations(new: &mut Value, old: &Value, keys: &[&str]) {
     drop_annotations(new, keys);
     for &key in keys {
@@ -205,7 +205,7 @@ pub fn keep_annotations(new: &mut Value, old: &Value, keys: &[&str]) {
     }
 }
 
-/// Takes these annotations away, and leaves no empty map.
+/// Removes these annotations, and the map if it becomes empty.
 pub fn drop_annotations(object: &mut Value, keys: &[&str]) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else { return };
@@ -217,7 +217,7 @@ pub fn drop_annotations(object: &mut Value, keys: &[&str]) {
     }
 }
 
-/// Both or none of a reference to a secret: name and namespace are needed.
+/// A secret reference, if present, needs both name and namespace.
 pub fn secret_reference(reference: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     match text(reference, "name") {
         "" => errors.push(Error::required(&path.child("name"), "")),

@@ -1,4 +1,4 @@
-//! Runtime classes.
+//! Validation of RuntimeClass.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ fn class(class: &Value, errors: &mut ErrorList) {
         handler => label(handler, &Path::new("handler"), errors),
     }
     if let Some(overhead) = present(class, "overhead") {
-        // Upstream checks it as the limits of a container, and says so in the path.
+        // Upstream validates it as a container's limits, which shows in the path.
         let limits = json!({"limits": overhead["podFixed"]});
         pod::container::resources(&limits, &Path::new("overhead"), errors);
     }
@@ -42,7 +42,7 @@ fn class(class: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// As a pod's, and each only once.
+/// Validates tolerations like a pod's, and rejects duplicates.
 fn tolerations(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     pod::validate::tolerations(list, path, errors);
     let mut seen = BTreeSet::new();

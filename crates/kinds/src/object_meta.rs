@@ -1,4 +1,4 @@
-//! What is wrong with metadata, of an object or of one that is embedded in another. Rules and texts of upstream's
+//! Validates the metadata of objects and embedded objects, with the rules and messages of upstream's
 //! `apimachinery/pkg/api/validation`.
 
 use apimachinery::field::{Error, ErrorList, Path};
@@ -12,13 +12,13 @@ pub const ORPHAN: &str = "orphan";
 pub(crate) const ANNOTATION_BYTES: usize = 256 * 1024;
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", FOREGROUND, ORPHAN];
 
-/// Every fault of the metadata at `path`, of a new object, or of any object on update.
+/// Validates the metadata at `path`, on create and on update.
 pub fn validate(metadata: &Value, namespaced: bool, rule: NameRule, path: &Path<'_>, errors: &mut ErrorList) {
     let name = metadata["name"].as_str().unwrap_or_default();
     named(metadata, name, namespaced, rule, path, errors);
 }
 
-/// The same of a resource within another, which needs no name and may have a namespace or none.
+/// Validates the metadata of an embedded resource, whose name and namespace are optional.
 pub fn validate_embedded(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let name = metadata["name"].as_str().filter(|name| !name.is_empty()).unwrap_or("fakename");
     let namespaced = metadata["namespace"].as_str().is_some_and(|namespace| !namespace.is_empty());
@@ -63,7 +63,7 @@ fn named(
     finalizers(metadata, &path.child("finalizers"), errors);
 }
 
-/// Who is named in the managed fields of an object itself. A client may bring its own entries.
+/// Validates the managers in an object's own managed fields, because a client can send its own entries.
 pub fn managers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const LONGEST_SUBRESOURCE: usize = 256;
     for (index, entry) in metadata["managedFields"].as_array().into_iter().flatten().enumerate() {
@@ -145,7 +145,8 @@ fn finalizers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Finalizers name whose they are, where the kind's strategy asks for it (`validateKubeFinalizerName` of upstream).
+/// Checks that finalizers are domain-qualified, for kinds whose strategy requires it (upstream's
+/// `validateKubeFinalizerName`).
 pub fn qualified_finalizers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let all = metadata["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
     for (i, finalizer) in all.enumerate() {

@@ -1,4 +1,5 @@
-//! The group `policy`: PodDisruptionBudget. Evictions are a subresource of pods and nowhere stored.
+//! Validation of PodDisruptionBudget, in the `policy` group. Evictions are a subresource of pods, and are not
+//! stored.
 
 use apimachinery::field::{Error, ErrorList};
 use tree::{Value, json};
@@ -10,7 +11,7 @@ use crate::workload::{self, SPEC, STATUS, at_most_all, int_or_percent};
 
 const BUDGET: Strategy = Strategy {
     qualified_finalizers: false,
-    // Upstream asks nothing more of the name.
+    // Upstream has no further rules for the name.
     name: path_segment,
     generation: true,
     allow_unconditional_update: false,

@@ -11,12 +11,12 @@ use x509_parser::der_parser;
 
 use crate::certificates::pem::{self, Block};
 
-/// Why a key cannot be used. Never says anything of the key itself.
+/// Why a key cannot be used. It never contains key material.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
 
-/// What kind of key it is, and with that how it signs.
+/// The key type, which determines the signature algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
     /// PKCS #1 v1.5 with SHA-256.
@@ -34,7 +34,7 @@ pub enum Algorithm {
 enum Pair {
     Rsa(Box<RsaKeyPair>),
     Ec(Box<EcdsaKeyPair>),
-    /// Which `ring` lacks; with its point.
+    /// P-521, which `ring` lacks, with its public point.
     P521(Box<p521::ecdsa::SigningKey>, Vec<u8>),
     Ed(Box<Ed25519KeyPair>),
 }
@@ -54,7 +54,7 @@ impl PrivateKey {
         first.unwrap_or_else(|| Err(Error("no private key is in it".into())))
     }
 
-    /// The key in a block of PEM; nothing if the block holds something else.
+    /// The key in a PEM block; `None` if the block holds something else.
     pub fn of_block(block: &Block) -> Option<Result<PrivateKey, Error>> {
         let der = &block.content;
         Some(match &*block.label {
@@ -106,7 +106,7 @@ impl PrivateKey {
             .map_err(|rejected| Error(rejected.to_string()))
     }
 
-    /// Of PKCS #8 or SEC 1.
+    /// Parses a P-521 key in PKCS #8 or SEC 1.
     fn on_p521(der: &[u8]) -> Result<PrivateKey, Error> {
         let secret = p521::SecretKey::from_der(der).map_err(|_| Error("EC key is malformed".into()))?;
         let key = p521::ecdsa::SigningKey::from(secret);
@@ -114,12 +114,13 @@ impl PrivateKey {
         Ok(PrivateKey::new(Algorithm::P521, Pair::P521(Box::new(key), point)))
     }
 
-    /// What kind of key it is.
+    /// The key type.
     pub fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// What `subjectPublicKey` holds: a point, an `RSAPublicKey` in DER, or 32 bytes of Ed25519.
+    /// The content of `subjectPublicKey`: a point, an `RSAPublicKey` in DER, or the 32 bytes of an Ed25519
+    /// key.
     pub fn public(&self) -> &[u8] {
         match &self.pair {
             Pair::Rsa(pair) => pair.public_key().as_ref(),
@@ -129,7 +130,7 @@ impl PrivateKey {
         }
     }
 
-    /// Signs a message; ECDSA signatures are the two numbers one after the other.
+    /// Signs a message. An ECDSA signature is its two numbers concatenated.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let failed = |_| Error("signing failed".into());
         match &self.pair {

@@ -1,4 +1,4 @@
-//! Roles and bindings.
+//! Validation of RBAC roles and bindings.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::Selector;

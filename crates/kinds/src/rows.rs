@@ -1,10 +1,11 @@
-//! Tables of validation: an object and how it is changed, and the faults that it then has, as `path: Type`.
+//! Support for table-driven validation tests: an object, a change to it, and the expected errors as `path:
+//! Type`.
 
 use apimachinery::field::{Error, ErrorList};
 use apimachinery::patch::merge;
 use tree::Value;
 
-/// A kind and an object of it without faults.
+/// A kind and a valid object of it.
 pub struct Subject {
     pub group: &'static str,
     pub version: &'static str,
@@ -25,7 +26,7 @@ impl Subject {
         crate::defaults::apply(id, object);
     }
 
-    /// The object after defaults and what its strategy does to a new one.
+    /// The object after defaulting and the strategy's create preparation.
     pub fn create(&self, patch: &Value) -> Value {
         let mut object = self.made(patch);
         crate::strategy(self.group, self.kind).drop_disabled(&mut object, &Value::Null, &|_| false);
@@ -33,14 +34,14 @@ impl Subject {
         object
     }
 
-    /// The faults of a new object, after `patch` on the good one.
+    /// Checks the errors of a new object: the valid one with `patch` applied.
     pub fn created(&self, patch: Value, expect: &[&str]) {
         let mut errors = ErrorList::new();
         (crate::strategy(self.group, self.kind).validate)(&self.create(&patch), &mut errors);
         assert_eq!(short(&errors), expect, "{patch}\n{errors:#?}");
     }
 
-    /// The one fault of a new object, in full.
+    /// Checks the full message of a new object's only error.
     pub fn says(&self, patch: Value, expect: &str) {
         let mut errors = ErrorList::new();
         (crate::strategy(self.group, self.kind).validate)(&self.create(&patch), &mut errors);
@@ -57,7 +58,8 @@ impl Subject {
         (old, new)
     }
 
-    /// The faults of a change: `before` on the good object is the old one, `after` on that the new one.
+    /// Checks the errors of an update. The old object is the valid one patched with `before`, and the new one
+    /// is that patched with `after`.
     pub fn updated(&self, before: Value, after: Value, subresource: &str, expect: &[&str]) {
         let (old, new) = self.update(&before, &after, subresource);
         let mut errors = ErrorList::new();
@@ -65,14 +67,14 @@ impl Subject {
         assert_eq!(short(&errors), expect, "{before} -> {after}\n{errors:#?}");
     }
 
-    /// What the client is warned of when it makes this.
+    /// Checks the warnings on creating this object.
     pub fn warns(&self, patch: Value, expect: &[&str]) {
         let got = (crate::strategy(self.group, self.kind).warnings)(&self.create(&patch), None, "");
         assert_eq!(got, expect, "{patch}");
     }
 }
 
-/// `path: Type` of each fault, each one once.
+/// `path: Type` of each error, without duplicates.
 fn short(errors: &[Error]) -> Vec<String> {
     let mut all: Vec<String> = Vec::new();
     for error in errors {

@@ -1,4 +1,4 @@
-//! StorageVersionMigration: stored objects are written anew.
+//! Validation of StorageVersionMigration, which requests a rewrite of stored objects.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -85,7 +85,7 @@ fn status(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// A resource version is a number without zeros in front.
+/// A resource version is a number without leading zeros.
 fn version_fault(version: &str) -> Option<String> {
     let good = !version.starts_with('0') && version.bytes().all(|byte| byte.is_ascii_digit());
     (!good).then(|| format!("resource version is not well formed: {version}"))

@@ -1,7 +1,7 @@
-//! What is special about a kind, found through one table: [`strategy`].
+//! The per-kind strategies, like upstream's REST strategies. [`strategy`] looks them up in one table.
 //!
-//! Everything works on `Value` in normal form. The engine (crate `apiserver`) does what is the same
-//! for all kinds: metadata, dropping or keeping `status`, generation, managed fields; a strategy only adds.
+//! All functions work on a `Value` in normal form. The `apiserver` crate does what is common to all kinds:
+//! metadata, dropping or keeping `status`, generation and managed fields. A strategy only adds to that.
 
 use apimachinery::field::ErrorList;
 use apimachinery::names;
@@ -12,18 +12,19 @@ use crate::{
     discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
 };
 
-/// More warnings than these have no room in an answer, so that a check need not look for them.
+/// The maximum number of warnings in a response. A check may stop at this many.
 pub const MOST_WARNINGS: usize = 256;
 
-/// How names of a kind are checked: the faults of `name`; with `prefix` it is a `generateName`.
+/// Validates a name of a kind, and returns its errors. With `prefix`, the name is a `generateName`.
 pub type NameRule = fn(name: &str, prefix: bool) -> Vec<String>;
 
-/// Who deletes what an object owns when a client does not say (upstream's `DefaultGarbageCollectionPolicy`).
+/// What happens to an object's dependents if the client sets no policy (upstream's
+/// `DefaultGarbageCollectionPolicy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageCollection {
     Background,
     Orphan,
-    /// The kind does not take part: finalizers for deletion policies are not set.
+    /// The kind does not support garbage collection, so no finalizers for deletion policies are set.
     Unsupported,
 }
 
@@ -32,33 +33,33 @@ pub enum GarbageCollection {
 pub struct Strategy {
     /// The kind's `status` survives a create (Node, and kinds without a status subresource).
     pub keep_status_on_create: bool,
-    /// The JSON pointer of the pod's spec that the kind has, for [`Strategy::drop_disabled`].
+    /// The JSON pointer to the kind's pod spec, for [`Strategy::drop_disabled`].
     pub pod_spec: Option<&'static str>,
-    /// Warnings about a new object whose cause `prepare_for_create` takes away.
+    /// Warnings about a new object that must be computed before `prepare_for_create` removes their cause.
     pub warnings_as_given: fn(&Value) -> Vec<String>,
-    /// After admission and the generic preparation of a create. Once; twice for the kinds that the API server has a
-    /// `begin_write` for.
+    /// Runs after admission and the generic create preparation. It runs once, or twice for kinds for which
+    /// the API server has a `begin_write`.
     pub prepare_for_create: fn(&mut Value),
     /// After the generic preparation of an update: `(new, old, subresource)`; subresource `""` is the object.
     pub prepare_for_update: fn(&mut Value, &Value, &str),
-    /// All faults of a new object, metadata aside.
+    /// Validates a new object, except for its metadata.
     pub validate: fn(&Value, &mut ErrorList),
-    /// All faults of a change, metadata aside: `(new, old, subresource)`. Includes what `validate` finds where
-    /// upstream validates the whole new object again.
+    /// Validates an update, except for its metadata: `(new, old, subresource)`. It includes the errors of
+    /// `validate` where upstream revalidates the whole new object.
     pub validate_update: fn(&Value, &Value, &str, &mut ErrorList),
-    /// After `prepare_for_create`, for what takes down when the object was made: `(new, now)`, `now` in RFC 3339.
+    /// Runs after `prepare_for_create`, to set timestamps: `(new, now)`, with `now` in RFC 3339.
     pub stamp_new: fn(&mut Value, &str),
-    /// After `prepare_for_update`, for what takes down the time of a change: `(new, old, subresource, now)`, `now`
-    /// in RFC 3339.
+    /// Runs after `prepare_for_update`, to set timestamps: `(new, old, subresource, now)`, with `now` in
+    /// RFC 3339.
     pub stamp: fn(&mut Value, &Value, &str, &str),
-    /// Adds to an object what is shown of it and need not be stored. Idempotent.
+    /// Adds the fields that are returned to clients but need not be stored. Idempotent.
     pub complete: Option<fn(&mut Value)>,
     /// Warnings for the client: `(new, old, subresource)`.
     pub warnings: fn(&Value, Option<&Value>, &str) -> Vec<String>,
-    /// Of a change, `(new, old, subresource)`: the part from which alone its `warnings` follow, if there is one.
+    /// For an update `(new, old, subresource)`, the only part that its `warnings` depend on, if there is one.
     pub warned_of: for<'a> fn(&'a Value, &Value, &str) -> Option<&'a Value>,
     pub name: NameRule,
-    /// Finalizers other than the standard ones have to say whose they are.
+    /// Non-standard finalizers must be domain-qualified.
     pub qualified_finalizers: bool,
     /// `metadata.generation` counts changes of everything outside metadata and status.
     pub generation: bool,
@@ -68,29 +69,30 @@ pub struct Strategy {
     /// pointer that each reads (several with `|` between them: the first that is not empty) and the value of an
     /// absent one.
     pub selectable: &'static [(&'static str, &'static str, &'static str)],
-    /// More names that selectors may use, each with the field that it means. One that is not selectable is always empty.
+    /// Aliases that field selectors may use, each with its target field. A target that is not selectable is
+    /// always empty.
     pub field_aliases: &'static [(&'static str, &'static str)],
-    /// What is said of another field, with the field for `{}` or, quoted, for `{:?}`.
+    /// The error message for any other field. `{}` is replaced by the field, and `{:?}` by the quoted field.
     pub unknown_field: &'static str,
     pub garbage_collection: GarbageCollection,
-    /// What a deletion is warned of that does not say what becomes of dependents.
+    /// The warning for a delete without a propagation policy.
     pub deletion_warning: Option<&'static str>,
     /// Why the object of this name may not be deleted.
     pub permanent: fn(&str) -> Option<&'static str>,
-    /// A deletion that is done answers with the object instead of a Status.
+    /// A completed delete returns the object instead of a Status.
     pub returns_deleted: bool,
-    /// Features that are off by default, each with the rules that hold instead where it is on.
+    /// Feature gates that are off by default, each with the strategy that applies when it is on.
     pub gated: &'static [(&'static str, &'static Strategy)],
 }
 
 impl Strategy {
-    /// The rules with the features that `enabled` says are on.
+    /// The strategy for the feature gates that `enabled` reports as on.
     pub fn with(&'static self, enabled: impl Fn(&str) -> bool) -> &'static Strategy {
         self.gated.iter().find(|(feature, _)| enabled(feature)).map_or(self, |(_, rules)| rules)
     }
 
-    /// Before `prepare_for_create` (`old` is null) and `prepare_for_update`: takes what belongs to features that are off
-    /// out of the spec of pods, unless the old one has it.
+    /// Drops the fields of disabled features from the pod spec, unless the old one has them. Runs before
+    /// `prepare_for_create` (where `old` is null) and `prepare_for_update`.
     pub fn drop_disabled(&self, new: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
         let Some(pointer) = self.pod_spec else { return };
         let old = old.pointer(pointer).unwrap_or(&Value::Null);

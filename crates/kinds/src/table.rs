@@ -1,10 +1,10 @@
-//! For tests: one table per kind, of patches to a good object and the faults that they bring.
+//! Support for table-driven tests: patches to a valid object of a kind, and the errors that they cause.
 
 use apimachinery::field::ErrorList;
 use apimachinery::patch::merge;
 use tree::Value;
 
-/// A good object of a kind, in which patches make faults.
+/// A valid object of a kind, which tests make invalid with patches.
 pub struct Table {
     group: &'static str,
     version: &'static str,
@@ -13,14 +13,14 @@ pub struct Table {
 }
 
 impl Table {
-    /// Checks that the object is good, new and unchanged.
+    /// Checks that the object is valid on create and on an unchanged update.
     pub fn new(group: &'static str, version: &'static str, kind: &'static str, good: Value) -> Table {
         let table = Table { group, version, kind, good };
         table.create(&[(tree::json!({}), &[])]);
         table
     }
 
-    /// The good object with a merge patch, in normal form and with defaults, as it comes in with a request.
+    /// The valid object with a merge patch applied, normalized and defaulted like a request body.
     pub fn object(&self, patch: &Value) -> Value {
         let id = api::object_type(self.group, self.version, self.kind).expect("a built-in kind");
         let mut object = merge::apply(self.good.clone(), patch.clone()).expect("a merge patch");
@@ -33,7 +33,7 @@ impl Table {
         crate::strategy(self.group, self.kind)
     }
 
-    /// Patches and the faults (`path: type`) of a new object.
+    /// Checks patches against their expected errors (`path: type`) on create.
     #[track_caller]
     pub fn create(&self, rows: &[(Value, &[&str])]) {
         for (patch, expect) in rows {
@@ -44,7 +44,7 @@ impl Table {
         }
     }
 
-    /// Patches and the faults of the good object's change.
+    /// Checks patches against their expected errors on an update of the valid object.
     #[track_caller]
     pub fn update(&self, rows: &[(Value, &[&str])]) {
         for (patch, expect) in rows {
@@ -62,7 +62,7 @@ impl Table {
         assert_eq!(shown(&errors), *expect, "{new}: {errors:?}");
     }
 
-    /// What the client is warned of when it creates the patched object.
+    /// Checks the warnings on creating the patched object.
     #[track_caller]
     pub fn warnings(&self, patch: Value, expect: &[&str]) {
         assert_eq!((self.strategy().warnings)(&self.object(&patch), None, ""), *expect, "{patch}");

@@ -1,4 +1,4 @@
-//! Validation of whole objects, defaults first, as a request goes.
+//! Tests that default and then validate whole objects, as a request does.
 
 use apimachinery::field::{ErrorList, aggregate};
 use tree::{Value, json};

@@ -1,5 +1,5 @@
-//! Which persistent volume serves which claim, and which claims a pod has (upstream's
-//! `component-helpers/storage`). Shared by the scheduler, the controllers and the kubelet.
+//! Matches PersistentVolumes to claims, and finds a pod's claims (upstream's `component-helpers/storage`).
+//! Shared by the scheduler, the controllers and the kubelet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use apimachinery::quantity::Quantity;
 use crate::pod::AnyPod;
 use crate::pod::scheduling::{Labels, selector_matches};
 
-/// A driver that was part of Kubernetes once (KEP-625).
+/// An in-tree volume plugin that has been migrated to CSI (KEP-625).
 pub struct Migrated {
     /// Its field in a volume.
     pub source: &'static str,
@@ -20,7 +20,7 @@ pub struct Migrated {
     pub driver: &'static str,
 }
 
-/// All that have a successor.
+/// All plugins that have a CSI replacement.
 pub const MIGRATED: [Migrated; 7] = {
     const fn of(source: &'static str, provisioner: &'static str, driver: &'static str) -> Migrated {
         Migrated { source, provisioner, driver }
@@ -36,21 +36,21 @@ pub const MIGRATED: [Migrated; 7] = {
     ]
 };
 
-/// On a claim: it has been bound once. The value does not matter, here and in the next.
+/// On a claim: it has been bound. The value is ignored, here and for the next annotation.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or a volume: its half of the binding was not the user's.
+/// On a claim or volume: the controller, not the user, set its side of the binding.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a claim: the node that the scheduler wants its volume for.
+/// On a claim: the node that the scheduler selected for its volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a claim: who is to make its volume.
+/// On a claim: the provisioner that is to create its volume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The same under its older name.
 pub const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// On a volume: who made it.
+/// On a volume: the provisioner that created it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// A volume is not forgotten before its provisioner has removed what lies behind it.
+/// Keeps a volume until its provisioner has deleted the backing storage.
 pub const PROVISIONER_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-/// A claim is not forgotten before the last pod that uses it.
+/// Keeps a claim until no pod uses it.
 pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
@@ -61,7 +61,7 @@ pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// The storage class that a claim asks for; `None` if it says nothing, empty if it wants none.
+/// A claim's storage class: `None` if it is unset, and empty if the claim wants no class.
 pub fn claim_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     let field = || claim.spec.as_ref()?.storage_class_name.as_deref();
     annotation(&claim.metadata, CLASS).or_else(field)
@@ -73,13 +73,13 @@ pub fn volume_class(volume: &PersistentVolume) -> &str {
     annotation(&volume.metadata, CLASS).or_else(field).unwrap_or_default()
 }
 
-/// The amount of storage in a list of resources; nothing counts as zero.
+/// The storage quantity in a resource list, or zero.
 pub fn storage(resources: Option<&Quantities>) -> Quantity {
     let text = resources.and_then(|all| all.get("storage"));
     text.and_then(|text| Quantity::parse(&text.0).ok()).unwrap_or_default()
 }
 
-/// How much a claim asks for.
+/// The storage that a claim requests.
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     storage(resources.and_then(|resources| resources.requests.as_ref()))
@@ -90,14 +90,14 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
     storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
-/// Whether one is a device and the other a file system.
+/// Whether one is a block device and the other a file system.
 pub fn modes_differ(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let block = |mode: Option<&String>| mode.is_some_and(|mode| mode == "Block");
     block(claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref()))
         != block(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref()))
 }
 
-/// Whether a volume can be used in all the ways that a claim asks for.
+/// Whether a volume supports all of a claim's access modes.
 pub fn offers_access(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let offered = access_modes(volume);
     claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten()).all(|mode| offered.contains(mode))
@@ -122,24 +122,25 @@ pub fn reachable_from(volume: &PersistentVolume, labels: Option<&Labels>) -> boo
     affinity.and_then(|a| a.required.as_ref()).is_none_or(|required| selector_matches(required, labels, ""))
 }
 
-/// Who looks for a volume.
+/// The component that searches for a volume.
 #[derive(Clone, Copy, Debug)]
 pub enum Search<'a> {
-    /// The controller. With `delayed` it takes only what is reserved for the claim: the rest is the scheduler's.
+    /// The controller. With `delayed` it takes only a volume reserved for the claim, and leaves the rest to
+    /// the scheduler.
     Controller { delayed: bool },
-    /// The scheduler, for a node with these labels. What it has `taken` for the same pod's other claims is no
-    /// longer free.
+    /// The scheduler, for a node with these labels. Volumes `taken` for the pod's other claims are
+    /// unavailable.
     Node { labels: Option<&'a Labels>, taken: &'a BTreeSet<String> },
 }
 
-/// The best volume for a claim: one that is reserved for it, else the smallest free one that is large enough. The
-/// controller prefers volumes that can do little more than what is asked for.
+/// The best volume for a claim: one that is reserved for it, else the smallest available one that is large
+/// enough. The controller prefers volumes with the fewest extra access modes.
 pub fn find<'a, V: AsRef<PersistentVolume>>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [V],
     search: Search,
 ) -> Option<&'a V> {
-    // First, since most are other claims'.
+    // Filter first, because most volumes belong to other claims.
     let volumes = volumes.iter().filter(|volume| {
         let volume = (*volume).as_ref();
         volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none()) || is_reserved_for(volume, claim)
@@ -188,7 +189,7 @@ fn best<'a, V: AsRef<PersistentVolume>>(
             Search::Controller { .. } => true,
         };
         if reserved {
-            // One that cannot be reached settles it too: no other will do.
+            // An unreachable reserved volume also ends the search, because no other is acceptable.
             return reachable.then_some(candidate);
         }
         let free = match search {
@@ -208,7 +209,7 @@ fn best<'a, V: AsRef<PersistentVolume>>(
     smallest.map(|(_, volume)| volume)
 }
 
-/// The volume with its half of the binding to a claim; `None` if it has that already.
+/// The volume with its side of the binding set; `None` if it is already set.
 pub fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<PersistentVolume> {
     let meta = &claim.metadata;
     let mut bound = volume.clone();
@@ -232,12 +233,13 @@ pub fn bind_volume(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
     (bound != *volume).then_some(bound)
 }
 
-/// The name of the claim behind a pod's volume, be it named or made for the pod (a generic ephemeral volume).
+/// The name of the claim behind a pod's volume, whether it is referenced or created for the pod (a generic
+/// ephemeral volume).
 pub fn claim_name(pod: &impl AnyPod, volume: &Volume) -> Option<String> {
     claim_name_by(pod, &volume.name, volume.persistent_volume_claim.as_ref(), volume.ephemeral.is_some())
 }
 
-/// The same by the parts of a volume, for whoever does not keep all of it.
+/// Like [`claim_name`], for callers that keep only parts of a volume.
 pub fn claim_name_by(
     pod: &impl AnyPod,
     volume: &str,
@@ -248,10 +250,10 @@ pub fn claim_name_by(
     named.map(|source| source.claim_name.clone()).or_else(|| is_ephemeral.then(made))
 }
 
-/// Whether a claim was made for a pod: another one may have its name.
+/// Checks that a claim was created for this pod, because an unrelated claim may have the same name.
 ///
 /// # Errors
-/// Upstream's text that says so.
+/// Upstream's message if it was not.
 pub fn is_made_for(pod: &impl AnyPod, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let (pod, claim) = (pod.meta(), &claim.metadata);
     let owner = claim.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));

@@ -1,4 +1,4 @@
-//! Where a webhook is reached: a URL or a service of the cluster (upstream's `apiserver/pkg/util/webhook`).
+//! Validates a webhook's URL or Service reference (upstream's `apiserver/pkg/util/webhook`).
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -45,7 +45,7 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    /// As Go's `url.Parse` takes a URL apart, as far as what is asked here depends on it.
+    /// Splits a URL like Go's `url.Parse`, as far as these checks need.
     fn of(url: &str) -> Result<Parts<'_>, String> {
         let (rest, fragment) = url.split_once('#').map_or((url, None), |(rest, after)| (rest, Some(after)));
         if rest.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
@@ -81,7 +81,7 @@ impl Parts<'_> {
     }
 }
 
-/// The scheme in lower case and the rest; without one, all is the rest.
+/// The lower-case scheme and the rest. Without a scheme, the rest is the whole URL.
 fn scheme(url: &str) -> Result<(String, &str), String> {
     for (at, byte) in url.bytes().enumerate() {
         match byte {
@@ -95,10 +95,11 @@ fn scheme(url: &str) -> Result<(String, &str), String> {
     Ok((String::new(), url))
 }
 
-/// A service, with the fields that hold name and namespace, in the order in which they are missed.
+/// Validates a Service reference. `told` holds the name and namespace fields, in the order in which missing
+/// ones are reported.
 pub fn service(service: &Value, told: [&str; 2], path: &Path<'_>, errors: &mut ErrorList) {
     let [for_name, for_namespace] = told;
-    // Whichever stands for the name is missed first.
+    // The field that stands for the name is reported first.
     let missing = |field: &str| text(service, field).is_empty();
     let pairs = [("name", for_name), ("namespace", for_namespace)];
     let mut missed: Vec<&str> =
@@ -129,7 +130,7 @@ fn service_path(url: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if !url.starts_with('/') {
         errors.push(Error::invalid(path, url, "must start with a '/'"));
     }
-    // The first character goes, whatever it is.
+    // The first character is dropped, whatever it is.
     let rest = url.get(url.ceil_char_boundary(1)..).unwrap_or_default();
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     for (index, segment) in rest.split('/').enumerate() {

@@ -1,5 +1,5 @@
-//! What the kinds that make pods have in common: a selector and a template, numbers and percentages, counts in a
-//! status. And ReplicationController.
+//! Validation shared by the workload kinds: selector and template, integers or percentages, and status
+//! counts. Also validates ReplicationController.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::{LabelSelector, Selector};
@@ -25,7 +25,7 @@ pub fn has_invalid_value(value: &Value) -> bool {
     values.into_iter().any(|value| !names::is_label_value(&value).is_empty())
 }
 
-/// A selector that is there and selects by something.
+/// Checks that the selector is present and not empty.
 pub fn required_selector(spec: &Value, what: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let at = path.child("selector");
     let Some(value) = present(spec, "selector") else {
@@ -42,7 +42,7 @@ pub fn not_empty(value: &Value, what: &str, path: &Path<'_>, errors: &mut ErrorL
     }
 }
 
-/// Pods made from the template must be selected.
+/// Checks that the selector matches the template's labels.
 pub fn labels_match(spec: &Value, selector: &Selector, path: &Path<'_>, errors: &mut ErrorList) {
     let labels = &spec["template"]["metadata"]["labels"];
     if !selector.matches_json(labels.as_object()) {
@@ -51,14 +51,14 @@ pub fn labels_match(spec: &Value, selector: &Selector, path: &Path<'_>, errors: 
     }
 }
 
-/// The pod template in a spec. What the old one had, where there is one (`old` is null for a new object), is
-/// forgiven.
+/// Validates the pod template in a spec. Values that the old template had are tolerated; `old` is null for a
+/// new object.
 pub fn template(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     pod::validate::template_update(&spec["template"], &old["template"], &path.child("template"), errors);
 }
 
-/// What is warned of in the template at a JSON pointer, `path` being the same place in words: of new objects, and
-/// where a change raised the generation.
+/// The warnings for the template at a JSON pointer, with `path` as the matching field path. They are returned
+/// for new objects, and for updates that bump the generation.
 pub fn template_warnings(new: &Value, old: Option<&Value>, pointer: &str, path: &str) -> Vec<String> {
     let template = new.pointer(pointer).filter(|_| old.is_none_or(|old| is_new_generation(new, old)));
     template.map(|template| pod::warnings::template(template, &Path::new(path))).unwrap_or_default()
@@ -85,7 +85,7 @@ pub fn replica_template(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut
     }
 }
 
-/// Controllers that keep pods running take no other restart policy.
+/// Controllers that keep pods running require the restart policy Always.
 pub fn always(spec: &Value, kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let pod = &spec["template"]["spec"];
     let policy = text(pod, "restartPolicy");
@@ -130,7 +130,7 @@ pub fn at_most_all(object: &Value, field: &str, path: &Path<'_>, errors: &mut Er
     }
 }
 
-/// The selector says which pods are whose: it never changes.
+/// The selector determines which pods belong to the workload, so it is immutable.
 pub fn fixed_selector(new: &Value, old: &Value, errors: &mut ErrorList) {
     immutable(&new["spec"]["selector"], &old["spec"]["selector"], &SPEC.child("selector"), errors);
 }
@@ -142,7 +142,7 @@ pub fn counts(status: &Value, fields: &[&str], errors: &mut ErrorList) {
     }
 }
 
-/// Parts of a count are not more than the whole: `(part, whole)`.
+/// Checks that partial counts do not exceed their totals: `(part, whole)`.
 pub fn parts(status: &Value, pairs: &[(&str, &str)], why: &str, errors: &mut ErrorList) {
     for (part, whole) in pairs {
         let value = int(status, part).unwrap_or(0);
@@ -152,7 +152,7 @@ pub fn parts(status: &Value, pairs: &[(&str, &str)], why: &str, errors: &mut Err
     }
 }
 
-/// Names of things that collided are not used again.
+/// The collision count cannot decrease, so that names that collided are not reused.
 pub fn collisions(new: &Value, old: &Value, errors: &mut ErrorList) {
     let count = |object: &Value| int(&object["status"], "collisionCount");
     if count(old).is_some_and(|before| count(new).is_none_or(|now| now < before)) {
@@ -161,7 +161,7 @@ pub fn collisions(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Pods are named after what makes them, and their host after them.
+/// Warns if the name is not a DNS label, because pod names and hostnames are derived from it.
 pub fn name_warning(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.is_none() {
@@ -170,7 +170,7 @@ pub fn name_warning(new: &Value, old: Option<&Value>) -> Vec<String> {
     warnings
 }
 
-/// What is warned of in a Deployment or ReplicaSet.
+/// The warnings for a Deployment or ReplicaSet.
 pub fn replica_warnings(new: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> {
     let mut warnings = name_warning(new, old);
     if subresource != "status" {
@@ -179,14 +179,14 @@ pub fn replica_warnings(new: &Value, old: Option<&Value>, subresource: &str) -> 
     warnings
 }
 
-/// The pod spec, if [`replica_warnings`] of a change are about it alone.
+/// The pod spec, if the [`replica_warnings`] of an update depend on it alone.
 pub fn replica_warned_of<'a>(new: &'a Value, old: &Value, subresource: &str) -> Option<&'a Value> {
     let template =
         new.pointer(TEMPLATE).filter(|_| subresource != "status" && is_new_generation(new, old))?;
     pod::warnings::are_of_spec(template).then(|| &template["spec"])
 }
 
-/// One more than before, however often it is said.
+/// Sets the generation to the old one plus one. Idempotent.
 pub fn next_generation(new: &mut Value, old: &Value) {
     let before = int(&old["metadata"], "generation").unwrap_or(0);
     new["metadata"]["generation"] = before.saturating_add(1).into();

@@ -1,4 +1,4 @@
-//! Values of and beside Rust's own types.
+//! Conversions and comparisons between values and Rust's own types.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -35,7 +35,7 @@ impl From<bool> for Value {
     }
 }
 
-/// Null for what is no number.
+/// NaN and infinities become null.
 impl From<f64> for Value {
     fn from(value: f64) -> Value {
         Number::from_f64(value).map_or(Value::Null, Value::Number)

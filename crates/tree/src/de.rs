@@ -1,4 +1,4 @@
-//! Rust's types out of values, with the words of `serde_json` for what does not fit.
+//! Deserializes Rust types from values, with the error messages of `serde_json`.
 
 use serde::de::{
     Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer,
@@ -9,10 +9,10 @@ use serde::forward_to_deserialize_any;
 
 use crate::{Error, List, Map, RAW, Text, Value};
 
-/// What a value is as a type of Rust. Takes a value or a reference to one.
+/// Deserializes a Rust type from a value, or from a reference to one.
 ///
 /// # Errors
-/// What does not fit.
+/// The value does not match the type.
 pub fn from_value<T: DeserializeOwned>(value: impl AsRef<Value>) -> Result<T, Error> {
     T::deserialize(value.as_ref())
 }
@@ -61,7 +61,7 @@ impl<'de> Deserialize<'de> for List {
     }
 }
 
-/// Reads the name of a map's entry; a short one without an allocation.
+/// Deserializes a map key, without allocating if it is short.
 pub struct Name;
 
 impl<'de> DeserializeSeed<'de> for Name {
@@ -220,7 +220,7 @@ impl<'de> Deserializer<'de> for &'de Value {
     }
 }
 
-/// For who does not keep the value: texts are copied out of it.
+/// For callers that do not keep the value: strings are copied out of it.
 impl<'de> Deserializer<'de> for Value {
     type Error = Error;
 
@@ -322,7 +322,7 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
 
 struct Fields<'de> {
     left: crate::map::Iter<'de>,
-    /// Of the field whose name was asked for last.
+    /// The value of the field whose name was returned last.
     value: Option<&'de Value>,
 }
 

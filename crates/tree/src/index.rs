@@ -1,15 +1,15 @@
-//! `value["spec"]["containers"][0]`
+//! Indexing of values (`value["spec"]["containers"][0]`), and JSON pointer parsing.
 
 use std::borrow::Cow;
 use std::ops;
 
 use crate::{Map, NULL, Text, Value};
 
-/// What finds a part of a value: the name of a field or the number of an element.
+/// An index into a value: a field name or an element index.
 pub trait Index {
     fn of(self, value: &Value) -> Option<&Value>;
     fn of_mut(self, value: &mut Value) -> Option<&mut Value>;
-    /// Makes the part where there is room for it.
+    /// Returns the part, and creates it where that is possible.
     fn make(self, value: &mut Value) -> &mut Value;
 }
 
@@ -19,7 +19,7 @@ impl Index for usize {
     }
 
     fn of_mut(self, value: &mut Value) -> Option<&mut Value> {
-        // asked first, so that a list that is shared and too short stays as it is
+        // Check first, so that a shared list that is too short is not copied.
         value.as_array().filter(|list| self < list.len())?;
         value.as_array_mut()?.get_mut(self)
     }
@@ -82,22 +82,22 @@ impl<I: Index> ops::Index<I> for Value {
     }
 }
 
-/// Makes the field if it is not there, and the object if there is null.
+/// Creates a missing field, and turns null into an object.
 ///
 /// # Panics
-/// Where nothing can be: a field of a text, an element past the end.
+/// If the part cannot exist: a field of a string, or an element past the end.
 impl<I: Index> ops::IndexMut<I> for Value {
     fn index_mut(&mut self, index: I) -> &mut Value {
         index.make(self)
     }
 }
 
-/// The steps of a JSON pointer, `None` if it is none.
+/// The segments of a JSON pointer; `None` if it is invalid.
 pub(crate) fn steps(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>> {
     if !pointer.is_empty() && !pointer.starts_with('/') {
         return None;
     }
-    // Byte by byte: steps are too short for a search to pay.
+    // Scan byte by byte, because segments are too short for a search to pay off.
     let mut rest = pointer;
     Some(std::iter::from_fn(move || {
         let (step, after) =
@@ -110,7 +110,7 @@ pub(crate) fn steps(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>>
     }))
 }
 
-/// The number of an element, as RFC 6901 writes it: no sign, no zeros in front.
+/// Parses an array index per RFC 6901: no sign and no leading zeros.
 pub(crate) fn number(step: &str) -> Option<usize> {
     let plain = step.bytes().all(|c| c.is_ascii_digit()) && (step == "0" || !step.starts_with('0'));
     plain.then(|| step.parse().ok()).flatten()

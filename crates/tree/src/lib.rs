@@ -1,13 +1,18 @@
-//! JSON as a tree: what the API server, the controllers and the scheduler turn over all day.
+//! A compact, copy-on-write JSON value: the in-memory form of objects in the API server, the controllers and
+//! the scheduler.
 //!
-//! [`Value`] has the interface of `serde_json::Value` and takes its place, with [`json!`], [`from_value`] and
-//! [`to_value`]; texts are read and written by `serde_json` as before. What differs is what a tree costs:
+//! [`Value`] replaces `serde_json::Value` with the same interface, including [`json!`], [`from_value`] and
+//! [`to_value`]. `serde_json` still parses and writes the text. Only the costs differ:
 //!
-//! - **Short texts lie in place.** Up to 23 bytes need no memory of their own: nearly every field's name, and most of
-//!   what people write.
-//! - **Objects are sorted vectors.** One of two fields takes 112 bytes, where a node of a `BTreeMap` takes 632.
-//! - **A copy shares.** Cloning a value counts a reference. Who then changes a part of it copies the lists and
-//!   objects on the way there, and nothing else; two values that share a part are equal there without a look.
+//! - **Short strings are inline.** Strings of up to 23 bytes need no allocation. That covers nearly every
+//!   field name, and most values.
+//! - **Objects are sorted vectors.** An object with two fields takes 112 bytes, where a `BTreeMap` node
+//!   takes 632.
+//! - **Clones share.** Cloning increments a reference count. Changing a part copies only the lists and
+//!   objects on the path to it, and shared parts compare equal by pointer.
+//!
+//! [`Map::update`] and [`List::update`] copy a shared value only if something changes, and [`Value::is`]
+//! tests identity. The API server's write path relies on this to skip the unchanged parts of an object.
 
 use std::fmt;
 
@@ -47,7 +52,7 @@ const _: () = assert!(size_of::<Value>() == 24);
 
 static NULL: Value = Value::Null;
 
-/// The name by which `serde_json::value::RawValue` asks for the text of a value, and gives its own.
+/// The magic name with which `serde_json::value::RawValue` requests and supplies the text of a value.
 const RAW: &str = "$serde_json::private::RawValue";
 
 impl Value {
@@ -60,7 +65,7 @@ impl Value {
         index.of_mut(self)
     }
 
-    /// What a JSON pointer (RFC 6901) names: `/spec/containers/0/name`.
+    /// The value at a JSON pointer (RFC 6901): `/spec/containers/0/name`.
     pub fn pointer(&self, pointer: &str) -> Option<&Value> {
         index::steps(pointer)?.try_fold(self, |value, step| match value {
             Value::Object(map) => map.get(&step),
@@ -77,8 +82,8 @@ impl Value {
         })
     }
 
-    /// Whether it is the very same: a copy of which neither side has changed anything. Never takes long; where it says no,
-    /// the two may still be equal.
+    /// Whether both are identical: clones that neither side has changed. This is always fast. Values that are
+    /// not identical may still be equal.
     #[inline]
     pub fn is(&self, other: &Value) -> bool {
         match (self, other) {
@@ -89,7 +94,7 @@ impl Value {
         }
     }
 
-    /// The value, with null in its place.
+    /// Takes the value, and leaves null in its place.
     pub fn take(&mut self) -> Value {
         std::mem::take(self)
     }
@@ -205,7 +210,7 @@ impl Value {
 impl PartialEq for Value {
     fn eq(&self, other: &Value) -> bool {
         match (self, other) {
-            // A long text that is shared need not be read either.
+            // A shared long string need not be compared either.
             (Value::String(one), Value::String(other)) => {
                 std::ptr::eq(&**one, &**other) || same_name(one, other)
             }
@@ -218,7 +223,7 @@ impl PartialEq for Value {
     }
 }
 
-/// JSON without spaces; `{:#}` with one field a line.
+/// Compact JSON; `{:#}` prints one field per line.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let written =
@@ -227,7 +232,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// As it is displayed, so that a failed comparison can be read.
+/// The same as `Display`, so that failed assertions are readable.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -240,7 +245,7 @@ pub fn same_name(one: &str, other: &str) -> bool {
     same_bytes(one.as_bytes(), other.as_bytes())
 }
 
-/// [`same_name`] for what may be no text.
+/// [`same_name`] for bytes that may not be UTF-8.
 #[inline]
 pub fn same_bytes(one: &[u8], other: &[u8]) -> bool {
     #[inline]

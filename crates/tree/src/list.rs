@@ -1,4 +1,4 @@
-//! Lists that share their elements until one is changed.
+//! Copy-on-write JSON arrays.
 
 use std::ops::{Bound, Deref, DerefMut, RangeBounds};
 
@@ -6,8 +6,8 @@ use ecow::EcoVec;
 
 use crate::Value;
 
-/// The elements of a JSON array. As a slice it can be read for nothing; asking for a slice to change copies the list
-/// (not what is in its elements) if somebody else has it too.
+/// The elements of a JSON array. Reading it as a slice is free. Taking a mutable slice makes a shallow copy
+/// if the list is shared.
 #[derive(Clone, Default, Eq)]
 pub struct List(EcoVec<Value>);
 
@@ -45,19 +45,19 @@ impl List {
     }
 
     /// # Panics
-    /// Past the end.
+    /// If `at` is past the end.
     pub fn insert(&mut self, at: usize, value: Value) {
         self.0.insert(at, value);
     }
 
     /// # Panics
-    /// Where there is none.
+    /// If `at` is out of range.
     pub fn remove(&mut self, at: usize) -> Value {
         self.0.remove(at)
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&Value) -> bool) {
-        // Nearly always all stay, and then the list stays shared.
+        // Usually all elements are kept, and then the list stays shared.
         if let Some(first) = self.0.iter().position(|value| !keep(value)) {
             let mut at = 0;
             self.0.retain(|value| {
@@ -71,19 +71,19 @@ impl List {
         }
     }
 
-    /// [`List::retain`] for who changes those that stay.
+    /// [`List::retain`] with mutable access to the elements.
     pub fn retain_mut(&mut self, keep: impl FnMut(&mut Value) -> bool) {
         if !self.is_empty() {
             self.0.retain(keep);
         }
     }
 
-    /// Whether it is a copy of which neither side has changed anything.
+    /// Whether both are identical: clones that neither side has changed.
     pub fn is(&self, other: &List) -> bool {
         std::ptr::eq(&**self, &**other)
     }
 
-    /// Changes each element. A list that somebody else has too stays shared if nothing is changed.
+    /// Calls `change` on each element. A shared list stays shared if nothing changes.
     pub fn update(&mut self, mut change: impl FnMut(&mut Value)) {
         if self.0.is_unique() {
             return self.iter_mut().for_each(change);
@@ -97,10 +97,10 @@ impl List {
         }
     }
 
-    /// Takes out a part.
+    /// Removes a range, and returns its elements.
     ///
     /// # Panics
-    /// Past the end.
+    /// If the range is past the end.
     pub fn drain(&mut self, range: impl RangeBounds<usize>) -> std::vec::IntoIter<Value> {
         let from = match range.start_bound() {
             Bound::Included(at) => *at,

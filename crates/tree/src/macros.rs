@@ -1,4 +1,4 @@
-//! `json!({"a": [1, null, name]})`
+//! The `json!` macro: `json!({"a": [1, null, name]})`.
 
 use serde::Serialize;
 
@@ -90,7 +90,7 @@ macro_rules! name {
     };
 }
 
-/// What an expression in [`json!`] becomes: a value is shared, all else goes through serde.
+/// Converts an expression in [`json!`]: a value is shared, and anything else goes through serde.
 #[doc(hidden)]
 pub struct Via<'a, T: ?Sized>(pub &'a T);
 
@@ -113,7 +113,7 @@ pub trait Any {
 
 impl<T: Serialize + ?Sized> Any for Via<'_, T> {
     /// # Panics
-    /// Where serde cannot write it as JSON: a map whose keys are no texts.
+    /// If it cannot be serialized as JSON, like a map with non-string keys.
     #[track_caller]
     fn value(&self) -> Value {
         match to_value(self.0) {

@@ -1,4 +1,4 @@
-//! Objects: fields in the order of their names.
+//! Copy-on-write JSON objects, with fields sorted by name.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, btree_map};
@@ -14,8 +14,8 @@ use crate::{Text, Value, same_name};
 #[derive(Clone)]
 pub struct Map(Fields);
 
-/// Up to [`FEW`] fields are a sorted vector. With more, finding room for another one in front would take time by the
-/// square of their number, and who sends an object may choose the order.
+/// Up to [`FEW`] fields are a sorted vector. With more, inserting at the front would be quadratic, and a
+/// client can choose the order.
 #[derive(Clone)]
 enum Fields {
     Few(EcoVec<(Text, Value)>),
@@ -82,7 +82,7 @@ impl Map {
         }
     }
 
-    /// Sets a field; what it was before is given back.
+    /// Sets a field, and returns its previous value.
     pub fn insert(&mut self, name: Text, value: Value) -> Option<Value> {
         if let Few(fields) = &mut self.0
             && fields.len() < FEW
@@ -115,7 +115,7 @@ impl Map {
         }
     }
 
-    /// The place of a field, whether it is there or not.
+    /// The entry for a field, whether or not it exists.
     pub fn entry(&mut self, name: impl Into<Text>) -> Entry<'_> {
         let name = name.into();
         let found = match &self.0 {
@@ -131,7 +131,7 @@ impl Map {
         }
     }
 
-    /// Keeps the fields for which `keep` says so.
+    /// Keeps the fields for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
         match &mut self.0 {
             Few(fields) if fields.is_empty() => {}
@@ -140,7 +140,7 @@ impl Map {
         }
     }
 
-    /// Whether it is a copy of which neither side has changed anything.
+    /// Whether both are identical: clones that neither side has changed.
     pub fn is(&self, other: &Map) -> bool {
         match (&self.0, &other.0) {
             (Few(one), Few(other)) => std::ptr::eq(&**one, &**other),
@@ -149,7 +149,7 @@ impl Map {
         }
     }
 
-    /// Changes a field, if it is there. A map that somebody else has too stays shared if nothing is changed.
+    /// Calls `change` on a field, if it exists. A shared map stays shared if nothing changes.
     pub fn update(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
         if !self.contains_key(name) {
             return;
@@ -201,9 +201,9 @@ impl Map {
     }
 }
 
-/// Where a field is, or else where it belongs. What is read is mostly sorted, so the end is looked at first.
+/// The index of a field, or else its insertion point. Input is usually sorted, so the end is checked first.
 fn place(fields: &[(Text, Value)], name: &str) -> Result<usize, usize> {
-    // Byte by byte: most names differ in their first.
+    // Compare byte by byte, because most names differ in the first.
     let order = |key: &Text| key.bytes().cmp(name.bytes());
     match fields.last() {
         Some((last, _)) if order(last).is_ge() => fields.binary_search_by(|(key, _)| order(key)),
@@ -247,7 +247,7 @@ impl<'a> Entry<'a> {
 pub struct Vacant<'a> {
     map: &'a mut Map,
     name: Text,
-    /// Where it belongs among few.
+    /// The insertion point in the sorted vector.
     at: usize,
 }
 
@@ -278,7 +278,7 @@ impl<'a> Vacant<'a> {
 pub struct Occupied<'a> {
     map: &'a mut Map,
     name: Text,
-    /// Where it is among few.
+    /// The index in the sorted vector.
     at: usize,
 }
 
@@ -302,7 +302,7 @@ impl<'a> Occupied<'a> {
         of(self.map, &self.name, self.at)
     }
 
-    /// Sets the field; what it was before is given back.
+    /// Sets the field, and returns its previous value.
     pub fn insert(&mut self, value: Value) -> Value {
         std::mem::replace(self.get_mut(), value)
     }
@@ -370,7 +370,7 @@ impl<K: Into<Text>> Extend<(K, Value)> for Map {
 impl<Q: Borrow<str> + ?Sized> std::ops::Index<&Q> for Map {
     type Output = Value;
 
-    /// Null where there is none.
+    /// Null if the field is absent.
     fn index(&self, name: &Q) -> &Value {
         self.find(name.borrow()).unwrap_or(&crate::NULL)
     }
@@ -392,7 +392,7 @@ pub enum IntoIter {
     Many(btree_map::IntoIter<Text, Value>),
 }
 
-/// From the front and from the back, and how many are left.
+/// Implements double-ended, exact-size iteration.
 macro_rules! iterator {
     ($name:ty, $item:ty, $field:pat => $each:expr) => {
         impl<'a> Iterator for $name {
@@ -436,7 +436,7 @@ pub struct Keys<'a>(Iter<'a>);
 #[derive(Clone)]
 pub struct Values<'a>(Iter<'a>);
 
-/// One half of each field.
+/// Implements iteration over only the keys or only the values.
 macro_rules! half {
     ($name:ident, $item:ty, $at:tt) => {
         impl<'a> Iterator for $name<'a> {

@@ -1,4 +1,4 @@
-//! Values out of Rust's types.
+//! Serializes Rust types into values.
 
 use std::fmt::Display;
 
@@ -9,10 +9,10 @@ use serde::ser::{
 
 use crate::{Error, List, Map, RAW, Text, Value};
 
-/// A type of Rust as a value.
+/// Serializes a Rust type into a value.
 ///
 /// # Errors
-/// A map whose keys are no texts, or what the type itself refuses.
+/// A map has non-string keys, or the type's own serialization fails.
 pub fn to_value<T: Serialize>(value: T) -> Result<Value, Error> {
     value.serialize(ToValue)
 }
@@ -199,7 +199,7 @@ fn named(variant: &'static str, value: Value) -> Value {
 }
 
 struct Elements {
-    /// Of an enum.
+    /// The enum variant, if any.
     variant: Option<&'static str>,
     list: List,
 }
@@ -240,10 +240,10 @@ elements! {
 }
 
 struct Fields {
-    /// Of an enum. [`RAW`]: its one field is the text of the value.
+    /// The enum variant, if any. For [`RAW`], the only field is the text of the value.
     variant: Option<&'static str>,
     map: Map,
-    /// Of the entry whose value comes next.
+    /// The key of the entry whose value comes next.
     name: Text,
 }
 

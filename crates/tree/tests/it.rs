@@ -1,4 +1,4 @@
-//! Values as those who use them see them.
+//! Tests of the public interface of values.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ struct All {
     shapes: Vec<Shape>,
 }
 
-/// Through a value, through a text, and through the value that `serde_json` has: it is the same.
+/// Round trips through a value, through text, and through `serde_json`'s value all agree.
 #[test]
 fn types_of_rust_and_back() {
     let all = All {
@@ -80,7 +80,7 @@ fn what_does_not_fit() {
     check(json!("all"));
 }
 
-/// Few fields and many behave alike: as a `BTreeMap` does, whatever is done to them in turn.
+/// Small and large maps both behave like a `BTreeMap` under any sequence of operations.
 #[test]
 fn maps() {
     for size in [5, 63, 64, 65, 200] {

@@ -1,4 +1,5 @@
-//! The committed tables and what reads them. `cargo xtask derive` writes them from the reference data.
+//! The committed type and resource tables, and their parsers. `cargo xtask derive` generates the tables from
+//! the reference data.
 
 use std::sync::LazyLock;
 
@@ -24,12 +25,12 @@ static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| {
     Builtin { schema, resources, kinds }
 });
 
-/// Every type of the built-in API. Parsed on first use (a few milliseconds); call it at start.
+/// Every type of the built-in API. Parsing on first use takes a few milliseconds, so call this at startup.
 pub fn schema() -> &'static Schema {
     &BUILTIN.schema
 }
 
-/// Every built-in resource of every version, those that are off by default too
+/// Every built-in resource of every version, including those that are disabled by default
 /// ([`Resource::default_on`](apimachinery::schema::Resource)).
 pub fn resources() -> &'static Resources {
     &BUILTIN.resources
@@ -40,13 +41,13 @@ pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static Res
     BUILTIN.resources.get(group, version, plural)
 }
 
-/// The tables as they are committed, for a fingerprint of the API.
+/// The text of the committed tables, used to fingerprint the API.
 pub fn table_texts() -> [&'static str; 2] {
     [TYPES, RESOURCES]
 }
 
-/// The type of an object that calls itself this kind, whether or not a resource serves it (`Status`, `Scale`,
-/// `PodList`, `DeleteOptions`).
+/// The type of objects of this kind, whether or not a resource serves it (`Status`, `Scale`, `PodList`,
+/// `DeleteOptions`).
 pub fn object_type(group: &str, version: &str, kind: &str) -> Option<TypeId> {
     let kinds = &BUILTIN.kinds;
     let at = kinds.binary_search_by(|(key, _)| key.cmp(&(group, version, kind))).ok()?;

@@ -12,7 +12,7 @@
 use apimachinery::gvk::{self, GroupVersionKind};
 use apimachinery::schema::{Name, Resource, Resources, Schema, Storage, Subresource, TypeId};
 
-/// Errors name the line that cannot be read.
+/// An error names the line that cannot be parsed.
 pub(super) fn parse(text: &'static str, schema: &Schema) -> Result<Resources, String> {
     let mut all: Vec<Resource> = Vec::new();
     let mut gv = ("", "");
@@ -49,7 +49,7 @@ impl Words<'_> {
         self.value(key).into_iter().flat_map(|list| list.split(',')).map(Name::new_static).collect()
     }
 
-    /// `None`: the word is there and names no type.
+    /// `None` if the key is present but names no known type.
     fn type_at(&self, key: &str) -> Option<Option<TypeId>> {
         match self.value(key) {
             None => Some(None),

@@ -41,7 +41,7 @@ use apimachinery::schema::{
 
 type Gvk = (&'static str, &'static str, &'static str);
 
-/// The lines of one type, not yet understood.
+/// The unparsed lines of one type.
 struct Raw {
     id: TypeId,
     header: &'static str,
@@ -54,7 +54,7 @@ struct Reader {
     named: HashMap<&'static str, NamedId>,
 }
 
-/// The schema, and which kind is which type. Errors name the line that cannot be read.
+/// Returns the schema and the type of each kind. An error names the line that cannot be parsed.
 pub(super) fn parse(text: &'static str) -> Result<(Schema, Vec<(Gvk, TypeId)>), String> {
     let mut reader = Reader { schema: Schema::new(), raw: HashMap::new(), named: HashMap::new() };
     let mut order = Vec::new();
@@ -69,7 +69,7 @@ pub(super) fn parse(text: &'static str) -> Result<(Schema, Vec<(Gvk, TypeId)>), 
             order.push(name);
         } else if let Some(rest) = line.strip_prefix("string ") {
             let (name, values) = rest.split_once(' ').unwrap_or((rest, ""));
-            // Among others the empty text is a value, too.
+            // The empty string counts as a value if it appears among others.
             let values = values.split(',').filter(|_| !values.is_empty()).map(Name::new_static).collect();
             let id = reader.schema.add_named(Named { name: Name::new_static(name), values });
             reader.named.insert(name, id.ok_or_else(|| bad(line))?);

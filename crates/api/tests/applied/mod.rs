@@ -1,4 +1,5 @@
-//! Server-side apply of every stored kind: a full object is dealt out to two managers, who apply their halves.
+//! Server-side apply tests for every stored kind: a full object is split between two managers, and each
+//! applies its half.
 
 use apimachinery::codec::normal;
 use apimachinery::managed_fields::{Reset, Writer};
@@ -9,7 +10,8 @@ use crate::{difference, made};
 
 const MANAGERS: [&str; 2] = ["one", "two"];
 
-/// The generator's lists have one element twice, which cannot be applied: each gets a name of its own.
+/// Generated lists contain the same element twice, which cannot be applied, so each element gets a unique
+/// name.
 fn name_elements(shape: &Shape, value: &mut Value) {
     let name = |shape: &Shape, at: usize| match shape {
         Shape::String => json!(format!("e{at}")),
@@ -56,7 +58,7 @@ fn full(resource: &Resource) -> Value {
     object
 }
 
-/// Its number is the seed.
+/// Splits objects at random. The number is the seed.
 struct Dealer(u64);
 
 impl Dealer {
@@ -65,8 +67,8 @@ impl Dealer {
         (self.0 >> 63) as usize
     }
 
-    /// Two halves that share nothing but the keys of lists' elements; null is nothing. What is atomic is not
-    /// taken apart, nor is an empty struct, which is a value of its own.
+    /// Splits a value into two halves that share only the keys of list elements; null stands for an absent
+    /// half. Atomic values are not split, nor is an empty struct, which is a value of its own.
     fn deal(&mut self, shape: &Shape, atomic: Option<bool>, value: &Value) -> [Value; 2] {
         let schema = api::schema();
         let mut halves = [Value::Null, Value::Null];
@@ -83,7 +85,7 @@ impl Dealer {
                     }
                 }
             }
-            // In turn, so that each manager has a label: an object that nobody owns counts as untracked.
+            // Alternate, so that each manager has a label: an object without owners counts as untracked.
             (Shape::Map(_), Value::Object(entries)) if atomic != Some(true) => {
                 let first = self.toss();
                 for (at, (key, value)) in entries.iter().enumerate() {
@@ -110,7 +112,7 @@ impl Dealer {
     }
 }
 
-/// What is stored after an apply without force, and whether that has changed anything.
+/// Applies without force. Returns the stored object, and whether it changed.
 fn apply(resource: &Resource, live: Option<&Value>, manager: &str, config: &Value) -> (Value, bool) {
     let (api_version, reset) = (resource.api_version(), Reset::of_fields(&[]));
     let writer = Writer {
@@ -131,7 +133,7 @@ fn apply(resource: &Resource, live: Option<&Value>, manager: &str, config: &Valu
     (object, applied.changed)
 }
 
-/// Who comes first has their elements first in a list that merges.
+/// Sorts lists, because in a merged list the first applier's elements come first.
 fn sort(value: &mut Value) {
     match value {
         Value::Array(list) => {
@@ -143,8 +145,9 @@ fn sort(value: &mut Value) {
     }
 }
 
-/// In either order the halves make the whole object and have the same owners, and a second time they change nothing.
-/// Then the object is dealt anew: what a manager gives up and the other applies is not lost, whoever is first.
+/// In either order the halves produce the whole object with the same owners, and a second apply changes
+/// nothing. Then the object is split differently: a field that one manager gives up and the other applies is
+/// not lost, in either order.
 #[test]
 fn applies_of_every_kind_commute_and_are_idempotent() {
     let mut dealer = Dealer(1);
@@ -153,7 +156,7 @@ fn applies_of_every_kind_commute_and_are_idempotent() {
         let whole = full(resource);
         let mut expect = whole.clone();
         sort(&mut expect);
-        // By who applies first.
+        // Indexed by the manager that applies first.
         let mut lives: [Option<Value>; 2] = [None, None];
         for round in ["dealt", "dealt anew"] {
             let what = format!("{} {}, {round}", resource.api_version(), &*resource.kind);

@@ -1,16 +1,16 @@
-//! Objects of any type, made from the field plan.
+//! Generates objects of any type from the field plan.
 
 use apimachinery::schema::{Schema, Shape, TypeId};
 use tree::{Map, Value, json};
 
-/// How much of an object is there.
+/// How fully an object is populated.
 #[derive(Clone, Copy, PartialEq)]
 pub enum How {
-    /// Every field there is, each with the zero of its shape.
+    /// Every field, each with the zero value of its shape.
     Empty,
     /// Every second field.
     Sparse,
-    /// Every field with something in it.
+    /// Every field, each with a non-zero value.
     Full,
 }
 
@@ -21,7 +21,7 @@ pub fn object(schema: &Schema, shape: &Shape, how: How, depth: usize) -> Value {
     let message = |id: &TypeId| {
         let mut object = Map::new();
         for (at, field) in schema[*id].fields.iter().enumerate() {
-            // kind and apiVersion of an inner object have no place in protobuf
+            // Protobuf cannot represent the kind and apiVersion of a nested object.
             let wanted =
                 (how != How::Sparse || (at + depth).is_multiple_of(2)) && (field.tag > 0 || depth == 0);
             if wanted && depth < DEEPEST && !recursive(schema, *id, &field.shape, depth) {
@@ -70,7 +70,7 @@ pub fn object(schema: &Schema, shape: &Shape, how: How, depth: usize) -> Value {
     }
 }
 
-/// Schemas of schemas grow without end; one level is enough.
+/// JSON schemas are recursive; one level is enough.
 fn recursive(schema: &Schema, owner: TypeId, shape: &Shape, depth: usize) -> bool {
     if !schema[owner].name.ends_with(".JSONSchemaProps") || depth < 7 {
         return false;

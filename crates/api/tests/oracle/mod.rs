@@ -1,4 +1,5 @@
-//! What upstream's own program made of objects that nobody would write: `docs/dev/testing.md` says how it was asked.
+//! Compares the codec with upstream's recorded output for unusual objects. `docs/dev/testing.md` describes
+//! how it was recorded.
 
 use apimachinery::codec::protobuf::{self, Head, envelope};
 use apimachinery::codec::{json, yaml};
@@ -10,9 +11,10 @@ struct Case {
     group: String,
     version: String,
     kind: String,
-    /// What it was given, as JSON.
+    /// The input, as JSON.
     input: String,
-    /// What it wrote after it had kept the object in protobuf: JSON, protobuf in its envelope as base64, YAML.
+    /// Upstream's output after it stored the object as protobuf: JSON, enveloped protobuf in base64, and
+    /// YAML.
     json: String,
     protobuf: api::ByteString,
     yaml: Option<String>,

@@ -1,4 +1,4 @@
-//! Reading an object of any kind drops the fields that its type does not declare, and no others.
+//! Tests that decoding an object of any kind drops the fields that its type does not declare, and no others.
 
 use apimachinery::codec::{json, normal};
 use apimachinery::schema::Shape;
@@ -6,7 +6,7 @@ use tree::Value;
 
 use crate::{difference, kinds, made, unfolded};
 
-/// Gives every struct a field that none declares.
+/// Adds an undeclared field to every struct.
 fn add_unknown(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Message(id), Value::Object(fields)) => {
@@ -25,7 +25,8 @@ fn add_unknown(shape: &Shape, value: &mut Value) {
     }
 }
 
-/// The way to something that was given and is not there. There may be more: zeros, where the generator has stopped.
+/// The path of a field that is in the input but not in the output. The output may have extra fields: zero
+/// values where the generator stopped.
 fn lost(given: &Value, read: &Value) -> Option<String> {
     match (given, read) {
         (Value::Object(given), Value::Object(_)) => {

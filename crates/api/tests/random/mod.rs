@@ -1,4 +1,4 @@
-//! Decoding undoes encoding, for any kind and any choice of its fields.
+//! Tests that decoding reverses encoding, for any kind and any subset of its fields.
 
 use apimachinery::codec::{json, protobuf};
 use apimachinery::schema::Shape;
@@ -7,7 +7,7 @@ use tree::Value;
 
 use crate::{difference, kinds, made, without_type};
 
-/// What chance has given for one object.
+/// The random choices for one object.
 struct Chance<'a> {
     dice: std::iter::Cycle<std::slice::Iter<'a, u8>>,
     text: &'a str,
@@ -20,7 +20,7 @@ impl Chance<'_> {
         self.dice.next().is_some_and(|die| *die >= 192)
     }
 
-    /// Takes fields out of a full object, and gives plain ones their zero or another value.
+    /// Removes fields from a full object, and sets scalar fields to zero or another value.
     fn vary(&mut self, shape: &Shape, value: &mut Value) {
         match (shape, value) {
             (Shape::Message(id), Value::Object(fields)) => {

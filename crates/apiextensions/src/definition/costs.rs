@@ -1,19 +1,19 @@
-//! What rules cost at most, all together.
+//! Limits on the estimated cost of a schema's CEL rules.
 
 use apimachinery::field::{Error, ErrorList, Path};
 
-/// What one rule may cost.
+/// The maximum estimated cost of one rule.
 pub(super) const RULE_LIMIT: u64 = 10_000_000;
-/// What all rules of a schema may cost.
+/// The maximum estimated cost of all rules of a schema.
 const TOTAL_LIMIT: u64 = 100_000_000;
-/// How many rules are named if all are too expensive together.
+/// How many rules the error names when the total is too high.
 const NAMED: usize = 4;
 
-/// The cost of rules so far.
+/// The accumulated cost of rules.
 #[derive(Default)]
 pub(super) struct Costs {
     total: u64,
-    /// The most expensive ones with where they stand, the greatest first.
+    /// The most expensive rules with their paths, in descending order.
     most: Vec<(String, u64)>,
 }
 
@@ -30,7 +30,7 @@ impl Costs {
         }
     }
 
-    /// Whether all together are too expensive; `path` is where the schema stands.
+    /// Reports errors if the total is too high. `path` is the path of the schema.
     pub fn check(&self, path: &Path<'_>, errors: &mut ErrorList) {
         if self.total <= TOTAL_LIMIT {
             return;
@@ -45,7 +45,7 @@ impl Costs {
     }
 }
 
-/// By how much something is too expensive.
+/// The message that says by what factor a cost exceeds its limit.
 pub(super) fn message(what: &str, cost: u64, limit: u64) -> String {
     let exceeded = cost as f64 / limit as f64;
     let factor = match exceeded {

@@ -1,4 +1,4 @@
-//! Defaults are values of their schema.
+//! Validates the defaults in a CRD's schema against that schema.
 //!
 //! Source: `schema/defaulting/validation.go`.
 
@@ -14,19 +14,19 @@ use crate::structural::{META_FIELDS, Structural, metadata, prune, validate};
 pub(super) struct Defaults<'a> {
     meta: (&'a Schema, TypeId),
     check_meta: CheckMeta<'a>,
-    /// They may say nothing that would be pruned.
+    /// Defaults must not contain fields that would be pruned.
     pruned: bool,
-    /// What rules about them may cost, all together.
+    /// The total cost budget for evaluating rules on defaults.
     budget: i64,
 }
 
-/// There is no budget for more.
+/// The cost budget is exhausted.
 struct Stop;
 
-/// Where a node is.
+/// The position of a node in the schema.
 struct At<'a> {
     node: &'a Structural,
-    /// The resource that the node is part of, and the way from there.
+    /// The resource that contains the node, and the path from it.
     resource: &'a Structural,
     way: Vec<Step>,
     /// In the metadata, kind or apiVersion of the resource.
@@ -38,10 +38,10 @@ impl<'a> Defaults<'a> {
         Defaults { meta, check_meta, pruned, budget: Rules::BUDGET }
     }
 
-    /// Every default in the schema of a resource.
+    /// Validates every default in a resource's schema.
     pub fn check(mut self, root: &Structural, path: &Path<'_>, errors: &mut ErrorList) {
         let at = At { node: root, resource: root, way: Vec::new(), within_meta: false };
-        // That it stopped is told by the last error.
+        // If validation stopped early, the last error says so.
         let _ = self.node(at, path, errors);
     }
 
@@ -77,7 +77,7 @@ impl<'a> Defaults<'a> {
         Ok(())
     }
 
-    /// A default within kind, apiVersion or metadata, which is judged in its place in an object.
+    /// Validates a default within kind, apiVersion or metadata, by placing it in an object.
     fn of_meta(
         &self,
         default: &Value,
@@ -110,7 +110,7 @@ impl<'a> Defaults<'a> {
         good
     }
 
-    /// A default; the value that comes of it, if it is good.
+    /// Validates a default, and returns the resulting value if it is valid.
     fn value(
         &self,
         default: &Value,
@@ -142,7 +142,7 @@ impl<'a> Defaults<'a> {
         (errors.found() == before).then_some(coerced)
     }
 
-    /// A default obeys rules as a value that stays, and as one that is new.
+    /// A default must satisfy the rules both as an unchanged value and as a new one.
     fn rules(
         &mut self,
         default: &Value,

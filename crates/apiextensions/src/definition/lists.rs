@@ -1,4 +1,4 @@
-//! Lists and maps, as `x-kubernetes-list-type` and its like describe them.
+//! Validates `x-kubernetes-list-type` and related extensions in a CRD's schema.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -7,7 +7,7 @@ use tree::{Map, Value};
 
 use super::{Strictness, flag, given, is_set, list, text};
 
-/// `x-kubernetes-list-type` and its like, each with what it wants around it.
+/// Checks `x-kubernetes-list-type` and related extensions, and what each requires of its node.
 pub(super) fn lists_and_maps(fields: &Map, strictness: Strictness, path: &Path<'_>, errors: &mut ErrorList) {
     if fields.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
         let at = path.child("x-kubernetes-preserve-unknown-fields");
@@ -106,7 +106,7 @@ fn map_list(fields: &Map, keys: &[&str], path: &Path<'_>, errors: &mut ErrorList
     }
 }
 
-/// Elements of a set are compared as a whole.
+/// Elements of a set must be atomic, because they are compared as a whole.
 pub(super) fn atomic_set(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(items) = fields.get("items").and_then(Value::as_object) else { return };
     if given(fields, "x-kubernetes-list-type") != Some("set") {
@@ -125,7 +125,7 @@ pub(super) fn atomic_set(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) 
     errors.push(Error::invalid(&path.child("items").child(field), shown, why));
 }
 
-/// Elements of sets and maps, and keys of maps, are never absent.
+/// Elements of sets and maps, and map keys, must always be present.
 pub(super) fn keyed_map(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(items) = fields.get("items").and_then(Value::as_object) else { return };
     let Some(list_type @ ("set" | "map")) = given(fields, "x-kubernetes-list-type") else { return };

@@ -1,5 +1,5 @@
-//! What is wrong with the schema of a CustomResourceDefinition's version, its rules included: upstream's
-//! `ValidateCustomResourceDefinitionOpenAPISchema` and what it is called by.
+//! Validates the schema of a CRD version, including its CEL rules. The counterpart of upstream's
+//! `ValidateCustomResourceDefinitionOpenAPISchema` and its callers.
 
 use std::fmt;
 
@@ -20,7 +20,8 @@ mod rules;
 
 pub use paths::{FieldPath, field_path, selectable_fields};
 
-/// What is asked of a schema. A definition that broke a rule before the rule was made may go on breaking it.
+/// Which checks apply to a schema. A CRD that violated a check before it was introduced may continue to
+/// violate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Strictness {
     pub structural: bool,
@@ -28,12 +29,12 @@ pub struct Strictness {
     pub pruned_defaults: bool,
     pub atomic_sets: bool,
     pub keyed_maps: bool,
-    /// A rule may not be too expensive. Not asked of a version whose schema is what it was.
+    /// Enforce the cost limits of rules. Off for a version whose schema is unchanged.
     pub rule_costs: bool,
 }
 
 impl Strictness {
-    /// Of a new definition.
+    /// The checks for a new CRD.
     pub const FULL: Strictness = Strictness {
         structural: true,
         known_types: true,
@@ -43,7 +44,7 @@ impl Strictness {
         rule_costs: true,
     };
 
-    /// Of a change of a definition whose versions had these schemas.
+    /// The checks for an update of a CRD whose versions had these schemas.
     pub fn after<'a>(old: impl IntoIterator<Item = &'a Value>, meta: (&Schema, TypeId)) -> Strictness {
         let mut strictness = Strictness::FULL;
         for schema in old {
@@ -84,13 +85,13 @@ fn same_defaults(before: &Structural, after: &Structural) -> bool {
         && before.properties.iter().all(|(name, property)| below(Some(property), after.properties.get(name)))
 }
 
-/// Some node of a schema, given as JSON, is so.
+/// Whether any node of a JSON schema satisfies the predicate.
 pub fn any(schema: &Value, is_so: &dyn Fn(&Map) -> bool) -> bool {
     let Some(fields) = schema.as_object() else { return false };
     is_so(fields) || below(fields).any(|(_, schema)| any(schema, is_so))
 }
 
-/// Where in a schema schemas stand, in the order in which faults are told.
+/// The keywords that hold subschemas, in the order in which errors are reported.
 const BELOW: [&str; 11] = [
     "additionalProperties",
     "properties",
@@ -105,7 +106,7 @@ const BELOW: [&str; 11] = [
     "patternProperties",
 ];
 
-/// Every schema right below a node, with where it stands.
+/// The direct subschemas of a node, with their positions.
 fn below(fields: &Map) -> impl Iterator<Item = (Place<'_>, &Value)> {
     let given = BELOW.into_iter().filter_map(|field| Some((field, fields.get(field)?)));
     given.flat_map(|(field, value)| -> Vec<(Place<'_>, &Value)> {
@@ -131,10 +132,10 @@ enum Place<'a> {
     Key(&'a str, &'a str),
 }
 
-/// Metadata as the engine judges it: `(metadata, path, errors)`.
+/// The API server's metadata validation: `(metadata, path, errors)`.
 pub type CheckMeta<'a> = &'a dyn Fn(&Value, &Path<'_>, &mut ErrorList);
 
-/// Every fault of `openAPIV3Schema`, which stands at `path`. `has_status`: the version has a status subresource.
+/// Validates the `openAPIV3Schema` at `path`. `has_status` means that the version has a status subresource.
 pub fn check(
     schema: &Value,
     has_status: bool,
@@ -169,7 +170,7 @@ pub fn check(
                         &mut broken,
                     );
                 }
-                // Expressions are judged only where what they are about is sound.
+                // Expressions are checked only if the schema that they refer to is valid.
                 match broken.is_empty() {
                     true => judged = Some(structural),
                     false => errors.extend(broken),
@@ -195,7 +196,7 @@ pub fn check(
     expressions.costs.check(path, errors);
 }
 
-/// Extensions of Kubernetes mean something in structural schemas only.
+/// Whether a node uses Kubernetes extensions, which are meaningful only in structural schemas.
 fn says_kubernetes(fields: &Map) -> bool {
     [
         "embedded-resource",
@@ -209,7 +210,7 @@ fn says_kubernetes(fields: &Map) -> bool {
     .any(|name| fields.contains_key(&format!("x-kubernetes-{name}")))
 }
 
-/// Of a schema from which the status is cut out, these fields still hold what they say.
+/// The root keywords that remain correct when the status is split off from the schema.
 const ALLOWED_AT_ROOT: [(&str, &str); 22] = [
     ("description", "Description"),
     ("type", "Type"),
@@ -251,20 +252,20 @@ fn root_with_status(fields: &Map, schema: &Value, path: &Path<'_>, errors: &mut 
     }
 }
 
-/// What is known of the way to a node.
+/// The state inherited from a node's ancestors.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     strictness: Strictness,
     /// In the metadata, kind or apiVersion of a resource.
     within_meta: bool,
     no_defaults: Option<NoDefaults<'a>>,
-    /// The first node above whose parts cannot be told to be the same as before.
+    /// The first ancestor whose children cannot be correlated with their old values.
     uncorrelatable: Option<&'a Path<'a>>,
-    /// What the rules of the node see; none where they are not judged.
+    /// The context of the node's rules; `None` where rules are not checked.
     context: Option<&'a Context<'a>>,
 }
 
-/// Why no defaults may be here.
+/// Why defaults are forbidden here.
 #[derive(Clone, Copy)]
 enum NoDefaults<'a> {
     TopLevel(&'a str),
@@ -285,7 +286,7 @@ const UNSUPPORTED: [&str; 5] =
 
 struct Walk<'w> {
     errors: &'w mut ErrorList,
-    /// Faults of expressions are told after all others.
+    /// Expression errors are reported after all others.
     expressions: Expressions,
 }
 
@@ -346,7 +347,7 @@ impl Walk<'_> {
         }
         lists_and_maps(fields, scope.strictness, path, self.errors);
         texts(fields, path, self.errors);
-        // Faults of a schema make for confusing ones of the expressions about it.
+        // Errors in a schema would cause confusing errors in its expressions.
         if self.errors.found() == before
             && let Some(context) = scope.context
         {

@@ -1,12 +1,12 @@
-//! Paths to fields: `fieldPath` of rules, and selectable fields.
+//! Validates field paths in a CRD: the `fieldPath` of rules, and selectable fields.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
 use crate::structural::{Additional, Kind, Structural};
 
-/// Fields that selectors may name: each a path to text, a number or a flag outside of metadata. `may_be_many`: there
-/// were too many before, and they stay as they are.
+/// Validates selectable fields: each must be a path to a string, number or boolean outside metadata.
+/// `may_be_many` means that they already exceeded the limit and are unchanged.
 pub fn selectable_fields(
     fields: &[Value],
     schema: &Structural,
@@ -55,16 +55,16 @@ pub fn selectable_fields(
 #[derive(Debug)]
 pub struct FieldPath<'s> {
     pub steps: Vec<String>,
-    /// The path as faults tell it: `a.b[key]`.
+    /// The path as errors print it: `a.b[key]`.
     pub text: String,
-    /// What it leads to, if that is known.
+    /// The schema at the end of the path, if known.
     pub schema: Option<&'s Structural>,
 }
 
-/// The steps of a path such as `.spec.a['b.c']` through a schema, and where it leads. `subscripts`: `['a']` may be used.
+/// Resolves a path such as `.spec.a['b.c']` in a schema. `subscripts` allows the `['a']` syntax.
 ///
 /// # Errors
-/// What is wrong with the path, in upstream's words.
+/// Upstream's message for an invalid path.
 pub fn field_path<'s>(text: &str, schema: &'s Structural, subscripts: bool) -> Result<FieldPath<'s>, String> {
     let (mut steps, mut told, mut at, mut rest) = (Vec::new(), String::new(), Some(schema), text);
     const END: &str = "unexpected end of JSON path";
@@ -114,7 +114,7 @@ pub fn field_path<'s>(text: &str, schema: &'s Structural, subscripts: bool) -> R
     Ok(FieldPath { steps, text: told, schema: at })
 }
 
-/// A delimiter, a quoted text, or what stands before the next delimiter; and what follows.
+/// Splits off the next token: a delimiter, a quoted string, or the text up to the next delimiter.
 fn token(text: &str) -> Option<(&str, &str)> {
     let first = text.chars().next()?;
     let length = match first {

@@ -1,4 +1,4 @@
-//! Rules (`x-kubernetes-validations`), as their definition is written.
+//! Validates CEL rules (`x-kubernetes-validations`) when a CRD is written.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::structural::{Additional, Kind, Rule, Structural, compile};
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// What is wrong with rules before anybody reads their expressions.
+/// The checks on rules that do not need their expressions compiled.
 pub(super) fn texts(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     let all = path.child("x-kubernetes-validations");
     let schema = OnceCell::new();
@@ -53,7 +53,7 @@ pub(super) fn texts(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
         if broken(field_path) {
             errors.push(Error::invalid(&of_path, field_path, "must not contain line breaks"));
         }
-        // What is no schema is told of elsewhere.
+        // An invalid schema is reported elsewhere.
         let schema = schema.get_or_init(|| compile(&Value::Object(fields.clone())).ok());
         if schema.as_ref().is_some_and(|schema| super::field_path(field_path, schema, true).is_err()) {
             errors.push(Error::invalid(&of_path, field_path, "must be a valid path"));
@@ -61,16 +61,16 @@ pub(super) fn texts(fields: &Map, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What the rules of a node see, and how often there can be such a node.
+/// The type that a node's rules see, and how many times the node can occur.
 pub(super) struct Context<'a> {
     schema: &'a Structural,
     parent: Option<&'a Context<'a>>,
     step: Step<'a>,
-    /// There are rules at this node or above.
+    /// This node or an ancestor has rules.
     in_scope: bool,
-    /// How often there can be a value here; none if nothing bounds it.
+    /// The maximum number of values at this node; `None` if unbounded.
     cardinality: Option<u64>,
-    /// Known once it has been asked for; none if expressions know no such type.
+    /// Computed on first use; `None` if the schema has no CEL type.
     declared: OnceCell<Option<Arc<DeclType>>>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// The declaration, taken from the parent's where there is one, since making it is expensive.
+    /// The CEL type, taken from the parent's if there is one, because building it is expensive.
     fn declared(&self) -> Option<&Arc<DeclType>> {
         let make = || {
             let above = self.parent.filter(|parent| parent.in_scope);
@@ -139,7 +139,7 @@ impl<'a> Context<'a> {
     }
 }
 
-/// How many values a node holds for each value of its own; none if nothing bounds them.
+/// The maximum number of elements in one value of this node; `None` if unbounded.
 fn elements(schema: &Structural) -> Option<u64> {
     let limit = |limit: Option<i64>| limit.map(|limit| limit.max(0) as u64);
     let limits = schema.limits.as_deref();
@@ -152,15 +152,15 @@ fn elements(schema: &Structural) -> Option<u64> {
     }
 }
 
-/// What is known of where a rule stands.
+/// The properties of a rule's position in the schema.
 #[derive(Clone, Copy)]
 pub(super) struct Within<'a> {
-    /// It may not be too expensive.
+    /// The cost limit applies.
     pub limited: bool,
     pub uncorrelatable: Option<&'a Path<'a>>,
 }
 
-/// What is wrong with expressions, and what they cost together.
+/// The errors and total cost of a schema's expressions.
 #[derive(Default)]
 pub(super) struct Expressions {
     pub errors: ErrorList,
@@ -168,7 +168,7 @@ pub(super) struct Expressions {
 }
 
 impl Expressions {
-    /// The rules of one node.
+    /// Checks the rules of one node.
     pub fn check(&mut self, context: &Context<'_>, fields: &Map, within: Within<'_>, path: &Path<'_>) {
         if context.schema.rules.is_empty() {
             return;
@@ -233,7 +233,7 @@ impl Expressions {
     }
 }
 
-/// A fault that shows the rule as upstream holds it, its fields in this order.
+/// An error that prints the rule like upstream's struct, with its fields in this order.
 fn of_rule(path: &Path<'_>, rule: &Value, why: &str) -> Error {
     let text = |field: &str| go_json(&rule[field].as_str().unwrap_or_default().into());
     let shown = format!(

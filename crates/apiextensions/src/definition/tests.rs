@@ -1,4 +1,5 @@
-//! Tables; facts from upstream's `apiextensions/validation/validation_test.go` and `schema/cel/validation_test.go`.
+//! Table-driven tests, based on upstream's `apiextensions/validation/validation_test.go` and
+//! `schema/cel/validation_test.go`.
 
 use tree::json;
 

@@ -1,4 +1,4 @@
-//! From the text of a rule to programs.
+//! Compiles validation rules into CEL programs.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use cel::{DeclType, Environment, Program, Type};
 use crate::definition;
 use crate::structural::{Rule, Structural};
 
-/// The variable for the value that a rule stands at.
+/// The variable for the value at the rule's node.
 pub(crate) const SELF: &str = "self";
-/// The variable for what was there before.
+/// The variable for the old value.
 pub(crate) const OLD_SELF: &str = "oldSelf";
 
-/// The declaration of what rules at a schema see; `root`: the schema is a resource's. None if expressions know no
-/// such type.
+/// The CEL type that rules at this schema see, or `None` if it has none. `root` means that the schema is the
+/// root of a resource.
 pub(crate) fn declare(schema: &Structural, root: bool) -> Option<Arc<DeclType>> {
     DeclType::from_schema(schema, root).map(|declared| Arc::new(declared.named("selfType")))
 }
 
-/// The declaration of a property, within that of its object.
+/// The CEL type of a property, taken from its object's type.
 pub(crate) fn declared_property<'d>(object: &'d DeclType, name: &str) -> Option<&'d Arc<DeclType>> {
     match &object.kind {
         cel::Kind::Object(object) => object.properties.get(name),
@@ -26,7 +26,7 @@ pub(crate) fn declared_property<'d>(object: &'d DeclType, name: &str) -> Option<
     }
 }
 
-/// The declaration of a list's or a map's elements.
+/// The CEL type of the elements of a list or map.
 pub(crate) fn declared_element(container: &DeclType) -> Option<&Arc<DeclType>> {
     match &container.kind {
         cel::Kind::List { element, .. } => Some(element),
@@ -35,7 +35,8 @@ pub(crate) fn declared_element(container: &DeclType) -> Option<&Arc<DeclType>> {
     }
 }
 
-/// What the rules of one node are compiled against: with `oldSelf` as it is, or optional.
+/// The environments in which a node's rules are compiled: one with a plain `oldSelf`, one with an optional
+/// one.
 pub(crate) struct Environments {
     declared: Arc<DeclType>,
     plain: Environment,
@@ -61,23 +62,23 @@ impl Environments {
     }
 }
 
-/// What became of a rule.
+/// The result of compiling a rule.
 #[derive(Default)]
 pub(crate) struct Compiled {
-    /// Why there is no program, in upstream's words. Neither this nor a program: the rule is empty.
+    /// Upstream's message for why there is no program. An empty rule has neither an error nor a program.
     pub error: Option<String>,
     pub program: Option<Program>,
     pub uses_old: bool,
-    /// What an evaluation costs at most.
+    /// The maximum cost of one evaluation.
     pub cost: u64,
     pub message_error: Option<String>,
     pub message: Option<Program>,
     pub message_cost: u64,
-    /// `fieldPath`, as it is put behind the path of the node.
+    /// `fieldPath`, in the form that is appended to the node's path.
     pub field_path: Box<str>,
 }
 
-/// Compiles a rule that stands at `schema`. Costs are worked out with `estimated` only.
+/// Compiles a rule of `schema`. Costs are estimated only if `estimated` is set.
 ///
 /// Source: `schema/cel/compilation.go`.
 pub(crate) fn compile(

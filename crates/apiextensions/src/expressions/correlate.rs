@@ -1,4 +1,4 @@
-//! What a part of an object was before: for `oldSelf`, and for letting pass what was wrong before and has not changed
+//! Correlates parts of an object with their old values, for `oldSelf` and for validation ratcheting
 //! (KEP-4008).
 
 use std::cell::OnceCell;
@@ -8,7 +8,7 @@ use tree::Value;
 use crate::structural::Structural;
 use crate::structural::items::unchanged;
 
-/// A part of an object and what it was.
+/// A part of an object and its old value.
 pub(super) struct Pair<'a> {
     new: &'a Value,
     old: &'a Value,
@@ -26,12 +26,12 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// How the faults of a node may be excused.
+/// The values that decide whether a node's errors are ratcheted.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Ratchet<'a> {
-    /// The node, if it is known what it was.
+    /// The node, if its old value is known.
     pub current: Option<&'a Pair<'a>>,
-    /// Else the closest node above for which it is.
+    /// Otherwise, the nearest ancestor whose old value is known.
     pub parent: Option<&'a Pair<'a>>,
 }
 
@@ -40,10 +40,10 @@ impl<'a> Ratchet<'a> {
         self.current.or(self.parent).is_some_and(Pair::is_same)
     }
 
-    /// The same for a field: the field's own pair, and the parent to go with it.
+    /// Descends to a field. Returns the field's own pair and its parent pair.
     pub fn field(self, name: &str) -> (Option<Pair<'a>>, Option<&'a Pair<'a>>) {
         let Some(current) = self.current else { return (None, self.parent) };
-        // What kind and apiVersion were is not seen: both objects were converted.
+        // The old kind and apiVersion are unknown, because both objects were converted.
         if self.parent.is_none() && matches!(name, "apiVersion" | "kind") {
             return (None, None);
         }
@@ -54,7 +54,7 @@ impl<'a> Ratchet<'a> {
         (field(), Some(current))
     }
 
-    /// The same for an item of a list, whose old value is `old`.
+    /// Descends to a list item whose old value is `old`.
     pub fn item(self, item: &'a Value, old: Option<&'a Value>) -> (Option<Pair<'a>>, Option<&'a Pair<'a>>) {
         let Some(current) = self.current else { return (None, self.parent) };
         let pair = || Some(Pair::new(item, old?, current.schema.items.as_deref()?));

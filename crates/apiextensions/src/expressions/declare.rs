@@ -1,4 +1,4 @@
-//! A structural schema as expressions see it.
+//! Adapts a structural schema to CEL's type declarations.
 
 use cel::{ListType, Schema};
 
@@ -79,7 +79,7 @@ impl Schema for Structural {
     }
 }
 
-/// Whether values of a schema have a type that expressions know; those of others are left out of validation.
+/// Whether values of a schema have a CEL type. Other values are skipped during validation.
 pub(super) fn is_declared(schema: &Structural) -> bool {
     let below = |schema: &Structural| is_declared(schema);
     match schema.kind {

@@ -1,9 +1,9 @@
-//! Rules of a schema (`x-kubernetes-validations`), as far as objects are held to them. What is wrong with the rules
-//! themselves is said when the definition is written, by [`crate::definition::check`].
+//! Validates custom resources against the CEL rules of their schema (`x-kubernetes-validations`). The rules
+//! themselves are validated by [`crate::definition::check`] when the CRD is written.
 //!
-//! [`Rules::compile`] notes where in a schema rules stand; a rule is compiled when an object is first held to it.
-//! [`Rules::validate`] walks an object along with them. Source: upstream's `apiextensions-apiserver/pkg/apiserver/
-//! schema/cel`, KEP-2876 (rules), KEP-4008 (ratcheting).
+//! [`Rules::compile`] records which nodes have rules; each rule is compiled on first use. [`Rules::validate`]
+//! walks an object along with its rules. Source: upstream's
+//! `apiextensions-apiserver/pkg/apiserver/schema/cel`, KEP-2876 (rules), KEP-4008 (ratcheting).
 //!
 //! ```
 //! use apiextensions::{expressions::Rules, structural};
@@ -34,20 +34,20 @@ mod correlate;
 mod declare;
 mod validate;
 
-/// Where in a schema rules stand, and those that have been compiled.
+/// The positions of a schema's rules, and the programs compiled so far.
 pub struct Rules {
     root: Option<Box<Node>>,
 }
 
-/// What objects break.
+/// The rule violations of an object.
 #[derive(Debug, Default, PartialEq)]
 pub struct Findings {
     pub errors: ErrorList,
-    /// Texts of faults that were there before, in what has not changed: they are let pass, and the client is warned.
+    /// Ratcheted errors: violations in unchanged values, which the client receives as warnings.
     pub warnings: Vec<String>,
 }
 
-/// A node of a schema at or below which rules stand.
+/// A schema node that has rules, or has descendants with rules.
 #[derive(Default)]
 struct Node {
     own: Option<Box<Own>>,
@@ -65,17 +65,17 @@ struct Own {
 }
 
 struct Ready {
-    /// How expressions see the node; none if they cannot.
+    /// The node's CEL type, if it has one.
     declared: Option<Arc<DeclType>>,
-    /// As many as the schema has.
+    /// One entry per rule in the schema.
     rules: Box<[Prepared]>,
-    /// Some rule asks what was there before.
+    /// At least one rule uses `oldSelf`.
     use_old: bool,
 }
 
 /// A rule that can be evaluated.
 struct Prepared {
-    /// None if the rule is empty; else why there is no program.
+    /// `None` if the rule is empty. The error says why it did not compile.
     program: Result<Option<Program>, Box<str>>,
     message: Option<Program>,
     uses_old: bool,
@@ -83,7 +83,7 @@ struct Prepared {
 }
 
 impl Rules {
-    /// What all rules may cost for one object.
+    /// The cost budget of all rules for one object.
     pub const BUDGET: i64 = cel::cost::RUNTIME_BUDGET as i64;
 
     /// The rules of a resource's schema.
@@ -91,23 +91,23 @@ impl Rules {
         Rules::at(schema, true)
     }
 
-    /// The rules of a schema anywhere in a resource's; `root`: it is the root of a resource.
+    /// The rules of any subschema. `root` means that it is the root of a resource.
     pub(crate) fn at(schema: &Structural, root: bool) -> Rules {
         Rules { root: node(schema, root).map(Box::new) }
     }
 
-    /// No rules: there is nothing to validate.
+    /// Whether there are no rules to evaluate.
     pub fn is_empty(&self) -> bool {
         self.root.is_none()
     }
 
-    /// What is wrong with an object. `schema` is the one that the rules were made of, `old` what the object was, in
-    /// the same version; `path` where it stands, [`Path::NIL`] for a whole one. `budget` is lowered by what rules
-    /// cost ([`Rules::BUDGET`] at the start); it is negative afterwards if rules were left out because it was used up
-    /// or one rule cost too much, of which the last error tells.
+    /// Validates an object. `schema` is the one that the rules came from, `old` the old object in the same
+    /// version, and `path` its position ([`Path::NIL`] for a whole object). The cost of the rules is
+    /// subtracted from `budget`, which starts at [`Rules::BUDGET`]. It is negative afterwards if rules were
+    /// skipped because it ran out or one rule cost too much; the last error then says so.
     ///
-    /// A resource that breaks its schema is not for this: upstream leaves rules out if an error is of the kinds that
-    /// [`is_blocking`] names.
+    /// Do not call this for an object that violates its schema: upstream skips rules after the errors that
+    /// [`is_blocking`] lists.
     pub fn validate(
         &self,
         schema: &Structural,
@@ -123,7 +123,7 @@ impl Rules {
         findings
     }
 
-    /// As [`Rules::validate`], with nothing let pass for having been there before.
+    /// Like [`Rules::validate`], but without ratcheting.
     pub(crate) fn validate_strictly(
         &self,
         schema: &Structural,
@@ -140,8 +140,7 @@ impl Rules {
     }
 }
 
-/// Whether these faults of an object leave rules unchecked, since they could not be evaluated to any use. What is said
-/// then is [`unchecked`].
+/// Whether these errors prevent rules from being evaluated usefully. If so, report [`unchecked`] instead.
 ///
 /// Source: `hasBlockingErr` in `registry/customresource/strategy.go`.
 pub fn is_blocking(errors: &ErrorList) -> bool {
@@ -149,7 +148,7 @@ pub fn is_blocking(errors: &ErrorList) -> bool {
     errors.iter().any(|error| matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid))
 }
 
-/// The fault that stands for rules that were left out because of [`is_blocking`] others.
+/// The error that reports rules skipped because of [`is_blocking`] errors.
 pub fn unchecked() -> apimachinery::field::Error {
     let why = "some validation rules were not checked because the object was invalid; correct the existing errors to \
                complete validation";
@@ -175,8 +174,8 @@ fn node(schema: &Structural, root: bool) -> Option<Node> {
 }
 
 impl Own {
-    /// The rules of `schema`, compiled when this is asked for the first time. `known`: how expressions see the node,
-    /// if a node above has found out.
+    /// The rules of `schema`, compiled on first use. `known` is the node's CEL type, if an ancestor has
+    /// already built it.
     fn ready(&self, schema: &Structural, known: Option<&Arc<DeclType>>) -> &Ready {
         self.ready.get_or_init(|| {
             let declared = known.cloned().or_else(|| compile::declare(schema, self.root));

@@ -1,4 +1,4 @@
-//! Upstream's answers, in tables: what objects are told, what rules are told, and what both cost (v1.36, of the cases
+//! Compares errors and costs, for objects and for rules, with tables recorded from upstream v1.36 (the cases
 //! of `schema/cel`'s own tests).
 
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! An object held to rules.
+//! Evaluates CEL rules against an object.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::{Findings, Node, Own, Prepared};
 use crate::structural::items::Items;
 use crate::structural::{Kind, MOST_FAULTS, Rule, Structural};
 
-/// Bytes of the longest message that an expression may give.
+/// The maximum length in bytes of a `messageExpression` result.
 const LONGEST_MESSAGE: usize = 5 * 1024;
 
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// Holds a resource to its rules. If it `ratchets`, what was wrong before and has not changed is only warned of.
+/// Validates a resource against its rules. With `ratchets`, violations in unchanged values become warnings.
 pub(super) fn run(
     node: &Node,
     schema: &Structural,
@@ -32,7 +32,7 @@ pub(super) fn run(
     let ratchet = Ratchet { current: pair.as_ref(), parent: None };
     let at = At { node, schema, declared: None, value, old, ratchet, path };
     let (budget, findings) = results;
-    // Why it ended is among the findings.
+    // If the walk stops early, the findings say why.
     let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
 }
 
@@ -42,12 +42,12 @@ struct Walk<'w> {
     allowance: Allowance,
 }
 
-/// A place in an object.
+/// A position in an object.
 #[derive(Clone, Copy)]
 struct At<'a> {
     node: &'a Node,
     schema: &'a Structural,
-    /// How expressions see the value, if a node above has found out.
+    /// The value's CEL type, if an ancestor has already built it.
     declared: Option<&'a Arc<DeclType>>,
     value: &'a Value,
     old: Option<&'a Value>,
@@ -55,12 +55,12 @@ struct At<'a> {
     path: &'a Path<'a>,
 }
 
-/// There is no budget for more, or enough has been found.
+/// The budget is exhausted, or the error limit is reached.
 struct Stop;
 
 impl Walk<'_> {
-    /// A node first, then what is in it, whether the node was good or not. Null is not held to the rules of its own
-    /// schema.
+    /// Validates a node and then its children, even if the node is invalid. A null value is not checked
+    /// against the rules of its own schema.
     fn visit(&mut self, mut at: At<'_>) -> Result<(), Stop> {
         if at.value.is_null() {
             return Ok(());
@@ -110,7 +110,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// A field, given with what its object was.
+    /// Validates a field. `at` still carries the old value of the enclosing object.
     fn field(&mut self, at: At<'_>, name: &str) -> Result<(), Stop> {
         let old = at.old.and_then(|old| old.get(name));
         let (pair, parent) = at.ratchet.field(name);
@@ -118,7 +118,7 @@ impl Walk<'_> {
         self.visit(At { old, ratchet, ..at })
     }
 
-    /// The rules of one node.
+    /// Evaluates the rules of one node.
     fn rules<'a>(&mut self, own: &'a Own, at: &At<'a>) -> Result<Option<&'a Arc<DeclType>>, Stop> {
         let ready = own.ready(at.schema, at.declared);
         let Some(declared) = &ready.declared else {
@@ -155,14 +155,14 @@ impl Walk<'_> {
             }
             let variables = if is_optional && ready.use_old { &others } else { &plain };
             if !self.evaluate(at, rule, program, variables, unfit.as_ref())? {
-                // Messages see oldSelf as it is, in all rules alike.
+                // Message expressions always see the plain, non-optional oldSelf.
                 self.broken(at, rule, prepared, &plain)?;
             }
         }
         Ok(Some(declared))
     }
 
-    /// Whether a rule holds, or failed in a way that has been told.
+    /// Whether the rule holds, or failed with an error that has already been reported.
     fn evaluate(
         &mut self,
         at: &At<'_>,
@@ -171,7 +171,7 @@ impl Walk<'_> {
         variables: &[Option<Data<'_>>],
         unfit: Option<&Failure>,
     ) -> Result<bool, Stop> {
-        // A rule that costs more than is left is as good as one that costs too much, and is told of as such.
+        // A rule that exceeds the remaining budget is reported like one that exceeds the per-call limit.
         let limit = PER_CALL_LIMIT.min((*self.budget).max(0) as u64);
         let outcome = program.evaluate_with(variables, limit, &self.allowance);
         let Some(left) = i64::try_from(outcome.cost).ok().and_then(|cost| left(*self.budget, cost)) else {
@@ -197,7 +197,7 @@ impl Walk<'_> {
         self.findings.errors.push(whole(
             at,
             match why.starts_with("no such overload") {
-                // Only what is dynamic gets past the checker.
+                // Only dynamically typed values get past the type checker with this error.
                 true => format!(
                     "'{why}': call arguments did not match a supported operator, function or macro signature for \
                      rule: {shown}"
@@ -208,7 +208,7 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// A rule that does not hold.
+    /// Reports a violated rule.
     fn broken(
         &mut self,
         at: &At<'_>,
@@ -262,12 +262,12 @@ impl Walk<'_> {
     }
 }
 
-/// What of the budget is left; none if it does not suffice.
+/// The remaining budget, or `None` if the cost exceeds it.
 fn left(budget: i64, cost: i64) -> Option<i64> {
     budget.checked_sub(cost).filter(|left| *left >= 0)
 }
 
-/// A fault that shows the node's type for its value.
+/// An error that shows the node's type in place of its value.
 fn whole(at: &At<'_>, why: String) -> Error {
     Error::invalid(at.path, kind(at.schema), why)
 }
@@ -276,15 +276,15 @@ fn kind(schema: &Structural) -> &'static str {
     schema.kind.map_or("", Kind::name)
 }
 
-/// What stands for a rule in messages.
+/// The text that identifies a rule in messages.
 fn shown(rule: &Rule) -> &str {
     if rule.message.is_empty() { rule.rule.trim() } else { rule.message.trim() }
 }
 
-/// The message that an expression gives; none if it gives none that can be used.
+/// Evaluates a `messageExpression`. Returns `None` if it yields no usable message.
 ///
 /// # Errors
-/// It costs more than it may: nothing else is to be evaluated.
+/// The cost limit is exceeded, and evaluation must stop.
 fn message(
     program: &Program,
     source: &str,

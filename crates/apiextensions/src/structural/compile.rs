@@ -1,4 +1,4 @@
-//! From `JSONSchemaProps` to [`Structural`].
+//! Converts `JSONSchemaProps` to [`Structural`].
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use tree::{List, Map, Value};
 use super::{Additional, Kind, Limits, Rule, Structural};
 use apimachinery::schema::ListType;
 
-/// Something of JSON Schema that structural schemas do without.
+/// A JSON Schema feature that structural schemas do not support.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
     #[error("OpenAPIV3Schema '{0}' is not supported")]
@@ -30,20 +30,20 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ("definitions", "definitions"),
 ];
 
-/// Makes trees of schemas, which share what they have alike: the versions of a definition mostly differ little.
+/// Builds schema trees that share identical nodes, because the versions of a CRD usually differ little.
 #[derive(Default)]
 pub struct Compiler {
-    /// By hash.
+    /// Keyed by hash.
     nodes: HashMap<u64, Vec<Arc<Structural>>>,
     state: RandomState,
     names: HashSet<Arc<str>>,
 }
 
-/// Makes the tree of a schema in normal form. Descriptions, titles, examples and links are left behind: who needs
-/// them reads the definition.
+/// Builds the tree for a schema in normal form. Descriptions, titles, examples and links are dropped; read
+/// them from the CRD.
 ///
 /// # Errors
-/// [`Unsupported`], in upstream's words.
+/// [`Unsupported`], with upstream's message.
 pub fn compile(schema: &Value) -> Result<Structural, Unsupported> {
     Compiler::default().compile(schema)
 }
@@ -70,10 +70,10 @@ fn unsupported(fields: &Map) -> Result<(), Unsupported> {
 }
 
 impl Compiler {
-    /// As [`compile`].
+    /// Like [`compile`].
     ///
     /// # Errors
-    /// [`Unsupported`], in upstream's words.
+    /// [`Unsupported`], with upstream's message.
     pub fn compile(&mut self, schema: &Value) -> Result<Structural, Unsupported> {
         let empty = Map::new();
         let fields = schema.as_object().unwrap_or(&empty);

@@ -1,4 +1,4 @@
-//! Defaults and nulls, as upstream's `schema/defaulting` has it.
+//! Applies defaults and prunes nulls. The counterpart of upstream's `schema/defaulting`.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use tree::{Map, Value};
 use super::{Structural, metadata, prune};
 use apimachinery::schema::{Schema, TypeId};
 
-/// What defaults may add to one object, in bytes of memory, roughly.
+/// The approximate memory, in bytes, that defaults may add to one object.
 const MOST: usize = 64 << 20;
 
-/// Defaults multiply: a short list of small objects may be large with them.
+/// Defaults multiply: they can make a short list of small objects very large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("with the defaults of its schema the object is too large")]
 pub struct TooLarge;
 
-/// Sets what is absent, or null where null is no value, to the schema's default.
+/// Sets absent fields, and null fields that are not nullable, to the schema's default.
 ///
 /// # Errors
-/// [`TooLarge`]; the object is incomplete then.
+/// [`TooLarge`]. The object is then only partly defaulted.
 pub fn default(value: &mut Value, schema: &Structural) -> Result<(), TooLarge> {
     Filling { room: MOST }.walk(value, schema)
 }
@@ -79,7 +79,7 @@ impl Filling {
     }
 }
 
-/// About how much memory a value takes. A map has room for eleven fields at a time.
+/// The approximate memory size of a value. A map allocates eleven fields at a time.
 fn size(value: &Value) -> usize {
     const FIELD: usize = size_of::<String>() + size_of::<Value>();
     let inside = match value {
@@ -94,15 +94,16 @@ fn size(value: &Value) -> usize {
     size_of::<Value>() + inside
 }
 
-/// Which of the nulls that are no values are removed.
+/// Which nulls in non-nullable fields are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nulls {
     All,
-    /// Those that validation lets pass. Upstream removes none from the result of an apply, so that it refuses the others.
+    /// Only those that validation would accept. Upstream removes none from the result of an apply, and so
+    /// rejects the others.
     Untyped,
 }
 
-/// Removes nulls from fields where null is no value and nothing would take its place. Done before [`default`].
+/// Removes nulls from non-nullable fields that have no default. Runs before [`default`].
 pub fn prune_nulls(value: &mut Value, schema: Option<&Structural>, nulls: Nulls) {
     let goes = |field: &Structural| {
         !field.nullable && field.default.is_none() && (nulls == Nulls::All || !field.is_typed())
@@ -124,22 +125,22 @@ pub fn prune_nulls(value: &mut Value, schema: Option<&Structural>, nulls: Nulls)
     }
 }
 
-/// Prunes the defaults themselves, each in its place in an object: what an older definition was allowed to say must
-/// not bring back fields that are pruned. `meta` is the type of metadata.
+/// Prunes the defaults themselves, each at its position in an object, so that a default that an older CRD was
+/// allowed to have cannot restore pruned fields. `meta` is the type of metadata.
 pub fn prune_defaults(schema: &mut Structural, meta: (&Schema, TypeId)) {
     if let Some(pruned) = pruned(schema, schema, &mut Vec::new(), meta) {
         *schema = pruned;
     }
 }
 
-/// The way from the root to a node.
+/// One step of the path from the root to a node.
 #[derive(Clone)]
 pub(crate) enum Step {
     Field(Box<str>),
     Index,
 }
 
-/// The node with its defaults pruned, if that makes a difference.
+/// The node with its defaults pruned, or `None` if nothing changes.
 fn pruned(
     node: &Structural,
     root: &Structural,
@@ -187,7 +188,7 @@ fn pruned(
     Some(node)
 }
 
-/// An object with the value at the end of the way and nothing else.
+/// Builds an object that contains only the value, at the given path.
 pub(crate) fn surround(value: Value, way: &[Step]) -> Value {
     way.iter().rev().fold(value, |value, step| match step {
         Step::Field(name) => Value::Object(Map::from_iter([(name.to_string(), value)])),

@@ -1,5 +1,5 @@
-//! The string formats that schemas may name, judged as upstream's `kube-openapi/pkg/validation/strfmt` does.
-//! Dashes in a format's name do not count.
+//! Validates string formats like upstream's `kube-openapi/pkg/validation/strfmt`. Dashes in a format's name
+//! are ignored.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::OnceLock;
@@ -48,8 +48,8 @@ fn judge(format: &str) -> Option<Judge> {
     FORMATS.iter().find(|(name, _)| *name == format).map(|(_, judge)| *judge)
 }
 
-/// Whether values of a type are held to this format; other formats are ignored (with a warning when a definition
-/// names them).
+/// Whether this format is validated for values of the type. Other formats are ignored, with a warning when a
+/// CRD uses them.
 pub fn is_known(kind: Option<Kind>, format: &str) -> bool {
     match kind {
         None | Some(Kind::String) => judge(format).is_some(),
@@ -59,12 +59,12 @@ pub fn is_known(kind: Option<Kind>, format: &str) -> bool {
     }
 }
 
-/// Whether a string is of the format; always for a format that is not known.
+/// Whether a string matches the format. Always true for an unknown format.
 pub fn is_valid(format: &str, text: &str) -> bool {
     judge(format).is_none_or(|judge| judge(text))
 }
 
-/// An expression that is compiled when it is first needed.
+/// A regular expression that is compiled on first use.
 struct Lazy(OnceLock<Option<Regex>>, &'static str);
 
 static BASE64: Lazy =
@@ -102,7 +102,7 @@ fn is_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// Also with zeros in front, as Go's parser once allowed.
+/// Accepts leading zeros, as Go's parser once did.
 fn is_ip(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || sloppy(text).is_some()
 }
@@ -183,7 +183,7 @@ fn is_isbn13(text: &str) -> bool {
         && digits(&text).zip([1, 3].into_iter().cycle()).map(|(d, w)| d * w).sum::<u32>().is_multiple_of(10)
 }
 
-/// Luhn's sum over one of the known ranges of numbers.
+/// The number must be in a known range and pass the Luhn check.
 fn is_credit_card(text: &str) -> bool {
     let text = compact(text, |c| c.is_ascii_digit());
     let doubled = |digit: u32| if digit * 2 >= 10 { digit * 2 % 10 + 1 } else { digit * 2 };
@@ -243,8 +243,8 @@ fn is_duration(text: &str) -> bool {
     found
 }
 
-/// Labels of letters, digits, symbols and dashes, and a last one of letters; or one label alone, which may have a dash
-/// in the second place only. Written out, since as an expression it takes megabytes.
+/// Labels of letters, digits, symbols and dashes, ending in a label of letters; or a single label, which may
+/// have a dash only in second position. Hand-written, because the regular expression takes megabytes.
 fn is_hostname(text: &str) -> bool {
     let named = |c: char| matches(&NAME_CHARACTER, c.encode_utf8(&mut [0; 4]));
     let label = |part: &str| {
@@ -308,7 +308,7 @@ fn authority_is_good(rest: &str) -> bool {
     port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// An address as in a message's header: `a@b.c` or `Some One <a@b.c>`.
+/// An address as in an email header: `a@b.c` or `Some One <a@b.c>`.
 fn is_email(text: &str) -> bool {
     let text = text.trim();
     let address = match text.strip_suffix('>') {

@@ -1,4 +1,4 @@
-//! Items of lists of type `map` by their keys, as upstream's `common.MapList` finds them.
+//! Finds the items of `map` lists by key, like upstream's `common.MapList`.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +13,7 @@ use apimachinery::schema::ListType;
 enum Part<'a> {
     Bool(bool),
     Whole(i64),
-    /// The bits of a number that is no integer.
+    /// The bits of a non-integer number.
     Fraction(u64),
     Text(&'a str),
 }
@@ -30,18 +30,18 @@ fn part<'a>(item: &'a Value, key: &str) -> Option<Part<'a>> {
     })
 }
 
-/// The old items of a list by their keys; of any other list than one of type `map`, none.
+/// The old items of a list, by key. Empty unless the list type is `map`.
 pub(crate) struct Items<'a> {
     keys: &'a [Box<str>],
     old: &'a [Value],
-    /// Made for lists longer than [`FEW`].
+    /// Built for lists longer than [`FEW`].
     index: OnceCell<HashMap<Vec<Part<'a>>, &'a Value>>,
-    /// Of [`Items::in_turn`]: how often, and the addresses of what it gave.
+    /// The number of calls to [`Items::in_turn`], and the addresses of the items it returned.
     asked: usize,
     given: BTreeSet<usize>,
 }
 
-/// Items up to which searching is faster than an index.
+/// Up to this many items, a linear search is faster than an index.
 const FEW: usize = 8;
 
 impl<'a> Items<'a> {
@@ -64,8 +64,9 @@ impl<'a> Items<'a> {
         })
     }
 
-    /// The same for one item after the other. In a long list an old one is given once: of thousands of duplicates, which are
-    /// refused later, each would be held against all that is in it.
+    /// Like [`Items::get`], for successive items. In a long list each old item is returned only once.
+    /// Otherwise thousands of duplicates, which are rejected later, would each be compared with its whole
+    /// content.
     pub fn in_turn(&mut self, item: &Value) -> Option<&'a Value> {
         self.asked += 1;
         self.get(item).filter(|old| self.asked <= FEW || self.given.insert(std::ptr::from_ref(*old).addr()))
@@ -84,8 +85,8 @@ impl<'a> Items<'a> {
     }
 }
 
-/// Whether a value is what it was. Items of lists with keys are compared by key. What no schema is known of counts as
-/// changed: so upstream's `CorrelatedObject` has it.
+/// Whether a value equals its old value. Items of keyed lists are compared by key. A value without a schema
+/// counts as changed, as in upstream's `CorrelatedObject`.
 pub(crate) fn unchanged(new: &Value, old: &Value, schema: Option<&Structural>) -> bool {
     match (new, old) {
         (Value::Array(new), Value::Array(old)) => {

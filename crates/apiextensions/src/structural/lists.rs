@@ -1,4 +1,4 @@
-//! Lists of type `set` and `map` hold no element twice, as upstream's `schema/listtype` checks.
+//! Checks that `set` and `map` lists have no duplicates. The counterpart of upstream's `schema/listtype`.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use super::Structural;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::schema::ListType;
 
-/// Every list below `value` that holds something twice.
+/// Reports duplicates in every list under `value`.
 pub fn check(value: &Value, schema: &Structural, path: &Path<'_>, errors: &mut ErrorList) {
     match value {
         Value::Object(fields) => {
@@ -38,7 +38,7 @@ pub fn check(value: &Value, schema: &Structural, path: &Path<'_>, errors: &mut E
     }
 }
 
-/// Where an element stands for the second time; further times are not told.
+/// Reports the index of each element's second occurrence, but not of later ones.
 fn twice(items: &[Value], mut found: impl FnMut(usize)) {
     let mut seen: HashMap<&Value, u32> = HashMap::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! kind, apiVersion and metadata, at the root and wherever a schema says `x-kubernetes-embedded-resource`, as
-//! upstream's `schema/objectmeta` treats them.
+//! Handles kind, apiVersion and metadata at the root and in each `x-kubernetes-embedded-resource`. The
+//! counterpart of upstream's `schema/objectmeta`.
 
 use tree::{Map, Value};
 
@@ -10,11 +10,11 @@ use apimachinery::gvk;
 use apimachinery::names;
 use apimachinery::schema::{Schema, TypeId};
 
-/// Brings the metadata of every resource embedded in `value` into normal form; `meta` is its type. What metadata
-/// does not know goes; its paths are returned, sorted.
+/// Normalizes the metadata of every resource embedded in `value`; `meta` is the metadata type. Removes
+/// unknown metadata fields and returns their paths, sorted.
 ///
 /// # Errors
-/// A kind, apiVersion or metadata of the wrong type.
+/// A kind, apiVersion or metadata has the wrong type.
 pub fn coerce(
     value: &mut Value,
     schema: &Structural,
@@ -46,8 +46,8 @@ pub fn coerce(
     Ok(unknown)
 }
 
-/// As [`coerce`] for what is stored already, or was written under an older definition: what is of the wrong type
-/// goes too.
+/// Like [`coerce`], but also removes fields of the wrong type. For objects that are already stored, or were
+/// written under an older CRD.
 pub fn drop_malformed(value: &mut Value, schema: &Structural, meta: (&Schema, TypeId)) {
     let mut drop = |object: &mut Map, _: &Path<'_>| -> Result<(), Error> {
         for field in ["apiVersion", "kind"] {
@@ -68,13 +68,13 @@ pub fn drop_malformed(value: &mut Value, schema: &Structural, meta: (&Schema, Ty
         }
         Ok(())
     };
-    // Nothing in it fails.
+    // The visitor never fails.
     let _ = walk(value, schema, &Path::NIL, &mut drop);
 }
 
-/// A time that is not set is not written.
+/// Omits a creation timestamp that is not set.
 fn without_time(mut metadata: Value) -> Value {
-    // What is unstructured has owners' fields as they are on the wire.
+    // Unstructured objects hold managed fields in their wire format.
     apimachinery::managed_fields::unfold_metadata(&mut metadata);
     if let Some(fields) = metadata.as_object_mut()
         && fields.get("creationTimestamp").is_some_and(Value::is_null)
@@ -84,8 +84,8 @@ fn without_time(mut metadata: Value) -> Value {
     metadata
 }
 
-/// Every fault of resources embedded in `value` (not of the root, whose metadata the engine checks). `check_meta`
-/// judges a metadata in normal form: `(metadata, path, errors)`.
+/// Validates the resources embedded in `value`, but not the root, whose metadata the API server checks.
+/// `check_meta` validates metadata in normal form: `(metadata, path, errors)`.
 pub fn validate(
     value: &mut Value,
     schema: &Structural,
@@ -122,7 +122,7 @@ pub fn validate(
         }
         Ok(())
     };
-    // Nothing in it fails.
+    // The visitor never fails.
     let _ = walk(value, schema, path, &mut check);
 }
 

@@ -1,14 +1,16 @@
-//! Structural schemas: what a CustomResourceDefinition says about its objects, and what follows from it.
+//! Structural schemas of CRDs, and the pruning, defaulting and validation that they drive.
 //!
-//! A schema begins as JSON (`JSONSchemaProps`). [`rules::check`] says whether it is structural, [`compile`] makes
-//! the small tree of [`Structural`] from one that is. The tree then prunes ([`prune`]), defaults ([`defaults`]),
-//! validates ([`validate`], in the words of upstream's kube-openapi) and watches over lists ([`lists`]) and embedded
-//! metadata ([`metadata`]). Rules in CEL are kept as text: they are compiled elsewhere.
+//! A schema starts as JSON (`JSONSchemaProps`). [`rules::check`] checks that it is structural, and
+//! [`compile`] turns it into a compact tree of [`Structural`] nodes. The tree is used to prune ([`prune`]),
+//! default ([`defaults`]) and validate ([`validate`], with the messages of upstream's kube-openapi), and to
+//! check lists ([`lists`]) and embedded metadata ([`metadata`]). CEL rules are kept as source text and
+//! compiled elsewhere.
 //!
-//! Where it comes from: upstream's `apiextensions-apiserver/pkg/apiserver/schema`, KEP-1693 (structural schemas),
-//! KEP-4008 (ratcheting).
+//! Source: upstream's `apiextensions-apiserver/pkg/apiserver/schema`, KEP-1693 (structural schemas), KEP-4008
+//! (ratcheting).
 //!
-//! Recursion follows a schema or an object, both of which the decoder keeps below [`apimachinery::codec::MAX_DEPTH`].
+//! Recursion follows a schema or an object, and the decoder limits both to
+//! [`apimachinery::codec::MAX_DEPTH`].
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -29,9 +31,9 @@ pub mod validate;
 
 pub use compile::{Compiler, Unsupported, compile};
 
-/// One node of a schema. Nodes that say the same are one node: schemas repeat themselves.
+/// One node of a schema. Identical nodes are shared, because schemas are repetitive.
 ///
-/// Below `allOf`, `anyOf`, `oneOf` and `not` only what limits values counts; [`rules::check`] holds that.
+/// Under `allOf`, `anyOf`, `oneOf` and `not`, only value validations count; [`rules::check`] enforces that.
 #[derive(Clone, Debug, Default)]
 pub struct Structural {
     /// `None`: any type (with `x-kubernetes-preserve-unknown-fields`), or an integer or a string.
@@ -47,7 +49,7 @@ pub struct Structural {
     pub embedded: bool,
     /// `x-kubernetes-preserve-unknown-fields`
     pub preserve_unknown: bool,
-    /// `x-kubernetes-list-type`; `None` if not said, which is atomic.
+    /// `x-kubernetes-list-type`; `None` if unset, which means atomic.
     pub list_type: Option<ListType>,
     /// `x-kubernetes-list-map-keys`
     pub list_keys: Box<[Box<str>]>,
@@ -55,7 +57,7 @@ pub struct Structural {
     pub atomic_map: bool,
     /// `x-kubernetes-validations`
     pub rules: Box<[Rule]>,
-    /// What limits values; most nodes say nothing.
+    /// The value validations. Most nodes have none.
     pub limits: Option<Box<Limits>>,
 }
 
@@ -74,7 +76,7 @@ impl Kind {
     const ALL: [Kind; 6] =
         [Kind::Array, Kind::Boolean, Kind::Integer, Kind::Number, Kind::Object, Kind::String];
 
-    /// As schemas say it: `array`, `boolean`, …
+    /// The name used in schemas: `array`, `boolean`, …
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Array => "array",
@@ -115,12 +117,12 @@ impl Properties {
         self.0.is_empty()
     }
 
-    /// All, sorted by name.
+    /// All properties, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = Property<'_>> {
         self.into_iter()
     }
 
-    /// As [`Properties::iter`], to be held on to.
+    /// Like [`Properties::iter`], but with `Arc`s that the caller can keep.
     pub(crate) fn shared(&self) -> &[(Arc<str>, Arc<Structural>)] {
         &self.0
     }
@@ -153,10 +155,10 @@ impl FromIterator<(Arc<str>, Arc<Structural>)> for Properties {
 /// `additionalProperties`
 #[derive(Clone, Debug, Default)]
 pub enum Additional {
-    /// Not said: other fields are unknown ones.
+    /// Unset: other fields are unknown fields.
     #[default]
     Absent,
-    /// `true`: other fields may be, with nothing known about them.
+    /// `true`: other fields are allowed, and have no schema.
     Any,
     /// `false`
     Never,
@@ -178,13 +180,13 @@ pub struct Rule {
     pub rule: Box<str>,
     pub message: Box<str>,
     pub message_expression: Box<str>,
-    /// `FieldValueInvalid` and the like; empty: not said, which is `FieldValueInvalid`.
+    /// `FieldValueInvalid` or another reason. Empty means `FieldValueInvalid`.
     pub reason: Box<str>,
     pub field_path: Box<str>,
     pub optional_old_self: Option<bool>,
 }
 
-/// What limits values.
+/// The value validations of a node (upstream's `ValueValidation`).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Limits {
     pub format: Box<str>,
@@ -223,7 +225,7 @@ impl PartialEq for Structural {
 
 impl Eq for Structural {}
 
-/// By what is said of the node itself, and by which nodes it holds: good for nodes that are made from the bottom up.
+/// Hashes the node's own properties and the identity of its children, which suits nodes built bottom-up.
 impl Hash for Structural {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.scalars().hash(state);
@@ -244,7 +246,7 @@ impl Hash for Structural {
 }
 
 impl Structural {
-    /// Whether it says what sort of value it wants.
+    /// Whether the node specifies a type.
     pub(crate) fn is_typed(&self) -> bool {
         self.kind.is_some() || self.int_or_string
     }
@@ -266,30 +268,31 @@ impl Structural {
         (self.kind, flags, list_type, additional, self.items.is_some())
     }
 
-    /// The nodes right below, properties by name.
+    /// The direct children, with names for properties.
     fn parts(&self) -> impl Iterator<Item = (Option<&Arc<str>>, &Structural)> {
         let others = self.items.as_deref().into_iter().chain(self.additional.schema());
         others.map(|part| (None, part)).chain(self.properties.iter().map(|(name, part)| (Some(name), part)))
     }
 
-    /// What a field's values look like: its property's schema, or the one of all others.
+    /// The schema of a field: its property, or else `additionalProperties`.
     pub fn field(&self, name: &str) -> Option<&Structural> {
         self.properties.get(name).or_else(|| self.additional.schema())
     }
 
-    /// The same, as the root of a resource: kind, apiVersion and metadata are there without being said.
+    /// This schema as the root of a resource, where kind, apiVersion and metadata are implicit.
     #[must_use]
     pub fn as_root(mut self) -> Structural {
         self.embedded = true;
         self
     }
 
-    /// Some node's default, or one of the root's.
+    /// Whether this node or any descendant has a default.
     pub fn has_defaults(&self) -> bool {
         self.any(&|node| node.default.is_some())
     }
 
-    /// Some node below, or this one, is so. What stands below `allOf` and the like does not count.
+    /// Whether this node or any descendant satisfies the predicate. Nodes under `allOf` and the like are
+    /// skipped.
     pub fn any(&self, is_so: &dyn Fn(&Structural) -> bool) -> bool {
         is_so(self)
             || self.items.as_ref().is_some_and(|items| items.any(is_so))
@@ -298,7 +301,8 @@ impl Structural {
     }
 }
 
-/// Faults of one schema or object that are told; whoever has more of them finds out when these are mended.
+/// The maximum number of errors reported for one schema or object. The client sees the rest after fixing
+/// these.
 pub(crate) const MOST_FAULTS: usize = 1000;
 
 /// Fields that every resource has.

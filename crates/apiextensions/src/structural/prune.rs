@@ -1,10 +1,10 @@
-//! Unknown fields go, as upstream's `schema/pruning` has it.
+//! Prunes unknown fields. The counterpart of upstream's `schema/pruning`.
 
 use tree::Value;
 
 use super::{Additional, META_FIELDS, Structural};
 
-/// Removes what `schema` does not know from an object that is a resource. Returns the paths of what went, sorted
+/// Removes the fields that `schema` does not declare from a resource. Returns their sorted paths
 /// (`spec.a[0].b`), for strict field validation.
 pub fn prune(object: &mut Value, schema: &Structural) -> Vec<String> {
     let mut walk = Walk { path: String::new(), gone: Vec::new(), said: 0 };
@@ -14,7 +14,7 @@ pub fn prune(object: &mut Value, schema: &Structural) -> Vec<String> {
     walk.gone
 }
 
-/// As [`prune`], for a value anywhere in a resource (a default).
+/// Like [`prune`], for a value anywhere in a resource, such as a default.
 pub fn prune_value(value: &mut Value, schema: &Structural) -> Vec<String> {
     let mut walk = Walk { path: String::new(), gone: Vec::new(), said: 0 };
     walk.prune(value, Node::of(Some(schema)));
@@ -38,12 +38,12 @@ impl<'a> Node<'a> {
 struct Walk {
     path: String,
     gone: Vec<String>,
-    /// Bytes of them.
+    /// The total length of those paths in bytes.
     said: usize,
 }
 
 impl Walk {
-    /// Does something one step further down.
+    /// Runs `work` with one more step on the path.
     fn under(&mut self, step: &dyn Fn(&mut String), work: impl FnOnce(&mut Walk)) {
         let length = self.path.len();
         step(&mut self.path);
@@ -109,7 +109,7 @@ impl Walk {
         }
     }
 
-    /// Below a node that keeps what it does not know, what it does know is pruned all the same.
+    /// Under a node that preserves unknown fields, declared fields are still pruned.
     fn keep(&mut self, value: &mut Value, node: Node<'_>) {
         let Some(schema) = node.schema else { return };
         match value {

@@ -1,5 +1,5 @@
-//! Whether a schema is structural (KEP-1693): upstream's `schema/validation.go` and `complete.go`, over the JSON of
-//! the definition.
+//! Checks that a CRD's JSON schema is structural (KEP-1693). The counterpart of upstream's
+//! `schema/validation.go` and `complete.go`.
 
 use tree::{Map, Text, Value, json};
 
@@ -7,7 +7,7 @@ use super::MOST_FAULTS;
 use super::compile::{flag, list, text};
 use apimachinery::field::{Error, ErrorList, Path};
 
-/// Where in a schema a node is.
+/// The position of a node in a schema.
 #[derive(Clone, Copy, PartialEq)]
 enum Level {
     Root,
@@ -15,7 +15,8 @@ enum Level {
     Field,
 }
 
-/// Every rule that a schema in normal form breaks, sorted by text. Empty: [`super::compile`] makes sense of it.
+/// Every violation by a schema in normal form, sorted by message. If there is none, [`super::compile`] can
+/// compile it.
 pub fn check(schema: &Value, path: &Path<'_>) -> ErrorList {
     let mut errors = ErrorList::new();
     if let Some(fields) = schema.as_object() {
@@ -111,7 +112,7 @@ fn node(fields: &Map, level: Level, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The schema of a resource's own metadata may say something of its names only.
+/// The schema of a resource's own metadata may restrict only its names.
 fn only_restricts_names(metadata: &Map) -> bool {
     metadata.iter().all(|(field, value)| match field.as_str() {
         "type" | "default" => true,
@@ -143,7 +144,7 @@ fn first_all_of_is_int_or_string(fields: &Map) -> bool {
     first.is_some_and(is_int_or_string)
 }
 
-/// The two ways of saying "an integer or a string", in which types may stand where otherwise none may.
+/// The two spellings of "an integer or a string", which may have types where types are otherwise forbidden.
 #[derive(Clone, Copy, Default)]
 struct Skip {
     any_of: bool,
@@ -187,7 +188,7 @@ const MUST_BE_UNSET: [(&str, &str); 11] = [
     ("x-kubernetes-map-type", "undefined"),
 ];
 
-/// What stands below `allOf` and the like limits values and shapes nothing.
+/// Schemas under `allOf` and the like may only validate values, not define structure.
 fn nested(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
     if errors.found() >= MOST_FAULTS {
         return;
@@ -224,7 +225,7 @@ fn nested(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Whatever is limited is also specified, outside of what limits.
+/// Every field that a nested validation mentions must also be specified in the structural part.
 fn complete(limiting: &Map, schema: Option<&Map>, path: &Path<'_>, limit: &Path<'_>, errors: &mut ErrorList) {
     let mut one = |fields: Option<&Map>, at: &Path<'_>| {
         if let Some(fields) = fields {

@@ -1,4 +1,5 @@
-//! Tables; facts from upstream's tests in `apiextensions-apiserver/pkg/apiserver/{schema,validation}`.
+//! Table-driven tests, based on upstream's tests in
+//! `apiextensions-apiserver/pkg/apiserver/{schema,validation}`.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use proptest::{
@@ -30,7 +31,8 @@ fn one(schema: Value) -> Value {
     json!({"type": "object", "properties": {"f": schema}})
 }
 
-/// These are too heavy even to be tried, so that the test takes no time; and what fails is good under `not`.
+/// These patterns are too large to attempt, which keeps the test fast. A failed match would count as valid
+/// under `not`.
 #[test]
 fn too_many_large_patterns() {
     let faults = |count: usize| {
@@ -94,7 +96,7 @@ fn what_is_structural() {
         &["properties[f].x-kubernetes-preserve-unknown-fields: Invalid value: true: must be false if \
            x-kubernetes-int-or-string is true"],
     );
-    // What limits may only limit what is specified.
+    // Nested validations may only mention fields that are specified.
     check(
         json!({"type": "object", "anyOf": [{"properties": {"a": {"minimum": 1}}}]}),
         &["properties[a]: Required value: because it is defined in anyOf[0].properties[a]"],
@@ -196,7 +198,7 @@ fn pruning() {
         json!({"f": {"k": {"a": "x"}}}),
         &["f.k.b"],
     );
-    // Nothing is known of what may be anything, so nothing of it stays.
+    // A value that may be anything has no schema, so all its fields are pruned.
     check(
         one(json!({"type": "object", "additionalProperties": true})),
         json!({"f": {"k": {"a": 1}, "n": 2}}),
@@ -226,7 +228,7 @@ fn defaulting() {
     let nullable = json!({"type": "string", "default": "D", "nullable": true});
     check(one(nullable), json!({"f": null}), json!({"f": null}));
     check(one(json!({"type": "string"})), json!({"f": null}), json!({}));
-    // Defaults are set within what is there, and within defaults.
+    // Defaults apply within existing values, and within other defaults.
     let outer = json!({"type": "object", "properties": {"f": text}});
     check(one(outer.clone()), json!({}), json!({}));
     check(one(outer.clone()), json!({"f": {}}), json!({"f": {"f": "D"}}));
@@ -264,7 +266,7 @@ fn lists_without_twins() {
     check(map, json!([{}, 3]), &["f[1]: Invalid value: 3: must be an object for an array of list-type map"]);
 }
 
-/// Values of a field `f` against its schema.
+/// Validates values of a field `f` against its schema.
 #[test]
 fn validation() {
     let check = |schema: Value, value: Value, expect: &[&str]| {
@@ -413,7 +415,7 @@ fn validation() {
             r#"f: Unsupported value: true: supported values: "a""#,
         ],
     );
-    // Alternatives: of those that failed, the one that came furthest tells why.
+    // When all alternatives fail, the errors come from the one that got furthest.
     let needs = |name: &str| json!({"required": [name]});
     let parts = json!({"a": {"type": "string"}, "b": {"type": "string"}});
     let one_of = json!({"type": "object", "properties": parts, "oneOf": [needs("a"), needs("b")]});
@@ -451,7 +453,7 @@ fn validation() {
     );
 }
 
-/// What was wrong before and is as it was is no fault (KEP-4008).
+/// An invalid value that has not changed is accepted (KEP-4008).
 #[test]
 fn ratcheting() {
     let short = json!({"type": "string", "maxLength": 2});
@@ -482,7 +484,7 @@ fn ratcheting() {
         json!({"a": "long", "b": "long"}),
         &["f.b: Too long: may not be more than 2 bytes"],
     );
-    // Elements are told apart by their keys; without keys a list is one value.
+    // Elements are correlated by key. A list without keys is one value.
     check(
         &map,
         json!([{"k": "a", "v": "long"}]),
@@ -552,7 +554,7 @@ fn formats_of_strings() {
     check("k8s-long-name", &["a.b", "a"], &["a.-", "a..b"]);
 }
 
-/// A schema, a value with all that it declares, and the same value with fields that it does not.
+/// A schema, a value with every declared field, and the same value with extra undeclared fields.
 fn declared() -> impl Strategy<Value = [Value; 3]> {
     let leaf = |schema: Value, value: Value| Just([schema, value.clone(), value]);
     let leaves = prop_oneof![

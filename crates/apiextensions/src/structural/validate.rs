@@ -1,5 +1,6 @@
-//! Values against a schema, in the words of upstream's kube-openapi (`pkg/validation/validate`) and with upstream's
-//! ratcheting (KEP-4008): what was wrong before and has not changed is let pass on update.
+//! Validates values against a schema, with the messages of upstream's kube-openapi
+//! (`pkg/validation/validate`). Updates are ratcheted as upstream does (KEP-4008): an invalid value that has
+//! not changed is accepted.
 
 use std::fmt;
 
@@ -11,18 +12,18 @@ use super::items::{Items, unchanged};
 use super::{Additional, Kind, Limits, MOST_FAULTS, Structural};
 use apimachinery::field::{self, Error, ErrorList, ErrorType};
 
-/// What a value takes the place of.
+/// The old value that an update replaces.
 #[derive(Clone, Copy)]
 pub enum Old<'a> {
-    /// A whole object. Its parts may be let pass, but never the object itself: upstream takes for unchanged only what the
-    /// schema describes, and none describes metadata.
+    /// A whole object. Its parts can be ratcheted, but never the object itself: upstream treats only what the
+    /// schema describes as unchanged, and no schema describes metadata.
     Object(&'a Value),
-    /// A part of one, such as its status.
+    /// A part of an object, such as its status.
     Part(&'a Value),
 }
 
-/// Every fault of `value`. With `old`, those that stood there before are no faults. `base` is where in an object the
-/// value is; [`field::Path::NIL`] for a whole one.
+/// Validates `value`. With `old`, errors in unchanged values are ratcheted. `base` is the path of the value
+/// in its object, or [`field::Path::NIL`] for a whole object.
 pub fn validate(
     value: &Value,
     schema: &Structural,
@@ -36,19 +37,19 @@ pub fn validate(
         Some(Old::Object(old)) => check(value, schema, Some(old), &root),
         Some(Old::Part(old)) => ratchet(value, schema, old, &root),
     };
-    // Here, where no `not` and no ratcheting makes it good.
+    // Checked here, where neither `not` nor ratcheting can turn it into a success.
     if patterns.is_spent() {
         outcome.add(Fault::whole("it would have to be checked with too many large patterns".to_owned()));
     }
     outcome.faults.into_iter().map(|fault| fault.into_error(base)).collect()
 }
 
-/// Where in the value a node is, in the validator's own notation: `spec.a[0].b`, empty at the root.
+/// The path of a node in the value, in the validator's notation: `spec.a[0].b`, empty at the root.
 #[derive(Clone, Copy)]
 struct At<'a> {
     parent: Option<&'a At<'a>>,
     step: Step<'a>,
-    /// Those of the whole value.
+    /// The patterns used for the whole value.
     patterns: &'a Patterns,
 }
 
@@ -73,7 +74,7 @@ impl<'a> At<'a> {
     }
 }
 
-/// Cut where it is too long to be told.
+/// Truncated if too long for an error message.
 impl fmt::Display for At<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&field::cut(&Whole(self)))
@@ -97,10 +98,10 @@ impl fmt::Display for Whole<'_> {
     }
 }
 
-/// A fault, before it is known where the value stands in an object.
+/// An error whose path is not yet prefixed with the value's position in the object.
 struct Fault {
     kind: ErrorType,
-    /// `None`: said of the whole, wherever it was found.
+    /// `None` reports the error on the whole value, wherever it was found.
     at: Option<String>,
     value: Option<Value>,
     detail: String,
@@ -128,8 +129,8 @@ impl Fault {
     }
 }
 
-/// What was found, and how many checks were made: of several alternatives the one that was followed furthest tells
-/// best what is wrong.
+/// The errors found, and the number of checks made. Among failed alternatives, the one with the most checks
+/// gives the best explanation.
 #[derive(Default)]
 struct Outcome {
     faults: Vec<Fault>,
@@ -152,16 +153,16 @@ impl Outcome {
         self.faults.is_empty()
     }
 
-    /// Enough has been found.
+    /// Whether the error limit is reached.
     fn is_full(&self) -> bool {
         self.faults.len() >= MOST_FAULTS
     }
 }
 
-/// A value that can be told to be the same thing as an old one.
+/// Validates a value that is correlated with an old value.
 fn ratchet(value: &Value, schema: &Structural, old: &Value, at: &At<'_>) -> Outcome {
     let mut outcome = check(value, schema, Some(old), at);
-    // Below `allOf` and its like a schema knows only some fields, and to it all others have changed.
+    // Under `allOf` and the like, a schema knows only some fields, and would treat all others as changed.
     if !outcome.is_valid() && (value == old || unchanged(value, old, Some(schema))) {
         outcome.faults.clear();
     }
@@ -244,7 +245,7 @@ fn wrong_type(at: &At<'_>, wanted: &str, given: &str) -> Fault {
     Fault::new(ErrorType::TypeInvalid, at, given, detail)
 }
 
-/// What a value is, in JSON Schema's words, and how Go would hold a number.
+/// The JSON Schema type of a value and, for a number, its Go type.
 fn kind_of(value: &Value) -> (Option<Kind>, &'static str) {
     match value {
         Value::Null => (None, ""),
@@ -278,7 +279,7 @@ fn type_fault(value: &Value, schema: &Structural, format: &str, at: &At<'_>) -> 
     (!fits).then(|| wrong_type(at, &names(schema), kind.map_or("", Kind::name)))
 }
 
-/// A number without a fraction, within what JSON's numbers tell exactly.
+/// Whether a number is whole and within the range that JSON numbers represent exactly.
 fn is_whole(number: f64) -> bool {
     if !number.is_finite() || number.abs() > 9_007_199_254_740_991.0 {
         return false;
@@ -343,7 +344,7 @@ fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, ou
     outcome.matches += 1;
 }
 
-/// How many schemas a value fits, and the first of those, or the one that it came closest to.
+/// Returns how many schemas the value matches, and the outcome of the first match or else of the closest one.
 fn furthest(
     value: &Value,
     schemas: &[Structural],
@@ -445,7 +446,7 @@ fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, ou
         let Some(limit) = limit else { return };
         let native = fits(limit, exact(limit), what).map_err(|fault| outcome.add(fault)).is_ok();
         let (beyond, equal, shown) = match whole.filter(|_| native) {
-            // As Go: a whole number is compared with the whole part of the bound.
+            // As in Go, an integer is compared with the integer part of the bound.
             Some(whole) => {
                 let limit = limit as i64;
                 (if above { whole > limit } else { whole < limit }, whole == limit, limit.to_string())
@@ -532,7 +533,7 @@ fn object(
     if let Some(max) = limits.max_properties.filter(|max| size > *max) {
         outcome.add(too_many(at, size, max));
     }
-    // kind and apiVersion of a resource were converted: what stood there before is not known.
+    // A resource's kind and apiVersion were converted, so their old values are unknown.
     let before = |name: &str| match at.is_root() && matches!(name, "kind" | "apiVersion") {
         true => None,
         false => old.and_then(|old| old.get(name)),
@@ -557,7 +558,7 @@ fn object(
     }
     for (name, property) in &schema.properties {
         if let Some(value) = fields.get(&**name) {
-            // The old object was converted to the new one's type, so that these only seem to be as they were.
+            // The old object was converted to the new one's type, so these fields only appear unchanged.
             let is_type = at.is_root() && matches!(&**name, "apiVersion" | "kind");
             outcome.merge(below(value, property, before(name).filter(|_| !is_type), &at.name(name)));
         }
@@ -570,7 +571,7 @@ fn object(
 
 fn values(value: &Value, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
     let allowed = &limits.one_of_values;
-    // As Go, which converts a number to the type of the one that it compares with.
+    // As in Go, a number is converted to the type of the value that it is compared with.
     let same = |allowed: &Value| match (allowed, value) {
         (Value::Number(allowed), Value::Number(given)) => match allowed.as_i64() {
             Some(allowed) => given.as_f64().is_some_and(|given| given.trunc() as i64 == allowed),
@@ -585,7 +586,7 @@ fn values(value: &Value, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
         Value::String(text) => field::quote(text),
         other => field::quote(&field::go_json(other)),
     };
-    // Each of a thousand faults may tell them.
+    // Bounded, because each of a thousand errors may list the values.
     let mut room = 64_usize << 10;
     let fits = |text: &String| room.checked_sub(text.len()).map(|left| room = left).is_some();
     let mut all: Vec<String> = allowed.iter().map(shown).take_while(fits).collect();

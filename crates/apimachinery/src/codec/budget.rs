@@ -1,39 +1,42 @@
-//! How much memory one object may take while it is decoded.
+//! The memory budget for decoding one object.
 //!
-//! A few bytes can stand for much: an empty container is two in protobuf and several hundred as a value, an object with
-//! one key is eight in JSON and more than two hundred. What a client sends (3 MiB at most) has to stay
-//! below 64 MiB all the same. Go has no such limit; no object of use comes near it.
+//! A few bytes can expand a lot: an empty container takes two bytes in protobuf and several hundred as a
+//! value, and an object with one key takes eight in JSON and over two hundred as a value. A request body (at
+//! most 3 MiB) must still decode into less than 64 MiB. Go has no such limit, and no useful object comes near
+//! it.
 
 use tree::{Text, Value};
 
 use super::MAX_DEPTH;
 
-/// For a text or message of up to [`SMALL`] bytes.
+/// The budget for input of up to [`SMALL`] bytes.
 const MEMORY: usize = 48 << 20;
-/// The limit of a request's body.
+/// The maximum size of a request body.
 const SMALL: usize = 3 << 20;
-/// What is larger is a list or was stored, and comes from a server: so many bytes for each of its own.
+/// Larger input is a list or a stored object from a server. It may use this many bytes per input byte.
 const RATIO: usize = 64;
 
-/// Of a map. Its key is not counted: what does not fit into it is as long where it comes from.
+/// The size of a map entry. A key too long to be stored inline is not counted, because it is just as long in
+/// the input.
 const ENTRY: usize = size_of::<(Text, Value)>();
-/// Of a list.
+/// The size of a list element.
 const ELEMENT: usize = size_of::<Value>();
 
-/// So many entries or elements a map or list may have room for when it gets its first.
+/// The capacity that a map or list may get with its first entry.
 pub(super) const FIRST_ROOM: usize = 4;
 
-/// How an object is written.
+/// The wire encoding of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     Json,
     Protobuf,
 }
 
-/// Whether an object can be read again once it is written, also in a list and with a deletion's marks. A patch can make one
-/// that no body could bring, and managed fields lie five levels deeper than what they tell of.
+/// Whether an object can be decoded again after it is encoded, even inside a list and with deletion metadata
+/// added. A patch can build an object that no request body could carry, and managed fields nest five levels
+/// deeper than the fields they describe.
 pub fn is_readable(value: &Value, encoding: Encoding) -> bool {
-    /// `fields`: what is left of [`room`] by all that is around it.
+    /// `fields` is what remains of [`room`] after the enclosing messages.
     fn fits(value: &Value, fields: usize, levels: usize) -> bool {
         let inside = |length: usize| fields.checked_sub(length).zip(levels.checked_sub(1));
         match value {
@@ -48,30 +51,30 @@ pub fn is_readable(value: &Value, encoding: Encoding) -> bool {
     fits(value, fields, MAX_DEPTH - 8) && Budget { left: MEMORY / 8 * 7 }.within(value).is_ok()
 }
 
-/// How many fields of a message of so many bytes may be open at once: a field that says anything takes more than
-/// these few bytes, and what an empty one costs here is many times its two.
+/// How many fields may be open at once in a message of this length. A field with any content takes more than
+/// these few bytes, while an empty one costs many times its two bytes in memory.
 pub(super) fn room(length: usize) -> usize {
     (1 << 18).max(length / 8)
 }
 
-/// There is not so much memory for one object.
+/// The object exceeds its memory budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("takes too much memory")]
 pub(super) struct Exhausted;
 
-/// What is left for an object.
+/// The remaining memory for one object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     left: usize,
 }
 
 impl Budget {
-    /// For an object that is so many bytes long on the wire.
+    /// The budget for an object of this length on the wire.
     pub(super) fn new(length: usize) -> Budget {
         Budget { left: if length <= SMALL { MEMORY } else { length.saturating_mul(RATIO) } }
     }
 
-    /// So many bytes, however long the object is.
+    /// A fixed budget in bytes, regardless of the object's length.
     pub(super) fn of(left: usize) -> Budget {
         Budget { left }
     }
@@ -81,22 +84,22 @@ impl Budget {
         Ok(())
     }
 
-    /// One more entry of a map that has `before`.
+    /// Charges for one more entry in a map that has `before` entries.
     pub(super) fn entry(&mut self, before: usize) -> Result<(), Exhausted> {
         self.grow(before, ENTRY)
     }
 
-    /// One more element of a list that has `before`.
+    /// Charges for one more element in a list that has `before` elements.
     pub(super) fn element(&mut self, before: usize) -> Result<(), Exhausted> {
         self.grow(before, ELEMENT)
     }
 
-    /// While it grows, each is there in the old place, and twice in the new.
+    /// During reallocation each item counts once in the old buffer and twice in the new one.
     fn grow(&mut self, before: usize, size: usize) -> Result<(), Exhausted> {
         self.spend(if before == 0 { FIRST_ROOM * size } else { 3 * size })
     }
 
-    /// All that is inside a value which is there already.
+    /// Charges for the contents of an existing value.
     pub(super) fn within(&mut self, value: &Value) -> Result<(), Exhausted> {
         match value {
             Value::Object(map) => map.values().enumerate().try_for_each(|(at, inner)| {

@@ -1,7 +1,9 @@
-//! One codec over the field plan: JSON, YAML and protobuf, all to and from the same values.
+//! The JSON, YAML and protobuf codecs. All are driven by the field plan, and convert to and from the same
+//! values.
 //!
-//! A value in *normal form* is what Go would write after reading it. The rules are in [`normal`]; decoding
-//! from any encoding yields it and [`normal::normalize`] makes it.
+//! A value in *normal form* is what Go would write after reading it. The rules are in [`normal`]. Decoding
+//! from any encoding yields normal form, and [`normal::normalize`] converts a value to it. **Invariant:**
+//! `decode(encode(v)) == v` for every value in normal form, in every encoding.
 //!
 //! | from | to | with |
 //! | --- | --- | --- |
@@ -12,8 +14,12 @@
 //! | protobuf bytes | normal form, typed struct, JSON bytes | [`protobuf::decode`], [`protobuf::from_slice`], [`protobuf::to_json`] |
 //! | normal form, typed struct | protobuf bytes | [`protobuf::encode`], [`protobuf::to_vec`] |
 //!
-//! Nothing here panics on hostile bytes: nesting is limited to [`MAX_DEPTH`], lengths are checked against
-//! what is there before anything is allocated, and what comes of a body fits 64 MiB ([`budget`]).
+//! Writes avoid repeated work. An applied configuration shares the parts that equal the live object
+//! ([`json::parse_like`]), and unchanged parts are not encoded ([`protobuf::Earlier`]), transcoded
+//! ([`protobuf::Transcoded`]) or parsed ([`json::Parts`]) again.
+//!
+//! Nothing here panics on malicious input: nesting is limited to [`MAX_DEPTH`], lengths are checked against
+//! the input before anything is allocated, and a decoded request body fits in 64 MiB ([`budget`]).
 
 mod budget;
 pub mod json;
@@ -27,23 +33,23 @@ pub mod yaml;
 /// schemas, the deepest real objects, stay far below this.
 pub const MAX_DEPTH: usize = 192;
 
-/// After so many bytes of what is said of unknown and duplicate fields, repetitions included, nothing more is: one path can be
-/// as long as a body.
+/// The limit in bytes on messages about unknown and duplicate fields, repetitions included. A single path can
+/// be as long as the request body.
 pub const MOST_SAID: usize = 64 << 10;
 
 pub use budget::{Encoding, is_readable};
 
-/// Input that cannot be decoded. The texts are those of upstream's decoders, to be put into a Status.
+/// A decoding error. The messages are those of upstream's decoders, ready for a Status.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Not JSON (or YAML) at all: `invalid character '}' looking for beginning of value`.
     #[error("{0}")]
     Syntax(String),
-    /// A value of another sort than its field wants. `found` is JSON's word for it, `target` the field's type in Go:
+    /// A value of the wrong type for its field. `found` is its JSON type, and `target` the field's Go type:
     /// `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
     #[error("json: cannot unmarshal {found} into Go {} of type {target}", place(.field.as_deref()))]
     Mismatch { found: Box<str>, field: Option<Box<str>>, target: Box<str> },
-    /// A value that does not fit in another way: a quantity or a time that does not read.
+    /// Any other invalid value, such as a quantity or time that does not parse.
     #[error("{0}")]
     Type(String),
 }
@@ -52,21 +58,22 @@ fn place(field: Option<&str>) -> String {
     field.map_or_else(|| "value".to_owned(), |path| format!("struct field {path}"))
 }
 
-/// An object in normal form, and what was not in order about its text.
+/// An object in normal form, and the strict decoding errors of its input.
 ///
-/// Both lists hold ready texts (`unknown field "spec.foo"`, `duplicate field "spec.replicas"`) in the order
-/// of the document, without repetition, at most 100 in all.
+/// Both lists hold finished messages (`unknown field "spec.foo"`, `duplicate field "spec.replicas"`) in
+/// document order, without repetition, and at most 100 in total.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Decoded {
     pub value: tree::Value,
     pub unknown: Vec<String>,
     pub duplicates: Vec<String>,
-    /// Both, in the order of the document.
+    /// Both lists together, in document order.
     pub strict: Vec<String>,
 }
 
 impl Decoded {
-    /// `strict decoding error: unknown field "spec.foo", duplicate field "spec.x"`; `None`: nothing to say.
+    /// `strict decoding error: unknown field "spec.foo", duplicate field "spec.x"`, or `None` if there are no
+    /// such errors.
     pub fn strict_error(&self) -> Option<String> {
         if self.strict.is_empty() {
             return None;

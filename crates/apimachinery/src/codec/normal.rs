@@ -1,17 +1,20 @@
-//! The normal form: what Go writes after reading a value, and the rules that lead there.
+//! The normal form of objects: what Go writes after reading a value. These are its rules.
 //!
-//! * A value field (no pointer) with `omitempty` and Go's zero value is absent; without it the zero is written.
-//! * A pointer is present when it was given, zero or not.
-//! * A nil list, map or bytes without `omitempty` is `null`. Protobuf cannot tell an empty list or map from nil,
-//!   so in fields that have a tag an empty one is nil too; bytes and lists that are messages stay empty.
-//! * With `omitempty` both are absent, and so is a pointer to the zero of a time or to `null`: protobuf could tell, JSON
-//!   cannot.
-//! * A Go struct is written even with `omitempty` (`"status": {}`, `"lastProbeTime": null`), not with
+//! * A non-pointer field with `omitempty` and Go's zero value is absent. Without `omitempty` the zero is
+//!   written.
+//! * A pointer is present if it was set, even to zero.
+//! * A nil list, map or byte slice without `omitempty` is `null`. Protobuf cannot distinguish an empty list
+//!   or map from nil, so in fields that have a tag an empty one is nil too. Byte slices, and lists that are
+//!   messages, stay empty.
+//! * With `omitempty` both nil and empty are absent, and so is a pointer to a zero time or to `null`:
+//!   protobuf could distinguish these, but JSON cannot.
+//! * A Go struct is written even with `omitempty` (`"status": {}`, `"lastProbeTime": null`), but not with
 //!   `omitzero`.
-//! * Times are RFC 3339 in UTC, quantities and durations canonical, unknown fields gone.
-//! * Numbers are whole where they can be: `1.0` in a double, or in JSON without a type, is `1`.
-//! * FieldsV1 are a text, the JSON that they are on the wire: a set of fields as a tree of values is large, and few
-//!   writes look at it. Who shows an object without its type has to [unfold](crate::managed_fields::unfold) them.
+//! * Times are RFC 3339 in UTC, quantities and durations are canonical, and unknown fields are dropped.
+//! * Whole numbers are integers: `1.0` in a double, or in untyped JSON, is `1`.
+//! * FieldsV1 are a string that holds their wire JSON, because a field set is large as a tree of values, and
+//!   few writes read it. Call [unfold](crate::managed_fields::unfold) before showing an object without its
+//!   type.
 
 use std::borrow::Cow;
 
@@ -25,20 +28,21 @@ use crate::quantity::Quantity;
 use crate::schema::{Field, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
 
-/// Brings a value of this type into normal form, in place.
+/// Converts a value of this type to normal form, in place.
 ///
-/// Unknown fields are dropped. On an error (a value of the wrong type, in Go's words) the value is left
-/// half-way.
+/// Unknown fields are dropped. After an error (a value of the wrong type, with Go's message) the value is
+/// only partly converted.
 pub fn normalize(schema: &Schema, ty: TypeId, value: &mut Value) -> Result<(), Error> {
     conform(schema, ty, std::mem::take(value)).map(|decoded| *value = decoded.value)
 }
 
-/// As [`normalize`], and says which fields were unknown.
+/// Like [`normalize`], but also reports the unknown fields.
 pub fn conform(schema: &Schema, ty: TypeId, value: Value) -> Result<Decoded, Error> {
     conform_changed(schema, ty, value, &Value::Null)
 }
 
-/// [`conform`] for a value that was made of one in normal form: what it still shares with that one is not looked at.
+/// [`conform`] for a value derived from `before`, which is in normal form. Parts still shared with `before`
+/// are skipped.
 pub fn conform_changed(schema: &Schema, ty: TypeId, value: Value, before: &Value) -> Result<Decoded, Error> {
     let mut walk = Walk {
         schema,
@@ -64,7 +68,7 @@ pub fn conform_changed(schema: &Schema, ty: TypeId, value: Value, before: &Value
     }
 }
 
-/// The way from the root to where a walk is, for error texts.
+/// The path from the root to the current position, for error messages.
 #[derive(Default)]
 pub(super) struct Trail<'s> {
     steps: Vec<Step<'s>>,
@@ -99,7 +103,8 @@ impl<'s> Trail<'s> {
         }
     }
 
-    /// `spec.containers[0].name` of a name below the trail: how strict errors name a field.
+    /// The path of field `last` under the current position, as strict errors print it:
+    /// `spec.containers[0].name`.
     pub(super) fn strict(&self, last: &str) -> String {
         let mut path = String::new();
         for step in &self.steps {
@@ -122,8 +127,8 @@ impl<'s> Trail<'s> {
         path + last
     }
 
-    /// `DeploymentSpec.spec.replicas`: the innermost struct, then every field from the root. Lists and maps do
-    /// not show; embedded structs do.
+    /// The path as Go prints it (`DeploymentSpec.spec.replicas`): the innermost struct, then every field from
+    /// the root. List indices and map keys are omitted; embedded structs are included.
     pub(super) fn go(&self) -> Option<String> {
         let mut path = String::new();
         let mut owner = None;
@@ -155,8 +160,8 @@ impl<'s> Trail<'s> {
         Error::Mismatch { found: found.into(), field: self.go().map(Into::into), target: target.into() }
     }
 
-    /// An element of a list that stands for bytes: Go takes one in place of base64. `kind` is what Go calls the element,
-    /// `number` its text if it is one.
+    /// Converts one element of a list of bytes, which Go accepts in place of base64. `kind` is Go's name for
+    /// the element's type, and `number` its text if it is a number.
     pub(super) fn byte(&self, kind: &str, number: Option<&str>) -> Result<u8, Error> {
         let wrong = |found: &str| Error::Mismatch {
             found: found.into(),
@@ -202,16 +207,16 @@ pub(super) enum Scalar<'a> {
     String(Cow<'a, str>),
 }
 
-/// Why a scalar does not fit.
+/// Why a scalar does not match its type.
 pub(super) enum Misfit {
-    /// Go names what it found (`string`, `number 1.5`) and the field.
+    /// Go's error names what it found (`string`, `number 1.5`) and the field.
     Kind(String),
-    /// The type reads itself and says this.
+    /// The error of the type's own unmarshaller.
     Text(String),
 }
 
-/// Reads a scalar as Go's type of this shape would, into normal form. Not for lists, maps, messages and free
-/// JSON.
+/// Converts a scalar to normal form as the Go type of this shape would. Not for lists, maps, messages or
+/// untyped JSON.
 pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
     let kind = |found: &Scalar| match found {
         Scalar::Bool(_) => "bool".to_owned(),
@@ -254,13 +259,14 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         }
         (Shape::SchemaOrBool(_), Scalar::Bool(flag)) => Ok(Value::Bool(flag)),
         (Shape::SchemaOrBool(_), _) => Err(Misfit::Text("boolean or JSON schema expected".into())),
-        // Go leaves these two empty whatever the scalar is
+        // Go leaves these two empty for any scalar.
         (Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), _) => Ok(Value::Null),
         (_, found) => Err(Misfit::Kind(kind(&found))),
     }
 }
 
-/// An offset can take a time out of the years that have four digits. Nobody could read it once it is written in UTC.
+/// An offset can move a time outside the four-digit years. Once written in UTC, such a time could not be
+/// parsed again.
 fn writable(at: time::Moment) -> Result<time::Moment, Misfit> {
     if !(time::EARLIEST..=time::LATEST).contains(&at.seconds) {
         return Err(Misfit::Text("the time is outside of the years 0 to 9999 in UTC".into()));
@@ -288,7 +294,7 @@ pub(super) fn micro_time_value(at: time::Moment) -> Value {
 
 fn quantity(text: &str) -> Result<String, Misfit> {
     let parsed = Quantity::parse(text.trim()).map_err(|e| Misfit::Text(e.to_string()))?;
-    // as Go: a text that is canonical but for odd looks (`+1k`, `1.500`) stays
+    // As in Go, a string that is canonical apart from its spelling (`+1k`, `1.500`) is kept.
     Ok(parsed.to_string())
 }
 
@@ -296,7 +302,7 @@ pub(super) fn bytes_value(bytes: &[u8]) -> Value {
     Value::from(STANDARD.encode(bytes))
 }
 
-/// Canonical base64; line ends inside are ignored as Go does.
+/// Canonical base64. Newlines are ignored, as in Go.
 fn base64_text(text: &str) -> Result<String, Misfit> {
     let clean: Cow<str> = match text.contains(['\r', '\n']) {
         true => text.replace(['\r', '\n'], "").into(),
@@ -312,7 +318,7 @@ fn base64_text(text: &str) -> Result<String, Misfit> {
     Ok(STANDARD.encode(bytes))
 }
 
-/// What a field of this shape holds in Go before anything is read into it.
+/// Go's zero value for a field of this shape.
 pub(super) fn zero(schema: &Schema, shape: &Shape) -> Value {
     match shape {
         Shape::String => Value::from(""),
@@ -335,17 +341,17 @@ fn zero_message(schema: &Schema, ty: &Type) -> Value {
     Value::Object(object)
 }
 
-/// An element of a list or a value of a map that was `null`.
+/// The value of a list element or map value that was `null`.
 pub(super) fn zero_element(schema: &Schema, shape: &Shape) -> Value {
     match shape {
-        // a nil one comes back from protobuf as an empty one
+        // A nil slice comes back from protobuf as an empty one.
         Shape::Bytes => Value::from(""),
         Shape::List(_) => Value::Array(tree::List::new()),
         _ => zero(schema, shape),
     }
 }
 
-/// What normal form holds for a field: `found` is `None` for absent or null. `None`: the field is absent.
+/// The normal form of a field, or `None` if it is omitted. `found` is `None` if the input was absent or null.
 pub(super) fn settle(schema: &Schema, field: &Field, found: Option<Value>) -> Option<Value> {
     if field.pointer {
         return match found {
@@ -396,7 +402,7 @@ fn is_zero_scalar(value: &Value) -> bool {
     }
 }
 
-/// FieldsV1 as JSON text. What is a text already is taken to be that, unless it is no JSON.
+/// FieldsV1 as JSON text. A string is assumed to be that text already, unless it is not JSON.
 fn fields(value: Value) -> String {
     let written = |value: &Value| {
         let mut out = Vec::new();
@@ -409,7 +415,7 @@ fn fields(value: Value) -> String {
     }
 }
 
-/// What Go calls a JSON value.
+/// Go's name for the type of a JSON value.
 pub fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -424,11 +430,11 @@ pub fn kind_of(value: &Value) -> &'static str {
 struct Walk<'s> {
     schema: &'s Schema,
     trail: Trail<'s>,
-    /// Above zero inside types that read themselves: upstream loses strictness there.
+    /// Non-zero inside types with their own Go unmarshaller, where upstream's decoding is not strict.
     quiet: usize,
     problem: Option<Error>,
     unknown: Vec<String>,
-    /// For what stands in for what is absent.
+    /// The budget for zero values that replace absent fields.
     budget: Budget,
 }
 
@@ -439,7 +445,7 @@ impl<'s> Walk<'s> {
         }
     }
 
-    /// `before` is what stood in the same place, null if that is not known.
+    /// `before` is the previous value at this position, or null if unknown.
     fn message(&mut self, ty: &'s Type, object: Map, before: &Value) -> Result<Value, Error> {
         check_depth(self.trail.steps.len())?;
         let mut out = Map::with_capacity(object.len());
@@ -496,7 +502,7 @@ impl<'s> Walk<'s> {
         Ok(Value::Object(out))
     }
 
-    /// `None`: null, or wrong (and noted).
+    /// `None` for null, or for an invalid value, whose error has been recorded.
     fn value(&mut self, shape: &'s Shape, value: Value, before: &Value) -> Result<Option<Value>, Error> {
         Ok(match (shape, value) {
             (_, Value::Null) => None,
@@ -622,7 +628,7 @@ impl<'s> Walk<'s> {
     }
 }
 
-/// What Go says of an object or list where a scalar belongs, or the other way round.
+/// Go's error for an object or list in place of a scalar, or the reverse.
 pub(super) fn compound_misfit(shape: &Shape, found: &str) -> Misfit {
     match shape {
         Shape::Quantity => match quantity("{}") {

@@ -1,22 +1,22 @@
-//! The larger values of a document, noted while it is gone through. Most of them are in its next state again, and what
-//! came of them is used twice. What a part holds is the encoding's business.
+//! A cache of a document's larger values, recorded while it is processed. Most of them recur in the
+//! document's next version, which can reuse their results. Each encoding decides what a part holds.
 
-/// In bytes. A shorter value is gone through sooner than it is found.
+/// The minimum length of a part in bytes. A shorter value is faster to process than to look up.
 pub(super) const SHORTEST: usize = 256;
-/// Each value is looked for among all parts, so they are few.
+/// The maximum number of parts. It is small because lookups are linear.
 pub(super) const MOST: usize = 128;
 
-/// At most [`MOST`] parts, each after those that are inside it, and with their number.
+/// At most [`MOST`] parts in post-order, each with the number of parts nested in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Nested<T>(Vec<(T, usize)>);
 
-/// Where a value began: the parts that were noted since are inside it.
+/// The position at which a value began. Parts recorded since then are nested in it.
 pub(super) struct Mark(usize);
 
 /// A part of an earlier document.
 pub(super) struct Found<'a, T> {
     pub part: &'a T,
-    /// Those inside it, and itself.
+    /// The nested parts, followed by the part itself.
     all: &'a [(T, usize)],
 }
 
@@ -27,7 +27,7 @@ impl<T> Default for Nested<T> {
 }
 
 impl<T> Nested<T> {
-    /// None yet, and room for as many as these.
+    /// An empty list with capacity for as many parts as this one.
     pub fn room_for_next(&self) -> Self {
         Nested(Vec::with_capacity(self.0.len()))
     }
@@ -36,7 +36,7 @@ impl<T> Nested<T> {
         self.0.is_empty()
     }
 
-    /// Bytes of memory, without what parts point to.
+    /// The memory size in bytes, excluding data that the parts point to.
     pub fn size(&self) -> usize {
         self.0.capacity() * size_of::<(T, usize)>()
     }
@@ -49,14 +49,14 @@ impl<T> Nested<T> {
         Mark(self.0.len())
     }
 
-    /// Notes the value that began there, if there is room.
+    /// Records the value that began at the mark, unless the list is full.
     pub fn end(&mut self, Mark(before): Mark, part: impl FnOnce() -> T) {
         if self.0.len() < MOST {
             self.0.push((part(), self.0.len() - before));
         }
     }
 
-    /// Forgets what was noted since.
+    /// Discards the parts recorded since the mark.
     pub fn undo(&mut self, Mark(before): Mark) {
         self.0.truncate(before);
     }
@@ -67,7 +67,8 @@ impl<T> Nested<T> {
         Some(Found { part, all: &self.0[at - inside..=at] })
     }
 
-    /// Notes a part that was found, with those inside it, which nobody has gone through this time; if there is room for all.
+    /// Records a cache hit along with its nested parts, which were skipped this time. Does nothing unless all
+    /// of them fit.
     pub fn take_over(&mut self, found: &Found<'_, T>, moved: impl Fn(&T) -> T) {
         if self.0.len() + found.all.len() <= MOST {
             self.0.extend(found.all.iter().map(|(part, inside)| (moved(part), *inside)));

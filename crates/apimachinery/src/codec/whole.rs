@@ -1,5 +1,7 @@
-//! `2.0` is 2. Go writes a whole double without its point, so that it is an integer once it has been through JSON;
-//! values that have no type are made so at once, and then compare, and name elements of lists, like stored ones.
+//! Converts whole doubles to integers: `2.0` becomes 2.
+//!
+//! Go writes a whole double without a decimal point, so it is an integer after a round trip through JSON.
+//! Untyped values are converted up front, so that they compare, and identify list elements, like stored ones.
 
 use tree::Value;
 
@@ -8,15 +10,15 @@ pub(super) fn number(double: f64) -> Value {
     double.to_string().parse::<i64>().map_or(double.into(), Value::from)
 }
 
-/// Makes integers of the whole doubles in a value. What it shares with `stored` has none, and is not looked at; what
-/// has none stays shared.
+/// Converts the whole doubles in a value to integers. Parts shared with `stored` have none and are skipped.
+/// Parts without any stay shared.
 pub fn numbers(value: &mut Value, stored: &Value) {
     if let Some(changed) = changed(value, stored) {
         *value = changed;
     }
 }
 
-/// [`numbers`] of a value that shares nothing.
+/// [`numbers`] for a value that shares nothing.
 pub(super) fn of(mut value: Value) -> Value {
     numbers(&mut value, &Value::Null);
     value

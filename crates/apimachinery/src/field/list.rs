@@ -1,4 +1,4 @@
-//! The faults of one object, as many as an answer can tell.
+//! A list of validation errors whose total size is bounded, so that it fits in a response.
 
 use std::ops::Deref;
 
@@ -6,8 +6,8 @@ use tree::Value;
 
 use super::{Error, ErrorType, Path, Room};
 
-/// The faults that were found, in the order of finding, until their texts fill the [`Room`]. Then a last one says that there
-/// are more.
+/// Validation errors in the order found, until their messages exhaust the [`Room`]. A final error then says
+/// that there are more.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ErrorList {
     told: Vec<Error>,
@@ -33,13 +33,14 @@ impl ErrorList {
         self.untold += 1;
     }
 
-    /// How many were found, told or not: a check can see by it whether it has added one.
+    /// The number of errors found, including omitted ones. A check can use it to see whether it added any.
     pub fn found(&self) -> usize {
         self.told.len() + self.untold.saturating_sub(1)
     }
 
-    /// Runs a long check, unless `part` is what has `passed` it; if it finds nothing, the part has passed. Whoever keeps that for
-    /// the object's next change saves the check. An object has one such check at most, and it looks at nothing but its part.
+    /// Runs an expensive check, unless `part` is the value in `passed`. If the check finds no errors, `part`
+    /// is stored there. A caller that keeps `passed` for the object's next update skips the check. An object
+    /// may have only one such check, which must depend only on its part.
     pub fn unless_passed(&mut self, part: &Value, check: impl FnOnce(&mut ErrorList)) {
         let found = self.found();
         if !self.has_passed(part) {
@@ -50,24 +51,25 @@ impl ErrorList {
         }
     }
 
-    /// Whether [`ErrorList::unless_passed`] would spare this part the check.
+    /// Whether [`ErrorList::unless_passed`] would skip the check for this part.
     pub fn has_passed(&self, part: &Value) -> bool {
         self.passed.as_ref() == Some(part)
     }
 
-    /// By their texts. The one that says that there are more stays last.
+    /// Sorts by message. The error about omitted errors stays last.
     pub fn sort(&mut self) {
         let faults = self.told.len() - usize::from(self.is_full());
         self.told[..faults].sort_by_cached_key(Error::to_string);
     }
 
-    /// Whether one has been left out. A check whose faults are dear to word, or come in pairs, may then stop.
+    /// Whether an error has been omitted. A check whose errors are expensive to format, or arise per pair of
+    /// elements, may then stop.
     pub fn is_full(&self) -> bool {
         self.untold > 0
     }
 }
 
-/// Those that are told.
+/// The errors that are reported.
 impl Deref for ErrorList {
     type Target = [Error];
 

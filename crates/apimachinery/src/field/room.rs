@@ -1,21 +1,23 @@
-//! How much an answer tells.
+//! The size limit on the errors in one response.
 
-/// Counts the bytes of the faults, conflicts or missing rights that an answer tells, up to a mebibyte: some thousands of
-/// them. A body may have a million elements, each wrong in several ways, and upstream tells them all.
+/// Limits the errors, conflicts or missing permissions in a response to one mebibyte, which is a few thousand
+/// of them. A request body may have a million elements, each invalid in several ways, and upstream reports
+/// them all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     taken: usize,
 }
 
 impl Room {
-    /// What stands in place of the faults that found no room.
+    /// The message that replaces the omitted errors.
     pub const UNTOLD: &str = "further faults are not told";
 
     pub const fn new() -> Room {
         Room { taken: 0 }
     }
 
-    /// Whether one more is told, of so many bytes. The first always is, and so is the one that fills the room.
+    /// Whether one more message of this length is reported. The first always is, and so is the one that
+    /// reaches the limit.
     pub fn admits(&mut self, bytes: impl FnOnce() -> usize) -> bool {
         let is_free = self.taken < 1 << 20;
         if is_free {

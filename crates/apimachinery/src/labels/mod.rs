@@ -1,4 +1,5 @@
-//! Labels and what selects by them: the text form (`app=a,tier in (x,y),!canary`) and `meta/v1.LabelSelector`.
+//! Labels and label selectors, in string form (`app=a,tier in (x,y),!canary`) and as `meta/v1.LabelSelector`.
+//! The counterpart of upstream's `apimachinery/pkg/labels`.
 
 mod parse;
 mod selector;
@@ -12,7 +13,7 @@ use crate::names;
 
 pub use selector::{LabelSelector, LabelSelectorRequirement, Validation, format};
 
-/// Why a selector cannot be read; upstream's text.
+/// Why a selector cannot be parsed, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
@@ -31,7 +32,7 @@ pub enum Operator {
     LessThan,
 }
 
-/// The operators that expressions in objects have, by their names there.
+/// The operators of `matchExpressions`, by name.
 const NAMED: [(&str, Operator); 4] = [
     ("In", Operator::In),
     ("NotIn", Operator::NotIn),
@@ -40,12 +41,12 @@ const NAMED: [(&str, Operator); 4] = [
 ];
 
 impl Operator {
-    /// The one that an expression in an object names: `In`, `NotIn`, `Exists` or `DoesNotExist`.
+    /// Parses a `matchExpressions` operator: `In`, `NotIn`, `Exists` or `DoesNotExist`.
     pub fn named(name: &str) -> Option<Operator> {
         NAMED.into_iter().find(|(known, _)| *known == name).map(|(_, operator)| operator)
     }
 
-    /// Its name there; the others are only in the text form.
+    /// The name in `matchExpressions`. `None` for operators that exist only in string form.
     pub fn name(self) -> Option<&'static str> {
         NAMED.into_iter().find(|(_, known)| *known == self).map(|(name, _)| name)
     }
@@ -75,12 +76,12 @@ pub struct Requirement {
 }
 
 impl Requirement {
-    /// Checks key, number and form of the values.
+    /// Validates the key, and the number and format of the values.
     pub fn new(key: &str, operator: Operator, values: Vec<String>) -> Result<Requirement, Error> {
         Requirement::at(&Path::NIL, key, operator, values)
     }
 
-    /// [`Requirement::new`] with the place that errors name.
+    /// [`Requirement::new`] with a field path for errors.
     pub fn at(
         path: &Path<'_>,
         key: &str,
@@ -135,7 +136,7 @@ impl Requirement {
         &self.values
     }
 
-    /// The value that the label must have, if only one will do.
+    /// The value that the label must have, if exactly one matches.
     pub fn exact_value(&self) -> Option<&str> {
         match (self.operator, self.values.as_slice()) {
             (Operator::Equals | Operator::DoubleEquals | Operator::In, [one]) => Some(one),
@@ -143,7 +144,7 @@ impl Requirement {
         }
     }
 
-    /// Whether it holds for a label with this value, or without it.
+    /// Whether a label with this value, or a missing label, satisfies the requirement.
     pub fn matches(&self, label: Option<&str>) -> bool {
         let has = |label: &str| self.values.iter().any(|v| v == label);
         match (self.operator, label) {
@@ -182,7 +183,7 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// All requirements must hold, sorted by key; or nothing at all matches.
+/// A conjunction of requirements, sorted by key, or a selector that matches nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
     requirements: Vec<Requirement>,
@@ -243,7 +244,7 @@ impl Selector {
         Selector::new(self.requirements.into_iter().chain(other.requirements).collect())
     }
 
-    /// Whether labels match that `lookup` knows.
+    /// Whether the labels that `lookup` returns match.
     pub fn matches<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing && self.requirements.iter().all(|r| r.matches(lookup(&r.key)))
     }
@@ -263,7 +264,7 @@ impl Selector {
         self.matches_json(object["metadata"]["labels"].as_object())
     }
 
-    /// The value that a match must have at `key`, if the selector fixes it.
+    /// The value that the selector requires at `key`, if any.
     pub fn requires_exact_match(&self, key: &str) -> Option<&str> {
         self.requirements.iter().find(|r| r.key == key)?.exact_value()
     }
@@ -284,12 +285,12 @@ fn key_error(key: &str, path: &Path<'_>) -> Option<FieldError> {
     (!messages.is_empty()).then(|| FieldError::invalid(path, key, messages.join("; ")))
 }
 
-/// The key of a label.
+/// Validates a label key.
 pub fn validate_label_name(key: &str, path: &Path<'_>) -> ErrorList {
     names::is_qualified_name(key).into_iter().map(|m| FieldError::invalid(path, key, m)).collect()
 }
 
-/// A map of labels, as in `metadata.labels`. Errors name the map, not the key.
+/// Validates a map of labels, as in `metadata.labels`. Errors name the map, not the key.
 pub fn validate_labels(labels: Option<&Map>, path: &Path<'_>) -> ErrorList {
     let mut errors = ErrorList::new();
     for (key, value) in labels.into_iter().flatten() {

@@ -1,5 +1,5 @@
-//! The text form of a selector. Grammar and messages as in upstream's `labels.Parse`: keywords are
-//! `in` and `notin`, which are plain words where a value stands.
+//! Parses the string form of a label selector, with the grammar and messages of upstream's `labels.Parse`.
+//! The keywords `in` and `notin` are ordinary words where a value is expected.
 
 use super::{Error, Operator, Requirement, key_error};
 use crate::field::Path;
@@ -55,9 +55,9 @@ fn lex(text: &[u8]) -> (Token, String, usize) {
     match rest.first() {
         None | Some(0) => (Token::End, String::new(), text.len()),
         Some(b) if symbol(*b) => {
-            // no keyword is longer; to look further each time would take the square of a long run
+            // No keyword is longer, and looking further would be quadratic on a long run.
             let run = rest.iter().take(3).take_while(|b| symbol(**b)).count();
-            // the longest prefix such that it and all shorter ones from the first known one on are known
+            // Find the first prefix that is a keyword, and extend it while it remains one.
             let first = (1..=run).find(|len| keyword(&rest[..*len]).is_some());
             let Some(first) = first else {
                 return (
@@ -105,14 +105,14 @@ fn error<T>(message: String) -> Result<T, Error> {
 }
 
 impl Parser<'_> {
-    /// The next token where an operator may stand.
+    /// The next token, where an operator is expected.
     fn operator(&mut self) -> (Token, String) {
         let item = self.tokens.get(self.at).cloned().unwrap_or((Token::End, String::new()));
         self.at += 1;
         item
     }
 
-    /// The next token where a key or value may stand.
+    /// The next token, where a key or value is expected.
     fn next(&mut self) -> (Token, String) {
         let (token, literal) = self.operator();
         (as_word(token), literal)

@@ -1,4 +1,4 @@
-//! `meta/v1.LabelSelector`, the structured form that stands in objects.
+//! `meta/v1.LabelSelector`, the structured selector used in objects.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub struct LabelSelectorRequirement {
     pub values: Option<Vec<String>>,
 }
 
-/// What a validation lets pass, for objects stored before a rule existed.
+/// Validation options that tolerate objects stored before a rule existed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Validation {
     pub allow_invalid_label_value: bool,
@@ -54,12 +54,13 @@ impl LabelSelector {
         self.match_expressions.as_deref().unwrap_or_default()
     }
 
-    /// Without any condition, so that it matches everything.
+    /// Whether it has no conditions, and so matches everything.
     pub fn is_empty(&self) -> bool {
         self.labels().next().is_none() && self.expressions().is_empty()
     }
 
-    /// The selector it stands for. An absent one ([`Selector::of`]) matches nothing, an empty one everything.
+    /// Converts to a [`Selector`]. An empty selector matches everything, and an absent one ([`Selector::of`])
+    /// nothing.
     pub fn to_selector(&self) -> Result<Selector, Error> {
         let mut requirements = Vec::new();
         for (key, value) in self.labels() {
@@ -74,7 +75,8 @@ impl LabelSelector {
         Ok(Selector::new(requirements))
     }
 
-    /// The structured form of a text selector, as `kubectl create` and `scale.status.selector` readers need it.
+    /// Parses a string selector into the structured form, as `kubectl create` and readers of
+    /// `scale.status.selector` need it.
     pub fn parse(text: &str) -> Result<LabelSelector, Error> {
         let selector = Selector::parse(text)
             .map_err(|e| Error(format!("couldn't parse the selector string \"{text}\": {e}")))?;
@@ -99,7 +101,7 @@ impl LabelSelector {
         Ok(LabelSelector { match_labels: Some(labels), match_expressions: Some(expressions) })
     }
 
-    /// Every fault of the selector, `path` being where it stands.
+    /// Validates the selector at `path`.
     pub fn validate(&self, options: Validation, path: &Path<'_>) -> ErrorList {
         let mut errors = ErrorList::new();
         let labels = path.child("matchLabels");

@@ -1,8 +1,8 @@
-//! Server-side apply: a configuration is what its manager wants to own, and nothing more.
+//! Server-side apply: a manager owns exactly the fields of the configuration that it applies.
 //!
-//! The order of steps is upstream's (`managedfields/internal`, structured-merge-diff's `merge.Updater.Apply`): the
-//! configuration is laid over the object, what the manager has stopped applying is taken out, what others own and
-//! this would change is a conflict.
+//! The steps are in upstream's order (`managedfields/internal`, structured-merge-diff's
+//! `merge.Updater.Apply`). The configuration is merged into the object, fields that the manager no longer
+//! applies are pruned, and changes to other managers' fields are conflicts.
 
 use tree::{Text, Value};
 
@@ -21,41 +21,41 @@ use super::{Reset, UNOWNED, Writer, equal_but_for_owners, last_applied, take_man
 use crate::gvk;
 use crate::status::Status;
 
-/// Whom everything belongs to that was there before an object's fields were tracked.
+/// The manager of all fields that existed before the object's fields were tracked.
 const BEFORE: &str = "before-first-apply";
 
-/// What an apply makes.
+/// The result of an apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The object without its `managedFields`. What the configuration brought is as it was written, so that the
-    /// whole may be out of normal form and has no defaults.
+    /// The object without its `managedFields`. Values from the configuration are copied as written, so the
+    /// object may not be in normal form, and is not defaulted.
     pub object: Value,
-    /// The list to put into its metadata; `None`: nobody owns anything.
+    /// The new `managedFields`; `None` if no field has an owner.
     pub managed: Option<Value>,
-    /// Whether anything but the owners differs from what was there.
+    /// Whether anything but ownership changed.
     pub changed: bool,
-    /// The object is in normal form after all.
+    /// The object is known to be in normal form.
     pub normal: bool,
     /// For [`Writer::apply_after`].
     pub configured: Option<Configured>,
 }
 
-/// Why a configuration is not applied.
+/// Why an apply failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// 400
     #[error("{0}")]
     BadRequest(String),
-    /// 409: others own what this would change.
+    /// 409: other managers own fields that the apply would change.
     #[error("{} conflicts", .0.len())]
     Conflicts(Vec<Conflict>),
-    /// 500 without a reason, as upstream answers what does not fit the type.
+    /// 500 without a reason, which is upstream's response to a configuration that does not match the type.
     #[error("{0}")]
     Other(String),
 }
 
 impl ApplyError {
-    /// The answer to the request.
+    /// The response to the request.
     pub fn to_status(&self) -> Status {
         match self {
             ApplyError::BadRequest(message) => Status::bad_request(message.as_str()),
@@ -65,17 +65,17 @@ impl ApplyError {
     }
 }
 
-/// What was owned by whoever applies now, when it applied the last time.
+/// The fields that this manager owned after its previous apply.
 struct Last {
     fields: FieldSet,
     api_version: String,
 }
 
 impl Writer<'_> {
-    /// Applies `config`, a configuration of this `kind` as the client sent it, to `live`, which is in normal form
-    /// (`None`: there is no such object yet).
+    /// Applies `config`, a configuration of this `kind` as the client sent it, to `live`, which is in normal
+    /// form (`None` if the object does not exist yet).
     ///
-    /// With `force`, what others own is taken from them.
+    /// With `force`, conflicting fields are taken from their owners.
     pub fn apply(
         &self,
         live: Option<&Value>,
@@ -86,7 +86,8 @@ impl Writer<'_> {
         self.apply_after(live, config, kind, force, None)
     }
 
-    /// [`Writer::apply`] for less, if the configuration has the fields of an `earlier` one under the same schema.
+    /// A faster [`Writer::apply`] for a configuration with the same fields as an `earlier` one under the same
+    /// schema.
     pub fn apply_after(
         &self,
         live: Option<&Value>,
@@ -128,7 +129,8 @@ impl Writer<'_> {
             time,
             fields,
         };
-        // Nearly always there is nothing to take back: the manager is new, or applies the very fields of the last time.
+        // There is almost never anything to prune: the manager is new, or applies the same fields as last
+        // time.
         let mut entry = match (before, fields) {
             (None, Some(fields)) => Slot::of(&entry(FieldSet::new(), None)).recording(fields),
             (Some(slot), Some(fields))
@@ -146,7 +148,7 @@ impl Writer<'_> {
                     changed = live.is_none_or(|live| !equal_but_for_owners(live, &object));
                 }
                 mine.subtract(&UNOWNED);
-                // a write that changes nothing leaves the time as it was, also where there was none
+                // A write that changes nothing keeps the entry's time, or lack of one.
                 Slot::of(&entry(mine, before.and_then(|slot| slot.text("time").parse().ok())))
             }
         };
@@ -168,7 +170,7 @@ impl Writer<'_> {
         Ok(Applied { object, managed, changed, normal: normal || !changed, configured })
     }
 
-    /// Whether the configuration may be applied to anything.
+    /// The checks on a configuration that do not depend on the live object.
     fn check(&self, config: &Value, kind: &str) -> Result<(), ApplyError> {
         let text = |key: &str| config[key].as_str().unwrap_or_default();
         if text("apiVersion") != self.api_version || text("kind") != kind {
@@ -181,7 +183,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Whether the configuration is one of the type.
+    /// Checks that the configuration matches the type.
     fn check_type(&self, config: &Value) -> Result<(), ApplyError> {
         match faults(self.schema, self.ty, config, false) {
             None => Ok(()),
@@ -192,7 +194,8 @@ impl Writer<'_> {
         }
     }
 
-    /// FieldsV1 of what a configuration owns; `None`: it may not be of the type, or it takes a set to tell.
+    /// The FieldsV1 that a configuration owns. `None` if it might not match the type, or a field set is
+    /// needed to compute them.
     fn fields_of(&self, config: &Value, earlier: Option<&Configured>, before: Option<&Slot>) -> Option<Text> {
         let Reset::Fields(reset) = self.reset else { return None };
         let text = match earlier.filter(|earlier| earlier.is_like(self, config)) {
@@ -212,7 +215,7 @@ impl Writer<'_> {
         Some(text)
     }
 
-    /// What was applied the last time, if part of it is not applied this time.
+    /// The previously applied fields, if some of them are no longer applied.
     fn last(&self, slot: &mut Slot, mine: &FieldSet) -> Option<Last> {
         let api_version = slot.text("apiVersion").to_owned();
         let same = api_version == self.api_version;
@@ -225,7 +228,8 @@ impl Writer<'_> {
         (!all_there).then_some(Last { fields, api_version })
     }
 
-    /// Takes out of the object what the manager applied the last time, does not any more, and nobody else owns.
+    /// Prunes the fields that the manager applied last time but no longer does, unless another manager owns
+    /// them.
     fn take_back(&self, object: &mut Value, last: Last, mine: &FieldSet, slots: &mut [Slot]) {
         let ours = |slot: &Slot| slot.text("apiVersion") == self.api_version;
         if last.api_version == self.api_version && slots.iter().all(ours) {
@@ -237,8 +241,8 @@ impl Writer<'_> {
         }
     }
 
-    /// [`Writer::take_back`] where managers speak different versions: step by step, in the version of each, as
-    /// upstream does it. `None`: the version of the last time is not served any more.
+    /// [`Writer::take_back`] for managers with different API versions: step by step in each version, as
+    /// upstream does. `None` if the version of the previous apply is no longer served.
     fn take_back_between(
         &self,
         object: &Value,
@@ -255,7 +259,7 @@ impl Writer<'_> {
         let mut pruned = merged.clone();
         remove(self.schema, last_ty, &mut pruned, &last_set);
 
-        // the version of the last time first, then the others
+        // The version of the previous apply comes first.
         let mut versions: Vec<String> = vec![last.api_version.clone(), self.api_version.to_owned()];
         versions.extend(slots.iter().map(|slot| slot.text("apiVersion").to_owned()));
         let (mut seen, mut at) = (Vec::new(), last.api_version.clone());
@@ -299,7 +303,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Takes from the others what changes hands and what is gone, unless that is a conflict.
+    /// Removes transferred and deleted fields from the other managers, unless there is a conflict.
     fn settle(
         &self,
         live: &Value,
@@ -368,7 +372,7 @@ pub(super) fn describe(object: &Value) -> String {
     )
 }
 
-/// The answer when the applied object cannot be read as its type.
+/// The error for an applied object that cannot be decoded as its type.
 pub fn unreadable(config: &Value, why: impl std::fmt::Display) -> ApplyError {
     ApplyError::Other(format!(
         "failed to convert new object ({}) to proper version: unable to convert unstructured object to {}: {why}",

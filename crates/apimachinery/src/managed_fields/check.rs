@@ -1,4 +1,5 @@
-//! Whether an applied configuration fits its type, in the words of structured-merge-diff (`typed/validate.go`).
+//! Validates an applied configuration against its type, with the messages of structured-merge-diff
+//! (`typed/validate.go`).
 
 use std::cmp::Ordering;
 
@@ -10,8 +11,8 @@ use crate::field::{Room, quote};
 use crate::patch::strategic::go_print;
 use crate::schema::{List, ListType, Schema, Shape, Type, TypeId};
 
-/// What is wrong with an object of the type `ty`; `None`: nothing is. Lists that merge may hold one element
-/// twice only if `duplicates` says so.
+/// The errors in an object of type `ty`, or `None` if it is valid. Associative lists may have duplicates only
+/// if `duplicates` is set.
 pub(super) fn faults(schema: &Schema, ty: TypeId, object: &Value, duplicates: bool) -> Option<String> {
     if (Fit { walk: Walk { schema }, duplicates }).message(&schema[ty], object) {
         return None;
@@ -36,7 +37,7 @@ struct Check<'a> {
     duplicates: bool,
     path: Vec<PathElement>,
     found: Vec<String>,
-    /// `None`: one has found none, and no more is said.
+    /// `None` once the size limit has been hit and further errors are omitted.
     room: Option<Room>,
 }
 
@@ -141,7 +142,8 @@ impl<'a> Check<'a> {
     }
 }
 
-/// Whether all is well, without a word: nearly always it is. Says yes only if [`Check`] finds nothing.
+/// A fast validity check that builds no messages, since nearly all input is valid. It passes only if
+/// [`Check`] would find nothing.
 pub(super) struct Fit<'a> {
     pub walk: Walk<'a>,
     pub duplicates: bool,
@@ -184,7 +186,7 @@ impl<'a> Fit<'a> {
         }
     }
 
-    /// Whether every element is known by something, and each by something else unless that does not matter.
+    /// Whether every element has a key, and the keys are distinct unless duplicates are allowed.
     pub fn distinct(&self, list: &'a List, values: &[Value]) -> bool {
         let compare = |a: &Value, b: &Value| self.walk.compare_elements(list, a, b);
         if values.iter().any(|value| compare(value, value).is_none()) {

@@ -1,5 +1,5 @@
-//! Which fields of an object there are, and which differ between two objects, by the field plan: lists that
-//! are maps or sets are walked element by element, atomic ones are leaves.
+//! Computes an object's field set, and the difference between two objects. Map and set lists are walked
+//! element by element, and atomic lists are leaves.
 //!
 //! The rules are those of structured-merge-diff (`typed/tofieldset.go`, `typed/compare.go`).
 
@@ -9,7 +9,7 @@ use super::plan::{Group, Plan, Walk};
 use super::set::{FieldSet, Part, PathElement};
 use crate::schema::{Field, List, Omit, Schema, Shape, TypeId};
 
-/// What a write did to an object.
+/// The fields that a write added, modified and removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     pub added: FieldSet,
@@ -17,15 +17,15 @@ pub struct Comparison {
     pub removed: FieldSet,
 }
 
-/// The fields of an object of the type `ty`: its leaves, every element of a list that merges, every entry of
-/// a map, and empty maps.
+/// The fields of an object of type `ty`: its leaves, every element of an associative list, every map entry,
+/// and empty maps.
 pub fn set_of(schema: &Schema, ty: TypeId, object: &Value) -> FieldSet {
     let walk = Walk { schema };
     walk.set(Plan::Struct(&schema[ty]), object).below
 }
 
-/// What differs between two objects of one type. Without an old object, the new one is compared with an
-/// empty object of its type (in which Go's struct fields are there, but empty).
+/// Compares two objects of one type. Without an old object, the new one is compared with an empty object, in
+/// which Go's struct fields are present but empty.
 pub fn compare(schema: &Schema, ty: TypeId, old: Option<&Value>, new: &Value) -> Comparison {
     let walk = Walk { schema };
     let old = old.map_or(Side::Zero, Side::Some);
@@ -36,7 +36,7 @@ pub fn compare(schema: &Schema, ty: TypeId, old: Option<&Value>, new: &Value) ->
 #[derive(Clone, Copy)]
 enum Side<'a> {
     Absent,
-    /// The field of an empty object: there, and at its type's zero value.
+    /// A field of an empty object: present, with its type's zero value.
     Zero,
     Some(&'a Value),
 }
@@ -113,7 +113,7 @@ impl<'a> Walk<'a> {
         part
     }
 
-    /// Everything there is at a place, which came or went as a whole.
+    /// All fields of a value that was added or removed as a whole.
     fn all(&self, plan: Plan<'a>, value: &Value) -> Part {
         let mut part = Part::leaf();
         match (plan, value) {
@@ -153,7 +153,7 @@ impl<'a> Walk<'a> {
             Plan::Free => match (old.map(), new.map()) {
                 (None, None) => leaf(old, new, is_empty),
                 (Some(_), Some(_)) => self.compare_maps(plan, old, new),
-                // a map came, went, or took another's place
+                // A map was added, removed or replaced.
                 (a, b) => {
                     let nothing =
                         |side: &Side<'_>| matches!(side, Side::Absent | Side::Zero | Side::Some(Value::Null));
@@ -230,7 +230,7 @@ impl<'a> Walk<'a> {
         diff
     }
 
-    /// One key of a list. Where it stands more than once, its values count as a whole.
+    /// Compares the elements with one key. Duplicate elements are treated as a single value.
     fn compare_groups(&self, plan: Plan<'a>, old: Option<&Group<'_>>, new: Option<&Group<'_>>) -> Diff {
         let several = |group: Option<&Group<'_>>| group.is_some_and(|g| !g.more.is_empty());
         match (several(old), several(new)) {
@@ -311,7 +311,7 @@ fn is_zero(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-/// Whether an empty object of the type has the field at all in JSON.
+/// Whether the field appears in the JSON of an empty object.
 fn is_there_when_zero(field: &Field) -> bool {
     match field.omit {
         Omit::Never => true,

@@ -1,5 +1,5 @@
-//! The fields of a configuration, written straight as the FieldsV1 that are recorded of them. Most applies need no more
-//! than that text, and a [`FieldSet`] on the way there takes an allocation for each element.
+//! Writes the fields of a configuration directly as FieldsV1 text. Most applies need only that text, and
+//! building a [`FieldSet`] first would allocate for each element.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -15,7 +15,8 @@ use super::text::is_word;
 use crate::codec::json::write_string;
 use crate::schema::{List, ListType, Schema, Shape, TypeId};
 
-/// A configuration that fits its type, and FieldsV1 of it. Its manager's next one mostly has other values in the same fields.
+/// A valid configuration and its FieldsV1. The manager's next configuration usually has the same fields with
+/// different values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Configured {
     ty: TypeId,
@@ -41,7 +42,8 @@ impl Configured {
         }
     }
 
-    /// Whether another configuration surely fits too, and has the same FieldsV1. The writer has the schema of the first.
+    /// Whether another configuration is certain to be valid too, with the same FieldsV1. The writer must have
+    /// the schema of the first.
     pub(super) fn is_like(&self, writer: &Writer<'_>, config: &Value) -> bool {
         let (walk, plan) = (Walk { schema: writer.schema }, Plan::Struct(&writer.schema[writer.ty]));
         self.ty == writer.ty
@@ -50,7 +52,7 @@ impl Configured {
     }
 }
 
-/// Whether two values differ in nothing but scalars that name no element, each for another of its sort.
+/// Whether two values differ only in scalars of the same type that are not list keys.
 fn alike<'a>(walk: &Walk<'a>, plan: Plan<'a>, one: &Value, other: &Value) -> bool {
     match (plan, one, other) {
         (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(one), Value::Object(other)) => {
@@ -73,8 +75,8 @@ fn alike<'a>(walk: &Walk<'a>, plan: Plan<'a>, one: &Value, other: &Value) -> boo
     }
 }
 
-/// `set_of(object).to_text()` without the trees of `reset` and the members of `unowned`. `None` unless the object
-/// surely fits its type. `room`: about so many bytes are expected.
+/// `set_of(object).to_text()` without the subtrees of `reset` and the members of `unowned`. `None` unless the
+/// object is certain to match its type. `room` is the expected size in bytes.
 pub(super) fn fields_of(
     schema: &Schema,
     ty: TypeId,
@@ -89,7 +91,7 @@ pub(super) fn fields_of(
     String::from_utf8(text.out).ok()
 }
 
-/// What is not to be recorded below some place.
+/// The fields to exclude under some path.
 #[derive(Clone, Copy)]
 struct Without<'s> {
     reset: Option<&'s FieldSet>,
@@ -99,7 +101,8 @@ struct Without<'s> {
 impl<'s> Without<'s> {
     const NOTHING: Without<'static> = Without { reset: None, unowned: None };
 
-    /// What is left out below a field; whether the field is left out as a whole; whether it is no member.
+    /// Returns the exclusions under a field, whether its whole subtree is excluded, and whether it is
+    /// excluded as a member.
     fn at(self, name: &str) -> (Without<'s>, bool, bool) {
         let child = |set: Option<&'s FieldSet>| set.and_then(|set| set.field(name));
         let (reset, unowned) = (child(self.reset), child(self.unowned));
@@ -114,7 +117,7 @@ struct Text<'a> {
 }
 
 impl<'a> Text<'a> {
-    /// Writes the object that stands for what is inside a value; whether there is anything to record.
+    /// Writes the FieldsV1 object for a value's contents. Returns whether there is anything to record.
     fn below(&mut self, plan: Plan<'a>, value: &Value, member: bool, without: Without<'_>) -> Option<bool> {
         let begin = self.out.len();
         self.out.push(b'{');
@@ -176,13 +179,13 @@ impl<'a> Text<'a> {
         Some(())
     }
 
-    /// In the order of their texts.
+    /// Writes a list's elements, sorted by their text.
     fn elements(&mut self, list: &'a List, values: &[Value]) -> Option<()> {
         let plan = self.fit.walk.plan(&list.element);
         if let Some((key, named)) = by_word(list, values) {
             return self.by_words(plan, &list.element, key, named);
         }
-        // Doubles may be the same and be written in two ways.
+        // Equal doubles can be written in different ways.
         let is_exact = |value: &Value| value.is_string() || value.is_i64();
         let has_exact_keys = |value: &Value| match list.kind {
             ListType::Set => is_exact(value),
@@ -203,7 +206,7 @@ impl<'a> Text<'a> {
         })
     }
 
-    /// [`Text::elements`] of what [`by_word`] has found.
+    /// [`Text::elements`] for the result of [`by_word`].
     fn by_words(
         &mut self,
         plan: Plan<'a>,
@@ -243,7 +246,7 @@ impl<'a> Text<'a> {
         self.fit.shape(shape, value).then_some(())
     }
 
-    /// Before all but an object's first element. Gives the length without it.
+    /// Writes a comma unless this is the object's first element. Returns the length before the comma.
     fn comma(&mut self) -> usize {
         let before = self.out.len();
         if self.out.last() != Some(&b'{') {
@@ -253,13 +256,13 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Whether a value counts as one, whatever is in it.
+/// Whether a value is a leaf, whatever it contains.
 fn is_whole(plan: Plan<'_>, value: &Value) -> bool {
     matches!(plan, Plan::Leaf | Plan::Scalar(_)) || matches!(plan, Plan::Free) && !value.is_object()
 }
 
-/// The elements with their names, if each is known by one plain word, as most are. These need no escapes, and sort as
-/// their texts do.
+/// The elements with their keys, if each key is one plain word, as most are. Such keys need no escapes, and
+/// sort like their FieldsV1 text.
 fn by_word<'l, 'v>(list: &'l List, values: &'v [Value]) -> Option<(&'l str, Vec<(Word<'v>, &'v Value)>)> {
     let ([key], ListType::Map) = (&list.keys[..], list.kind) else { return None };
     let mut named = Vec::with_capacity(values.len());
@@ -269,7 +272,7 @@ fn by_word<'l, 'v>(list: &'l List, values: &'v [Value]) -> Option<(&'l str, Vec<
     is_word(key).then_some((key, named))
 }
 
-/// A plain word behind its first bytes as a number, by which most are sorted without a look at them.
+/// A plain word, preceded by its first bytes as an integer, which is enough to sort most words.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Word<'v>(u128, &'v str);
 
@@ -281,7 +284,7 @@ impl Word<'_> {
     }
 }
 
-/// Whether two objects have the same fields, and nothing but texts in them: then the same is recorded of both.
+/// Whether two objects have the same fields, all of them strings. If so, their FieldsV1 are the same.
 fn same_texts(one: &Value, other: &Value) -> bool {
     let fields = |value| Value::as_object(value).and_then(Map::few);
     let (Some(one), Some(other)) = (fields(one), fields(other)) else { return false };

@@ -1,4 +1,4 @@
-//! Fields that somebody else owns and an apply would change.
+//! Apply conflicts: fields that another manager owns and an apply would change.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use super::slot::Slot;
 use crate::field::Room;
 use crate::status::{Cause, Status, cause};
 
-/// One field and one of those who own it.
+/// One field and one of its owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// As upstream's messages name who owns it: `"kubectl" using apps/v1`.
+    /// The owner as upstream's messages name it: `"kubectl" using apps/v1`.
     pub manager: tree::Text,
     pub(super) path: Vec<PathElement>,
 }
@@ -46,7 +46,7 @@ fn name(slot: &Slot) -> String {
     name
 }
 
-/// The 409. It counts all conflicts, and names as many as an answer has room for.
+/// The 409 response. It counts all conflicts, and lists as many as fit the size limit.
 pub(super) fn status(conflicts: &[Conflict]) -> Status {
     let mut room = Room::new();
     let told: Vec<(&str, String)> = conflicts
@@ -63,7 +63,7 @@ pub(super) fn status(conflicts: &[Conflict]) -> Status {
     Status::apply_conflict(causes.collect(), message)
 }
 
-/// `told`: managers and their fields.
+/// `told` holds the managers and fields to list.
 fn message(count: usize, told: &[(&str, String)]) -> String {
     if let (1, [(manager, field)]) = (count, told) {
         return format!("Apply failed with 1 conflict: conflict with {manager}: {field}");

@@ -1,4 +1,4 @@
-//! `metadata.managedFields` in memory: who owns what.
+//! The decoded entries of `metadata.managedFields`.
 
 use indexmap::IndexMap;
 use jiff::Timestamp;
@@ -6,7 +6,7 @@ use tree::{Map, Text, Value};
 
 use super::set::FieldSet;
 
-/// How a manager writes. The order is that of the entries.
+/// How a manager writes. Entries are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operation {
     Apply,
@@ -50,12 +50,12 @@ pub enum Error {
 }
 
 impl Entry {
-    /// Whether both are of one manager.
+    /// Whether both entries belong to the same manager.
     pub fn same_manager(&self, other: &Entry) -> bool {
         self.identity() == other.identity()
     }
 
-    /// Whose it is. An applier is the same one in every version of the API.
+    /// The manager's identity. An applier's identity does not depend on the API version.
     fn identity(&self) -> (&str, &str, Option<&str>) {
         let version = (self.operation == Operation::Update).then_some(&*self.api_version);
         (&self.manager, &self.subresource, version)
@@ -66,7 +66,7 @@ impl Entry {
     }
 
     pub(super) fn to_value(&self) -> Value {
-        // In the order of their names, which a map takes fastest.
+        // In name order, which is the fastest to insert into a map.
         let texts = [
             ("apiVersion", &*self.api_version),
             ("fieldsType", "FieldsV1"),
@@ -88,7 +88,7 @@ pub(super) fn time(time: Timestamp) -> String {
     crate::time::format(time)
 }
 
-/// Whether entries are in order but for their fields.
+/// Validates everything in the entries except their fields.
 pub(super) fn check(entries: &[Value]) -> Result<(), Error> {
     entries.iter().enumerate().try_for_each(|(at, value)| operation(at, value).map(|_| ()))
 }
@@ -110,7 +110,7 @@ fn operation(at: usize, value: &Value) -> Result<Operation, Error> {
     }
 }
 
-/// Reads the list; absent or null is an empty one. Of several entries of one manager the last counts.
+/// Decodes the list; absent or null is empty. If a manager has several entries, the last wins.
 pub fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Error> {
     let mut entries = IndexMap::new();
     for (at, value) in managed.and_then(Value::as_array).into_iter().flatten().enumerate() {
@@ -135,7 +135,7 @@ pub fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Error> {
     Ok(entries.into_values().collect())
 }
 
-/// The list in its canonical order: appliers first, older entries first. `None` if there is none.
+/// Encodes the list in canonical order: appliers first, then older entries first. `None` if it is empty.
 pub fn encode(mut entries: Vec<Entry>) -> Option<Value> {
     entries.sort_by(|a, b| {
         (a.operation, a.seconds(), &a.manager, &a.api_version, &a.subresource).cmp(&(

@@ -1,5 +1,5 @@
-//! The annotation of `kubectl apply` without `--server-side`: what it says the user applied is no conflict, and it
-//! is kept up to date for those who go back.
+//! Handles the last-applied annotation of client-side `kubectl apply`. Fields recorded in it do not conflict
+//! with a server-side apply, and it is kept up to date for users who switch back.
 
 use tree::{Map, Text, Value};
 
@@ -10,7 +10,7 @@ use crate::codec;
 use crate::schema::{Schema, TypeId};
 
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Only this manager takes part.
+/// The annotation is used only for this manager.
 pub(super) const MANAGER: &str = "kubectl";
 /// How many bytes all annotations of an object may have.
 const MAX_ANNOTATIONS: usize = 256 << 10;
@@ -20,8 +20,7 @@ pub(super) fn of(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][ANNOTATION].as_str().filter(|text| !text.is_empty())
 }
 
-/// The fields that the annotation says were applied, and which still are as it says. `None` if it cannot be
-/// used.
+/// The fields in the annotation that still have the values it records. `None` if the annotation is unusable.
 pub(super) fn allowed(schema: &Schema, ty: TypeId, api_version: &str, live: &Value) -> Option<FieldSet> {
     let (applied, _) = codec::json::parse(of(live)?.as_bytes()).ok()?;
     let fits = |object: &Value| faults(schema, ty, object, false).is_none();
@@ -35,8 +34,8 @@ pub(super) fn allowed(schema: &Schema, ty: TypeId, api_version: &str, live: &Val
     Some(set)
 }
 
-/// Makes the annotation of `object` say that `config` was applied. If the annotations grow too large by that, it
-/// is taken out.
+/// Records `config` in the annotation of `object`. Removes the annotation if the annotations would become too
+/// large.
 pub(super) fn set(object: &mut Value, config: &Value) {
     let mut config = config.clone();
     if let Some(annotations) = annotations(&mut config) {

@@ -1,7 +1,7 @@
-//! Laying an applied configuration over an object: leaves of the configuration win, maps and lists that merge
-//! are merged. Nothing goes away by it.
+//! Merges an applied configuration into an object. The configuration's leaves win, maps and associative lists
+//! are merged, and nothing is removed.
 //!
-//! The rules are those of structured-merge-diff (`typed/merge.go`), order of lists included.
+//! The rules are those of structured-merge-diff (`typed/merge.go`), including list order.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
@@ -12,31 +12,32 @@ use super::plan::{Plan, Walk};
 use super::set::PathElement;
 use crate::schema::{List, Name, Schema, Shape, Type, TypeId};
 
-/// What laying a configuration over an object did.
+/// The outcome of a merge.
 pub(super) struct Merged {
     pub changed: bool,
-    /// The object is as much in normal form as it was: only texts have changed.
+    /// Only strings changed, so an object that was in normal form still is.
     pub normal: bool,
-    /// For the next time.
+    /// A cache for the next merge.
     pub contained: Vec<Contained>,
 }
 
-/// A larger part of a configuration, and a value to which it adds nothing. They are seldom equal: the value has defaults.
+/// A large part of a configuration, and a value that merging it leaves unchanged. The two are rarely equal,
+/// because the value has defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Contained {
-    /// The name of their type. Like a [`TypeId`], it says which one only within a schema.
+    /// The name of their type. Like a [`TypeId`], it is unique only within a schema.
     ty: Name,
     object: Map,
     config: Map,
 }
 
-/// With fewer fields at all its levels a part is merged sooner than it is kept.
+/// A part with fewer fields, counting nested ones, is faster to merge than to cache.
 const FEWEST_FIELDS: usize = 16;
-/// Each part is looked for among all that are kept, so they are few.
+/// The maximum number of cached parts. It is small because lookups are linear.
 const MOST_CONTAINED: usize = 16;
 
-/// Lays `config`, in which no list has two elements of one key, over `object`. Both are of the type `ty`.
-/// What an `earlier` merge under the same schema has found is not looked at again.
+/// Merges `config`, whose lists have no duplicate keys, into `object`. Both are of type `ty`. Parts cached by
+/// an `earlier` merge under the same schema are skipped.
 pub(super) fn merge(
     schema: &Schema,
     ty: TypeId,
@@ -60,14 +61,14 @@ struct Unlike;
 struct Merge<'a> {
     walk: Walk<'a>,
     normal: Cell<bool>,
-    /// How many were looked at.
+    /// The number of fields visited.
     fields: Cell<usize>,
     earlier: &'a [Contained],
     contained: RefCell<Vec<Contained>>,
 }
 
 impl<'a> Merge<'a> {
-    /// What becomes of the object, if anything changes. What does not change stays shared with it.
+    /// The merged value, or `None` if nothing changes. Unchanged parts stay shared with the object.
     fn merge(&self, plan: Plan<'a>, object: &Value, config: &Value) -> Option<Value> {
         match (plan, object, config) {
             _ if object.is(config) => None,
@@ -78,7 +79,7 @@ impl<'a> Merge<'a> {
             (Plan::Map(_) | Plan::Free, Value::Object(into), Value::Object(from)) => {
                 self.merge_maps(plan, into, from).map(Value::Object)
             }
-            // what is there is not taken away by saying null
+            // Null does not remove an existing value.
             (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(into), Value::Null)
                 if !into.is_empty() =>
             {
@@ -165,8 +166,8 @@ impl<'a> Merge<'a> {
         Ok(merged)
     }
 
-    /// The elements of both: those of the object keep their places as long as the configuration does not order
-    /// them otherwise.
+    /// Merges the elements of both lists. The object's elements keep their positions unless the configuration
+    /// orders them differently.
     fn merge_lists(&self, list: &'a List, old: &[Value], config: &[Value]) -> tree::List {
         let plan = self.walk.plan(&list.element);
         let (mut names, mut values) = (Vec::with_capacity(old.len()), Vec::with_capacity(old.len()));
@@ -184,7 +185,7 @@ impl<'a> Merge<'a> {
                 Next::Left(at) => out.extend(values.get_mut(at).and_then(Option::take).cloned()),
                 Next::Right(at) => {
                     let Some((name, wanted)) = config.get(at) else { continue };
-                    // of an element that is there twice nobody can say which one is meant
+                    // A duplicated element is ambiguous.
                     let there = left.only(name).and_then(|at| values.get_mut(at)).and_then(Option::take);
                     out.push(match there {
                         Some(there) => self.merge(plan, there, wanted).unwrap_or_else(|| there.clone()),
@@ -197,7 +198,7 @@ impl<'a> Merge<'a> {
     }
 }
 
-/// The names of a list's elements, in order and sorted.
+/// The keys of a list's elements, in list order and sorted.
 struct Places<'n> {
     names: Vec<&'n PathElement>,
     sorted: Vec<usize>,
@@ -211,7 +212,7 @@ impl<'n> Places<'n> {
         Places { names, sorted }
     }
 
-    /// All places of one name.
+    /// All indices with this key.
     fn all(&self, name: &PathElement) -> &[usize] {
         let from = self.sorted.partition_point(|at| self.names[*at] < name);
         let more = self.sorted[from..].partition_point(|at| self.names[*at] == name);
@@ -233,11 +234,11 @@ impl<'n> Places<'n> {
 enum Next {
     /// An element that only the object has, or the first of several.
     Left(usize),
-    /// An element of the configuration, merged with its like.
+    /// An element of the configuration, merged with its counterpart.
     Right(usize),
 }
 
-/// In which order the elements of two lists come when they are merged.
+/// The order of the elements in the merge of two lists.
 fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<Next> {
     let mut order = Vec::with_capacity(left.names.len().max(right.names.len()));
     let mut shared = right.names.iter().filter(|name| left.first(name).is_some()).peekable();

@@ -1,13 +1,16 @@
-//! Which manager set which field: `metadata.managedFields`, written at every write, and server-side apply,
-//! which lives by it.
+//! Field ownership (`metadata.managedFields`), which every write updates, and server-side apply, which
+//! depends on it. The counterpart of upstream's `apimachinery/pkg/util/managedfields` and
+//! structured-merge-diff (KEP-555).
 //!
-//! [`Writer`] is one write: [`Writer::update`] is the path of every writer that does not apply,
-//! [`Writer::apply`] that of those that do. [`FieldSet`] is a set of paths and its JSON form, [`compare()`] finds
-//! what a write changed, [`decode`] and [`encode`] read and write the list, [`scale`] carries it over to the
-//! `scale` subresource and back. What changes here follows upstream's `apimachinery/pkg/util/managedfields`,
-//! structured-merge-diff and KEP-555.
+//! [`Writer`] represents one write: an apply calls [`Writer::apply`], and every other write
+//! [`Writer::update`]. [`FieldSet`] is a set of paths with its JSON form. [`compare()`] finds what a write
+//! changed, [`decode`] and [`encode`] convert the list of entries, and [`scale`] maps it to and from the
+//! `scale` subresource.
 //!
-//! Here is no I/O and nothing is known of a kind: versions are converted by whoever calls.
+//! FieldsV1 are kept as JSON text. Call [`unfold`] before showing an object without its type, or letting
+//! other code look into it.
+//!
+//! This module does no I/O and knows no kind. The caller converts between versions.
 
 mod apply;
 mod check;
@@ -47,7 +50,7 @@ pub use overlay::overlay;
 pub use set::{FieldSet, PathElement};
 pub use without::without_managed_fields;
 
-/// Fields that nobody owns, besides apiVersion and kind.
+/// Fields that never have an owner, besides apiVersion and kind.
 const UNOWNED_METADATA: [&str; 9] = [
     "name",
     "namespace",
@@ -66,7 +69,7 @@ pub struct Writer<'a> {
     pub schema: &'a Schema,
     /// The type of the objects.
     pub ty: TypeId,
-    /// The version that the request speaks: `v1`, `apps/v1`.
+    /// The API version of the request: `v1`, `apps/v1`.
     pub api_version: &'a str,
     /// From [`manager_name`]; empty is written as `unknown`.
     pub manager: &'a str,
@@ -77,11 +80,12 @@ pub struct Writer<'a> {
     pub convert: Convert<'a>,
 }
 
-/// An object of one version as another has it, and its type there: `(object, from, to)`. `None`: no such version
-/// is known.
+/// Converts an object between versions: `(object, from, to)`. Returns the new type and object, or `None` for
+/// an unknown version.
 pub type Convert<'a> = &'a (dyn Fn(&Value, &str, &str) -> Option<(TypeId, Value)> + Sync);
 
-/// What an endpoint does not let be written, and what its writers therefore do not own.
+/// The fields that an endpoint does not allow to be written, and that its writers therefore do not own
+/// (upstream's reset fields).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reset {
     /// These fields and all below them.
@@ -103,7 +107,7 @@ impl Reset {
         }
     }
 
-    /// What is left of a comparison.
+    /// Removes the reset fields from a comparison.
     fn filter_all(&self, mut diff: Comparison) -> Comparison {
         for set in [&mut diff.added, &mut diff.modified, &mut diff.removed] {
             self.filter(set);
@@ -112,7 +116,7 @@ impl Reset {
     }
 }
 
-/// Who is writing: the `fieldManager` parameter, or the program's name in the User-Agent.
+/// The field manager of a request: the `fieldManager` parameter, or the program name in the User-Agent.
 pub fn manager_name(field_manager: &str, user_agent: &str) -> String {
     if !field_manager.is_empty() {
         return field_manager.to_string();
@@ -128,7 +132,7 @@ pub fn manager_name(field_manager: &str, user_agent: &str) -> String {
     name
 }
 
-/// Whether the list says that its sender wants fields tracked no longer: `[]` or `[{}]`.
+/// Whether the list asks to stop tracking fields: `[]` or `[{}]`.
 pub fn is_reset(managed: &Value) -> bool {
     match managed.as_array().map(List::as_slice) {
         Some([]) => true,
@@ -162,7 +166,7 @@ fn put_managed(object: &mut Value, entries: List) {
     }
 }
 
-/// Puts FieldsV1 of the owners, which in normal form are texts, back as the JSON that they stand for.
+/// Expands each entry's FieldsV1, which is a string in normal form, into JSON.
 pub fn unfold(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata") {
         unfold_metadata(metadata);
@@ -180,7 +184,7 @@ pub fn unfold_metadata(metadata: &mut Value) {
     }
 }
 
-/// [`unfold`] for those who do not own the object and show it, or let it be looked into, without its type.
+/// [`unfold`] for a borrowed object that is to be shown or inspected without its type.
 pub fn unfolded(object: &Value) -> Cow<'_, Value> {
     if object["metadata"]["managedFields"].as_array().is_none_or(List::is_empty) {
         return Cow::Borrowed(object);
@@ -203,8 +207,7 @@ fn fold_entry(entry: &mut Value) {
     *fields = Value::from(String::from_utf8(text).unwrap_or_default());
 }
 
-/// Whether two objects are the same but for the times of their entries, so that a write between them need
-/// not happen.
+/// Whether two objects are equal except for the times of their entries, so that the write can be skipped.
 pub fn equal_but_for_times(a: &Value, b: &Value) -> bool {
     same(a, b, "metadata", |a, b| {
         same(a, b, "managedFields", |a, b| match (a, b) {
@@ -216,12 +219,12 @@ pub fn equal_but_for_times(a: &Value, b: &Value) -> bool {
     })
 }
 
-/// Whether two objects are the same but for who owns their fields.
+/// Whether two objects are equal except for their managed fields.
 fn equal_but_for_owners(a: &Value, b: &Value) -> bool {
     same(a, b, "metadata", |a, b| same(a, b, "managedFields", |_, _| true))
 }
 
-/// Whether two objects are the same where `key` is compared in its own way (null if absent).
+/// Whether two objects are equal, with `key` (null if absent) compared by `special`.
 fn same(a: &Value, b: &Value, key: &str, special: impl Fn(&Value, &Value) -> bool) -> bool {
     let (Value::Object(left), Value::Object(right)) = (a, b) else { return a == b };
     let others = |map: &Map| map.len() - usize::from(map.contains_key(key));

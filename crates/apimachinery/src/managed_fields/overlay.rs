@@ -1,5 +1,5 @@
-//! A configuration that is laid over an object without anybody owning its fields: what mutating admission policies
-//! do (upstream's `admission/plugin/policy/mutating/patch/smd.go`).
+//! Merges a configuration into an object without tracking ownership, for mutating admission policies
+//! (upstream's `admission/plugin/policy/mutating/patch/smd.go`).
 
 use tree::Value;
 
@@ -8,11 +8,10 @@ use super::merge::merge;
 use super::plan::{Plan, Walk};
 use crate::schema::{ListType, Schema, Shape, Type, TypeId};
 
-/// Lays `config` over `object`, both of the type `ty`. The result is not in normal form.
+/// Merges `config` into `object`, both of type `ty`. The result is not in normal form.
 ///
 /// # Errors
-/// A configuration that is not of the type, or that names something that is replaced as a whole: what it does not
-/// mention there would be lost.
+/// The configuration does not match the type, or sets an atomic value, whose other contents would be lost.
 pub fn overlay(schema: &Schema, ty: TypeId, object: &mut Value, config: &Value) -> Result<(), String> {
     if let Some(why) = faults(schema, ty, config, false) {
         return Err(format!("failed to convert patch object to typed object: {why}"));
@@ -29,7 +28,7 @@ pub fn overlay(schema: &Schema, ty: TypeId, object: &mut Value, config: &Value) 
     Ok(())
 }
 
-/// The paths of a configuration at which everything is replaced.
+/// Collects the paths of the atomic values in a configuration.
 struct Atomics<'a> {
     schema: &'a Schema,
     path: String,
@@ -56,7 +55,7 @@ impl<'a> Atomics<'a> {
         }
     }
 
-    /// `atomic` is what the field says, which counts for more than what its type says.
+    /// `atomic` is the field's own setting, which overrides its type's.
     fn shape(&mut self, shape: &'a Shape, atomic: Option<bool>, value: &Value) {
         let schema = self.schema;
         let by_itself = matches!(Walk { schema }.plan(shape), Plan::Leaf);

@@ -1,6 +1,5 @@
-//! How values are walked by the field plan: what is a struct, a map, a list whose elements have a name, or one
-//! value. The rules are those of kube-openapi's `schemaconv`, by which upstream turns OpenAPI into the schema of
-//! structured-merge-diff.
+//! Classifies values by the field plan as structs, maps, associative lists or leaves. The rules are those of
+//! kube-openapi's `schemaconv`, with which upstream converts OpenAPI to the schema of structured-merge-diff.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -12,17 +11,17 @@ use super::text::is_word;
 use crate::field::quote;
 use crate::schema::{Field, List, ListType, Name, Schema, Shape, Type};
 
-/// How values at some place are to be walked.
+/// How to walk the values at some path.
 #[derive(Clone, Copy)]
 pub(super) enum Plan<'a> {
     Struct(&'a Type),
     Map(&'a Shape),
-    /// A list of the sort map or set.
+    /// An associative list: one of type map or set.
     List(&'a List),
     Scalar(&'a Shape),
-    /// A list or map that counts as one value.
+    /// An atomic list or map.
     Leaf,
-    /// No plan: maps are walked, lists count as one value.
+    /// No schema: maps are walked, and lists are atomic.
     Free,
 }
 
@@ -30,7 +29,7 @@ pub(super) struct Walk<'a> {
     pub schema: &'a Schema,
 }
 
-/// The values of a list that have one key: nearly always one.
+/// The elements of a list that share a key. There is nearly always one.
 pub(super) struct Group<'v> {
     pub element: PathElement,
     pub first: &'v Value,
@@ -47,7 +46,7 @@ impl<'a> Walk<'a> {
             Shape::Map(map) => Plan::Map(&map.value),
             Shape::List(list) if list.kind == ListType::Atomic => Plan::Leaf,
             Shape::List(list) => Plan::List(list),
-            // upstream makes it one value, whatever is in it
+            // Upstream treats it as atomic, whatever it contains.
             Shape::RawExtension => Plan::Leaf,
             Shape::FieldsV1
             | Shape::Json
@@ -86,7 +85,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// [`Walk::entry`] where the field has been looked up.
+    /// [`Walk::entry`] for a field that has already been looked up.
     pub fn entry_of(&self, plan: Plan<'a>, key: &str, field: Option<&'a Field>) -> (Name, Plan<'a>, bool) {
         match (plan, field) {
             (_, Some(field)) => (field.name.clone(), self.plan_of_field(field), true),
@@ -113,12 +112,12 @@ impl<'a> Walk<'a> {
         groups
     }
 
-    /// What an element of the list is known by.
+    /// The path element that identifies a list element.
     pub fn element(&self, list: &'a List, value: &Value) -> Option<PathElement> {
         self.try_element(list, value).ok()
     }
 
-    /// [`Walk::element`], or why there is none, in upstream's words.
+    /// Like [`Walk::element`], but with upstream's error message.
     pub fn try_element(&self, list: &'a List, value: &Value) -> Result<PathElement, String> {
         if list.kind == ListType::Set {
             return match value {
@@ -154,7 +153,7 @@ impl<'a> Walk<'a> {
         Ok(PathElement::Key(keys))
     }
 
-    /// One of an element's keys: as it is there, or its default.
+    /// The value of one of an element's keys, or its default.
     pub fn key<'v>(&self, list: &List, name: &str, element: &'v Map) -> Option<Cow<'v, Value>> {
         element.get(name).map(Cow::Borrowed).or_else(|| {
             let field = self.schema[list.element.message()?].field(name)?;
@@ -165,8 +164,8 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// How two elements of a list compare by what they are known by; `None`: one of them by nothing. Without
-    /// making anything, unlike [`Walk::element`].
+    /// Compares two list elements by identity; `None` if one has none. Unlike [`Walk::element`], this does
+    /// not allocate.
     pub fn compare_elements(&self, list: &List, a: &Value, b: &Value) -> Option<Ordering> {
         let known = |value: &Value| !matches!(value, Value::Null | Value::Array(_) | Value::Object(_));
         if list.kind == ListType::Set {
@@ -185,8 +184,8 @@ impl<'a> Walk<'a> {
         (any == [true, true]).then_some(found)
     }
 
-    /// The plan of what is at `element`, and whether that is a field which the type declares. `None`: nothing can
-    /// be there.
+    /// The plan of the child at `element`, and whether it is a declared field. `None` if no such child can
+    /// exist.
     pub fn inside(&self, plan: Plan<'a>, element: &PathElement) -> Option<(Plan<'a>, bool)> {
         match (plan, element) {
             (Plan::Struct(_) | Plan::Map(_) | Plan::Free, PathElement::Field(name)) => {

@@ -1,16 +1,16 @@
-//! FieldsV1 as they are recorded, looked at and changed without being read into a set: of most entries, most
-//! writes touch little or nothing.
+//! Queries and edits recorded FieldsV1 text without parsing it into a set, because most writes change little
+//! or nothing in most entries.
 
 use super::set::FieldSet;
 use super::text::{Cut, ROOT, Tree, cuts};
 
-/// Whether two texts are of one set. Upstream's order of a list's elements is not always ours.
+/// Whether two texts describe the same set. Upstream sometimes orders list elements differently.
 pub(super) fn same_set(one: &str, other: &str) -> bool {
     let read_alike = || FieldSet::from_json(one).is_some_and(|one| FieldSet::from_json(other) == Some(one));
     std::ptr::eq(one, other) || one == other || one.len() == other.len() && read_alike()
 }
 
-/// The text without the members of `set`. `None`: it takes reading to say what is left.
+/// The text without the members of `set`. `None` if the text has to be parsed to compute that.
 pub(super) fn subtract(recorded: &str, set: &FieldSet) -> Option<String> {
     let tree = Tree::read(recorded)?;
     if !is_plain(&tree, ROOT, set) {
@@ -21,7 +21,7 @@ pub(super) fn subtract(recorded: &str, set: &FieldSet) -> Option<String> {
     Some(cut.out)
 }
 
-/// Where the set has a leaf and more is recorded below it, the field may count as one value by now.
+/// If the set has a leaf where the text has children, the field may have become atomic.
 fn is_plain(tree: &Tree<'_>, at: usize, set: &FieldSet) -> bool {
     cuts(tree, at, set).iter().all(|(inner, child)| {
         let more = || tree.children(*inner).any(|below| tree.name(below) != ".");
@@ -29,8 +29,8 @@ fn is_plain(tree: &Tree<'_>, at: usize, set: &FieldSet) -> bool {
     })
 }
 
-/// Whether a member of `set` may be recorded too, by the text of the elements. Where the set has a leaf and more is
-/// recorded below it, the field may count as one value by now. A text that cannot be read says yes.
+/// Whether the text may contain a member of `set`, comparing elements by their text. If the set has a leaf
+/// where the text has children, the field may have become atomic. True for text that cannot be parsed.
 pub(super) fn intersects(recorded: &str, set: &FieldSet) -> bool {
     !set.is_empty()
         && !recorded.is_empty()
@@ -48,7 +48,7 @@ fn shares(tree: &Tree<'_>, at: usize, set: &FieldSet) -> bool {
 mod tests {
     use super::*;
 
-    /// As upstream's server records a mount at `/a&b`, and a member `<` of a set.
+    /// Upstream's API server records a mount at `/a&b`, and a set member `<`, like this.
     #[test]
     fn what_upstream_has_escaped_is_found() {
         for element in [r#"k:{\"mountPath\":\"/a\\u0026b\"}"#, r#"v:\"\\u003c\""#] {

@@ -1,7 +1,7 @@
-//! What an applier has stopped applying goes away, unless somebody else owns it.
+//! Prunes the fields that an applier no longer applies, unless another manager owns them.
 //!
-//! The rule is that of structured-merge-diff's `merge.Updater.prune`: from the merged object goes what the
-//! applier owned before and what, itself or something above it, nobody owns any more.
+//! The rule is that of structured-merge-diff's `merge.Updater.prune`: a field is removed from the merged
+//! object if the applier owned it before, and it or one of its ancestors no longer has an owner.
 
 use tree::Value;
 
@@ -9,20 +9,21 @@ use super::plan::{Plan, Walk};
 use super::set::{FieldSet, PathElement};
 use crate::schema::{Schema, TypeId};
 
-/// Removes from `object` what is in `last` and not held by `owned`, the sets of all managers (the applier's
-/// new one among them).
+/// Removes from `object` the fields that are in `last` but not in `owned`, the union of all managers' sets
+/// (including the applier's new one).
 pub(super) fn prune(schema: &Schema, ty: TypeId, object: &mut Value, last: &FieldSet, owned: &FieldSet) {
     let walk = Walk { schema };
     walk.prune(Plan::Struct(&schema[ty]), object, last, Some(owned), Above::default());
 }
 
-/// Without the members of `set` and everything below them. What only lost what it held stays, empty.
+/// Removes the members of `set` and everything under them. A container that only loses its contents stays,
+/// empty.
 pub(super) fn remove(schema: &Schema, ty: TypeId, object: &mut Value, set: &FieldSet) {
     let walk = Walk { schema };
     walk.prune(Plan::Struct(&schema[ty]), object, set, None, Above::default());
 }
 
-/// The set with every field among its members that a type declares and that something below is a member of.
+/// The set, plus every declared field that has a member under it.
 pub(super) fn with_named(schema: &Schema, ty: TypeId, set: &FieldSet) -> FieldSet {
     let walk = Walk { schema };
     set.map_members(Some(Plan::Struct(&schema[ty])), &|plan, element| {
@@ -33,12 +34,12 @@ pub(super) fn with_named(schema: &Schema, ty: TypeId, set: &FieldSet) -> FieldSe
     })
 }
 
-/// What is known of the way from the root.
+/// The state inherited from a field's ancestors.
 #[derive(Clone, Copy, Default)]
 struct Above {
-    /// The applier owned something at or above this.
+    /// The applier owned this field or an ancestor.
     was_owned: bool,
-    /// And something between that and this, or this, nobody owns now.
+    /// In addition, this field or one between it and that ancestor no longer has an owner.
     abandoned: bool,
 }
 
@@ -53,7 +54,7 @@ impl<'a> Walk<'a> {
     ) {
         match (plan, value) {
             (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(map)) => {
-                // what the applier did not own stays, so that its set says where to look
+                // Fields that the applier did not own stay, so only its set needs to be walked.
                 for (element, below) in last.children() {
                     let PathElement::Field(name) = element else { continue };
                     let Some(value) = map.get_mut(&**name) else { continue };
@@ -76,7 +77,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Whether what is at an element stays; what is below it may go.
+    /// Whether the value at an element stays. Its children may still be pruned.
     fn stays(
         &self,
         plan: Plan<'a>,
@@ -108,8 +109,8 @@ impl<'a> Walk<'a> {
         !(was && counted && is_emptied)
     }
 
-    /// Whether the set of a declared field's value has any member. A list that merges has none while it is empty, nor
-    /// has a struct of nothing but such lists; what is no member is never taken away.
+    /// Whether the field set of a declared field's value has any member. An empty associative list has none,
+    /// nor has a struct of only such lists. A value without members is never pruned.
     fn has_members(&self, plan: Plan<'a>, value: &Value) -> bool {
         match (plan, value) {
             (Plan::List(_), Value::Array(values)) => !values.is_empty(),

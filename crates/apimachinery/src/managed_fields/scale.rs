@@ -1,5 +1,5 @@
-//! Who owns the replicas of a workload, as its `scale` subresource shows it and takes it back. The rules are those
-//! of upstream's `managedfields.ScaleHandler` (KEP-555).
+//! Maps the ownership of a workload's replicas to and from its `scale` subresource. The counterpart of
+//! upstream's `managedfields.ScaleHandler` (KEP-555).
 
 use tree::Value;
 
@@ -8,10 +8,11 @@ use super::set::{FieldSet, PathElement};
 
 const SCALE: &str = "autoscaling/v1";
 
-/// Where a Scale has its replicas, and every built-in workload.
+/// The path of the replicas in a Scale, and in every built-in workload.
 pub const REPLICAS: &[&str] = &["spec", "replicas"];
 
-/// Where a version of the workload keeps its replicas. Empty: it has no Scale. `None`: there is no such version.
+/// Returns the path of the replicas in a version of the workload: empty if it has no Scale, and `None` for an
+/// unknown version.
 pub type Place<'a, 'n> = &'a dyn Fn(&str) -> Option<Vec<&'n str>>;
 
 fn owns(entry: &Entry, place: &[&str]) -> bool {
@@ -48,8 +49,8 @@ pub fn to_parent(
     for mut entry in decode(parent)? {
         let Some(place) = place(&entry.api_version) else { continue };
         if owns(&entry, &place) {
-            // Only an applier is found again. An updater is another one in each version: it gets the replicas back
-            // below, if it still has them.
+            // Only an applier matches here. An updater has a different identity in each version, and gets the
+            // replicas back below if it still owns them.
             match left.iter().position(|other| other.same_manager(&entry)) {
                 Some(at) => drop(left.remove(at)),
                 None => entry.fields.subtract(&FieldSet::of_fields(&[place.as_slice()])),

@@ -19,17 +19,17 @@ pub enum PathElement {
     Key(Vec<(Name, Value)>),
     /// `v:"x"`, an element of a set.
     Value(Value),
-    /// `i:0`, an element by its place. Nothing here makes them, but stored objects may hold them.
+    /// `i:0`, an element by index. This crate never creates these, but stored objects may contain them.
     Index(i64),
 }
 
-/// Sets and keys of lists are of scalars: a list of anything else is of one piece.
+/// Set elements and list keys are scalars. A list of anything else is atomic.
 fn is_scalar(value: &Value) -> bool {
     !matches!(value, Value::Array(_) | Value::Object(_))
 }
 
 impl PathElement {
-    /// Bytes that its text has at least.
+    /// A lower bound on the length of its text in bytes.
     pub(super) fn least_length(&self) -> usize {
         let of = |value: &Value| value.as_str().map_or(0, str::len);
         match self {
@@ -49,10 +49,10 @@ impl PathElement {
         }
     }
 
-    /// From FieldsV1; `None` if it is no path element.
+    /// Parses a FieldsV1 key; `None` if it is not a path element.
     pub fn parse(text: &str) -> Option<PathElement> {
         let (sort, rest) = text.split_once(':')?;
-        // Our own reader, for serde_json's may be off in a double's last place.
+        // Use our own parser, because serde_json's can be off in the last digit of a double.
         let value = || json::parse(rest.as_bytes()).ok().map(|(value, _)| value);
         Some(match sort {
             "f" => PathElement::Field(rest.into()),
@@ -71,7 +71,8 @@ impl PathElement {
         })
     }
 
-    /// As in FieldsV1: `k:{"name":"x"}`. With Go's escapes, for what upstream has recorded is looked up by this text.
+    /// The FieldsV1 key: `k:{"name":"x"}`. It uses Go's escapes, because entries that upstream recorded are
+    /// looked up by this text.
     pub fn text(&self) -> String {
         let write = |value: &Value, out: &mut Vec<u8>| match value {
             Value::String(text) => json::write_string(text, out),
@@ -159,7 +160,7 @@ fn number(a: &Number, b: &Number) -> Ordering {
     }
 }
 
-/// The order of values: numbers, texts, booleans, lists, maps, null.
+/// The order of values: numbers, strings, booleans, lists, maps, null.
 pub(super) fn order(a: &Value, b: &Value) -> Ordering {
     fn rank(value: &Value) -> u8 {
         match value {
@@ -196,7 +197,7 @@ struct Node {
     children: FieldSet,
 }
 
-/// A path within a set: itself, and what is below it.
+/// A subtree of a set: whether its root is a member, and its children.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Part {
     pub member: bool,
@@ -272,7 +273,7 @@ impl FieldSet {
         }
     }
 
-    /// Whether this very path is a member.
+    /// Whether exactly this path is a member.
     pub fn has(&self, path: &[PathElement]) -> bool {
         let Some((first, rest)) = path.split_first() else { return false };
         let Some(node) = self.get(first) else { return false };
@@ -284,12 +285,12 @@ impl FieldSet {
         self.nodes.get(at)
     }
 
-    /// What is at and below an element.
+    /// The subtree at an element.
     pub(super) fn child(&self, element: &PathElement) -> Option<Child<'_>> {
         self.get(element).map(|node| Child { member: node.member, children: &node.children })
     }
 
-    /// What is at and below a field.
+    /// The subtree at a field.
     pub(super) fn field(&self, name: &str) -> Option<Child<'_>> {
         let by_name = |node: &Node| match &node.element {
             PathElement::Field(field) => (**field).cmp(name),
@@ -304,8 +305,8 @@ impl FieldSet {
         self.nodes.iter().map(|node| (&node.element, Child { member: node.member, children: &node.children }))
     }
 
-    /// The set with further members: `more` says of an element what is known inside of it and whether it is to be
-    /// a member.
+    /// The set with additional members. For each element, `more` returns the state for its children, and
+    /// whether it becomes a member.
     pub(super) fn map_members<T: Copy>(
         &self,
         at: T,
@@ -322,7 +323,7 @@ impl FieldSet {
         FieldSet { nodes: self.nodes.iter().map(node).collect() }
     }
 
-    /// Every path, those of a set's own elements before those below them (upstream's order).
+    /// Visits every path, a node's own members before their descendants (upstream's order).
     pub(super) fn for_each<'s>(
         &'s self,
         path: &mut Vec<&'s PathElement>,
@@ -350,7 +351,7 @@ impl FieldSet {
         })
     }
 
-    /// Only what is at or below one of the patterns; `None` stands for any element.
+    /// Keeps only the paths at or below one of the patterns, in which `None` matches any element.
     pub(super) fn retain_matching(&mut self, patterns: &[&[Option<&str>]]) {
         self.filter(|node| {
             let matches = |pattern: &&&[Option<&str>]| match pattern.first() {
@@ -368,8 +369,8 @@ impl FieldSet {
         });
     }
 
-    /// Makes the paths of fields that count as one value such: `whole` says what is known inside of an element,
-    /// or that it is one.
+    /// Collapses the paths under atomic fields into those fields. For each element, `whole` returns the state
+    /// for its children, or says that it is atomic.
     pub(super) fn make_whole<T: Copy>(&mut self, at: T, whole: &impl Fn(T, &PathElement) -> Inside<T>) {
         for node in &mut self.nodes {
             match whole(at, &node.element) {
@@ -380,7 +381,8 @@ impl FieldSet {
         }
     }
 
-    /// Appends what is at `element`, which must come after all that is there. Nothing is appended for nothing.
+    /// Appends the subtree at `element`, which must sort after all existing elements. An empty subtree is
+    /// skipped.
     pub(super) fn push(&mut self, element: PathElement, part: Part) {
         if !part.is_empty() {
             debug_assert!(self.nodes.last().is_none_or(|last| last.element < element));
@@ -409,7 +411,8 @@ impl FieldSet {
         FieldSet { nodes }
     }
 
-    /// The union of many, two by two: one after the other, what has been gathered would be walked for each.
+    /// The union of many sets, merged in pairs. Merging them in sequence would walk the accumulated set once
+    /// for each.
     pub(super) fn union_of(mut sets: Vec<FieldSet>) -> FieldSet {
         match sets.len() {
             0 | 1 => sets.pop().unwrap_or_default(),
@@ -424,7 +427,7 @@ impl FieldSet {
         });
     }
 
-    /// Without the members of `other`. Paths below a member of it stay.
+    /// Removes the members of `other`, but not the paths below them.
     pub fn subtract(&mut self, other: &FieldSet) {
         if other.is_empty() {
             return;
@@ -437,7 +440,7 @@ impl FieldSet {
         });
     }
 
-    /// Without the members of `other` and everything below them.
+    /// Removes the members of `other` and everything below them.
     pub fn subtract_trees(&mut self, other: &FieldSet) {
         if other.is_empty() {
             return;
@@ -473,7 +476,8 @@ impl FieldSet {
         self.written(false)
     }
 
-    /// FieldsV1 as they are recorded: ordered by text, as the JSON is that others make of them and send back.
+    /// FieldsV1 as they are recorded: sorted by text, like the JSON that clients produce from them and send
+    /// back.
     pub(super) fn to_text(&self) -> String {
         self.written(true)
     }
@@ -499,7 +503,7 @@ impl FieldSet {
             out.push(b':');
             node.children.write(node.member, by_text, out);
         };
-        // Fields come first in either order, and are in the order of their texts already.
+        // Fields come first in both orders, and are already sorted by text.
         let (mut text, mut others) = (String::new(), Vec::new());
         for node in &self.nodes {
             match &node.element {
@@ -519,7 +523,7 @@ impl FieldSet {
         out.push(b'}');
     }
 
-    /// Reads FieldsV1. Keys of an unknown sort are left out; `None` if a known one is malformed.
+    /// Parses FieldsV1. Keys with an unknown prefix are skipped; `None` if a known one is malformed.
     pub fn from_json(text: &str) -> Option<FieldSet> {
         read(&Tree::read(text)?, ROOT).map(|part| part.below)
     }
@@ -544,14 +548,14 @@ fn read(tree: &Tree<'_>, at: usize) -> Option<Part> {
         let node = Node { element, member: below.member, children: below.below };
         part.below.nodes.push(node);
     }
-    // an empty object stands for the path itself
+    // An empty object stands for the path itself.
     part.member |= part.below.is_empty();
     let ascending = |pair: &[Node]| matches!(pair, [a, b] if a.element < b.element);
     if part.below.nodes.windows(2).all(ascending) {
         return Some(part);
     }
     part.below.nodes.sort_by(|a, b| a.element.cmp(&b.element));
-    // `i:0` and `i:-0` are one element, and so are keys in another order
+    // `i:0` and `i:-0` are the same element, and so are keys in a different order.
     let mut sorted = std::mem::take(&mut part.below.nodes).into_iter().peekable();
     while let Some(mut node) = sorted.next() {
         let mut below = vec![node.children];

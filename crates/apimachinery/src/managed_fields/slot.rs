@@ -1,5 +1,5 @@
-//! One entry of `managedFields` on its way through a write. Entries that lose nothing are not taken apart, for
-//! that is most of the work.
+//! One `managedFields` entry during a write. An entry that loses no fields is not parsed, because parsing is
+//! most of the work.
 
 use jiff::Timestamp;
 use tree::{Text, Value};
@@ -12,15 +12,15 @@ use crate::schema::{Schema, TypeId};
 
 pub(super) struct Slot {
     value: Value,
-    /// What it owns now, if that has been worked out.
+    /// The fields that it owns now, if they have been computed.
     fields: Option<FieldSet>,
-    /// And whether that differs from what `value` says.
+    /// Whether `fields` differs from what `value` records.
     changed: bool,
 }
 
 impl Slot {
     pub fn new(mut value: Value) -> Slot {
-        // Asked first, so that an entry that is shared stays so.
+        // Check first, so that a shared entry is not copied.
         if value["fieldsV1"].is_object() {
             super::fold_entry(&mut value);
         }
@@ -45,7 +45,7 @@ impl Slot {
         self.text("operation") == Operation::Update.text()
     }
 
-    /// Whether it is the entry of this writer. An applier is the same one in every version of the API.
+    /// Whether the entry belongs to this writer. An applier's identity does not depend on the API version.
     pub fn is_of(&self, manager: &str, operation: Operation, api_version: &str, subresource: &str) -> bool {
         self.text("manager") == manager
             && self.text("operation") == operation.text()
@@ -58,7 +58,7 @@ impl Slot {
         self.text("fieldsV1")
     }
 
-    /// The same without a copy, if it is this text.
+    /// The recorded FieldsV1 without a copy, if they equal `text`.
     pub fn shared(&self, text: &str) -> Option<Text> {
         match &self.value["fieldsV1"] {
             Value::String(recorded) if recorded == text => Some(recorded.clone()),
@@ -66,7 +66,8 @@ impl Slot {
         }
     }
 
-    /// What it owns, after changes of the type since it was recorded. `ty` is the type in the entry's version.
+    /// The fields that it owns, adjusted for schema changes since they were recorded. `ty` is the type in the
+    /// entry's version.
     pub fn fields(&mut self, schema: &Schema, ty: TypeId) -> &mut FieldSet {
         let text = self.value["fieldsV1"].as_str().unwrap_or_default();
         self.fields.get_or_insert_with(|| {
@@ -84,7 +85,7 @@ impl Slot {
         }
     }
 
-    /// Takes away what is in the sets.
+    /// Removes the members of the sets.
     pub fn subtract(&mut self, schema: &Schema, ty: TypeId, sets: [&FieldSet; 2]) {
         for set in sets {
             if !self.may_own(set) {
@@ -101,10 +102,10 @@ impl Slot {
         }
     }
 
-    /// Notes when it was written.
+    /// Records the time of the write.
     pub fn set_time(&mut self, now: Timestamp) {
         let now = time(now);
-        // Within the same second, an entry that is shared stays so.
+        // Within the same second, a shared entry is not copied.
         if self.text("time") != now
             && let Value::Object(map) = &mut self.value
         {
@@ -127,8 +128,8 @@ impl Slot {
     }
 }
 
-/// What was recorded below a field that counts as one value by now is put down to the field itself. The other way
-/// round, the field is taken to have always been what it is now.
+/// Replaces the paths under a field that has become atomic with the field itself. A field that changed the
+/// other way is treated as if it had always been granular.
 fn reconcile(schema: &Schema, ty: TypeId, fields: &mut FieldSet) {
     let walk = Walk { schema };
     fields.make_whole(Plan::Struct(&schema[ty]), &|plan, element: &PathElement| match walk

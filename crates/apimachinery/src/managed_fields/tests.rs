@@ -152,7 +152,7 @@ fn created() {
 #[test]
 fn updated() {
     let created = write(None, pod(), "kubectl", "", 100);
-    // status through its endpoint: only the status is recorded, under its subresource
+    // A write to the status subresource records only the status, under that subresource.
     let mut new = created.clone();
     new["status"]["phase"] = json!("Running");
     new["spec"]["node"] = json!("other");
@@ -160,10 +160,10 @@ fn updated() {
     let managed = owners(&running);
     assert_eq!(managed[0], owners(&created)[0]);
     assert_eq!(managed[1], json!(["kubelet", "status", 200, {"f:status": {"f:phase": {}}}]));
-    // nothing changes: nobody's time does
+    // A write that changes nothing updates no entry's time.
     let again = write(Some(&running), running.clone(), "kubectl", "", 300);
     assert_eq!(again, running);
-    // a changed field moves, a removed one leaves everybody, a new one is added
+    // A changed field moves to the writer, a removed one leaves all entries, and a new one is added.
     let mut new = running.clone();
     new["metadata"]["labels"] = json!({"a": "other", "c": "3"});
     let relabelled = write(Some(&running), new, "controller", "", 400);
@@ -173,7 +173,7 @@ fn updated() {
         managed[2],
         json!(["controller", null, 400, {"f:metadata": {"f:labels": {"f:a": {}, "f:c": {}}}}])
     );
-    // the same manager again: one entry, joined
+    // A second write by the same manager extends its entry.
     let mut new = relabelled.clone();
     new["spec"]["node"] = json!("m");
     let moved = write(Some(&relabelled), new, "controller", "", 500);
@@ -226,7 +226,7 @@ fn capped() {
     assert_eq!(names[1..], ["m06", "m07", "m08", "m09", "m10", "m11", "m12", "m13", "m14"]);
 }
 
-/// Within one second names decide who is older, and these come before `ancient-changes`.
+/// Within one second, entries are ordered by name, and these names sort before `ancient-changes`.
 #[test]
 fn capped_within_a_second() {
     let mut object = write(None, pod(), "z", "", 100);

@@ -1,5 +1,5 @@
-//! FieldsV1 as the JSON text that they are kept as. A [`Tree`] says where in the text each element stands: one
-//! allocation and one turn over the text, where a tree of values takes thousands.
+//! Indexes and edits FieldsV1 as JSON text. A [`Tree`] holds the offsets of each element. It takes one
+//! allocation and one pass, where a tree of values takes thousands of allocations.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -7,19 +7,20 @@ use std::ops::Range;
 use crate::codec::MAX_DEPTH;
 use crate::codec::json::{skim, write_string};
 
-/// Of a text as normal form has it: compact, with Go's escapes. So elements are the same if their texts are.
+/// An index of FieldsV1 text in normal form: compact, with Go's escapes. Elements are therefore equal if
+/// their texts are.
 pub(super) struct Tree<'t> {
     text: &'t str,
-    /// In the order of the text; the first one is the set itself.
+    /// In text order. The first element is the root.
     elements: Vec<Element>,
 }
 
 struct Element {
     /// Where its name begins and ends, without the quotes.
     name: [u32; 2],
-    /// Where what is below it ends.
+    /// The end offset of its subtree.
     end: u32,
-    /// The first element that is not below it.
+    /// The index of the first element after its subtree.
     next: u32,
 }
 
@@ -27,7 +28,7 @@ struct Element {
 pub(super) const ROOT: usize = 0;
 
 impl<'t> Tree<'t> {
-    /// `None`: it is anything but objects in objects.
+    /// `None` if the text is anything but nested objects.
     pub fn read(text: &'t str) -> Option<Tree<'t>> {
         let bytes = text.as_bytes();
         u32::try_from(bytes.len()).ok()?;
@@ -71,12 +72,12 @@ impl<'t> Tree<'t> {
         self.text.get(range.start as usize..range.end as usize).unwrap_or_default()
     }
 
-    /// As it stands in the text, with its escapes.
+    /// The name as it appears in the text, with escapes.
     pub fn name(&self, at: usize) -> &'t str {
         self.elements.get(at).map_or("", |element| self.slice(element.name[0]..element.name[1]))
     }
 
-    /// Without escapes.
+    /// The unescaped name.
     pub fn plain_name(&self, at: usize) -> Cow<'t, str> {
         let name = self.name(at);
         match name.contains('\\') {
@@ -85,7 +86,7 @@ impl<'t> Tree<'t> {
         }
     }
 
-    /// An element with all below it: `"f:name":{}`.
+    /// An element with its subtree: `"f:name":{}`.
     fn whole(&self, at: usize) -> &'t str {
         self.elements.get(at).map_or("", |element| self.slice(element.name[0] - 1..element.end))
     }
@@ -94,13 +95,13 @@ impl<'t> Tree<'t> {
         self.elements.get(at).map_or(usize::MAX, |element| element.next as usize)
     }
 
-    /// The elements right below one, in the order of the text.
+    /// The direct children of an element, in text order.
     pub fn children(&self, of: usize) -> impl Iterator<Item = usize> {
         let end = self.next(of);
         std::iter::successors(Some(of + 1), |at| Some(self.next(*at))).take_while(move |at| *at < end)
     }
 
-    /// Whether there is nothing below it, which stands for the element itself.
+    /// Whether the element has no children, which makes it a member.
     pub fn is_leaf(&self, at: usize) -> bool {
         self.next(at) == at + 1
     }
@@ -111,19 +112,19 @@ impl<'t> Tree<'t> {
     }
 }
 
-/// What is below one element, for who asks for one after the other.
+/// A cursor for looking up the children of one element in sequence.
 struct Children<'x, 't> {
     tree: &'x Tree<'t>,
     first: usize,
     end: usize,
-    /// Behind the one that was found last: nearly always it is the next that is asked for.
+    /// The position after the last match. The next lookup is nearly always for the next child.
     at: usize,
     count: usize,
-    /// By name, once there has been a search among many.
+    /// The children sorted by name, built on the first search among many.
     sorted: Vec<usize>,
 }
 
-/// So many are looked through.
+/// The maximum number of children that are searched linearly.
 const FEW: usize = 64;
 
 impl<'x, 't> Children<'x, 't> {
@@ -135,7 +136,7 @@ impl<'x, 't> Children<'x, 't> {
     fn find(&mut self, name: &str) -> Option<usize> {
         let tree = self.tree;
         let found = if self.count <= FEW {
-            // onwards, then from the front: most lists are nearly in order
+            // Search forwards, then from the start: most lists are nearly in order.
             let onwards = |at: usize, end: usize| {
                 let step = |at: &usize| Some(tree.next(*at));
                 std::iter::successors(Some(at), step).take_while(move |at| *at < end)
@@ -155,12 +156,12 @@ impl<'x, 't> Children<'x, 't> {
     }
 }
 
-/// Whether a text is surely written as it is, however often it is quoted.
+/// Whether a string is certain to need no escapes, however often it is quoted.
 pub(super) fn is_word(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b'-'..=b':' | b'A'..=b'Z' | b'a'..=b'z' | b'_'))
 }
 
-/// The name of an element as it stands in a text, from its plain form; `room` is for what has to be written anew.
+/// Escapes an element's name as it appears in FieldsV1 text. `room` is a scratch buffer.
 fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
     if is_word(plain) {
         return plain;
@@ -171,18 +172,18 @@ fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
     std::str::from_utf8(inner).unwrap_or_default()
 }
 
-/// The text without some elements: `keep` says of each what becomes of it.
+/// Rewrites the text without some of its elements.
 pub(super) struct Cut<'x, 't> {
     pub tree: &'x Tree<'t>,
     pub out: String,
 }
 
 impl Cut<'_, '_> {
-    /// Writes what is below `at`, an object, of which `member` tells whether the element itself stays. Of the
-    /// elements that [`cuts`] names goes what [`Cut::element`] says.
+    /// Writes the children of `at` as an object. `member` says whether the element itself stays a member.
+    /// [`Cut::element`] decides what is removed from the children in [`cuts`].
     ///
     /// # Returns
-    /// Whether anything below stays.
+    /// Whether any child remains.
     pub fn object(&mut self, at: usize, member: bool, cuts: &[(usize, super::set::Child<'_>)]) -> bool {
         self.out.push('{');
         let begin = self.out.len();
@@ -229,13 +230,14 @@ impl Cut<'_, '_> {
     }
 }
 
-/// Which elements below one a set has something to say about, in their order.
+/// The children of an element that also appear in the set, in text order.
 pub(super) fn cuts<'s>(
     tree: &Tree<'_>,
     at: usize,
     set: &'s super::set::FieldSet,
 ) -> Vec<(usize, super::set::Child<'s>)> {
-    // From the smaller side: an object may have thousands of small entries, and a write change thousands of fields.
+    // Iterate over the smaller side: an object may have thousands of small entries, and a write may change
+    // thousands of fields.
     let changed = set.children().size_hint().0;
     if changed > 64 && tree.children(at).nth(changed / 4).is_none() {
         let find = |inner: usize| {

@@ -1,4 +1,4 @@
-//! Writes that do not apply: whoever changes a field owns it, and nobody else does.
+//! Ownership tracking for writes other than apply: the manager that changes a field becomes its only owner.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use super::set::FieldSet;
 use super::slot::{Slot, into_values};
 use super::{UNOWNED, Writer, is_reset, put_managed, take_managed};
 
-/// How many entries of updaters an object keeps.
+/// The maximum number of Update entries in an object.
 const MAX_UPDATE_ENTRIES: usize = 10;
-/// Whom older ones are put down to.
+/// The manager that older entries are merged into.
 const OLD_UPDATES: &str = "ancient-changes";
 
 impl Writer<'_> {
-    /// Sets `metadata.managedFields` of `new` from what was known of `live` (`None`: it is being created) and what
-    /// the write changed. `new` is the object with its defaults but before mutating admission, whose changes
-    /// belong to nobody.
+    /// Sets `metadata.managedFields` of `new` from the entries of `live` (`None` on create) and the fields
+    /// that the write changed. `new` is the object after defaulting but before mutating admission, whose
+    /// changes have no owner.
     ///
-    /// A client that sends a list takes it in the place of what is known; one that sends `[]` or `[{}]`
-    /// resets it. (Normal form drops the empty list: who reads objects from clients has to see to it.)
+    /// A list sent by the client replaces the stored one, and `[]` or `[{}]` resets it. (Normal form drops an
+    /// empty list, so the code that decodes requests has to preserve it.)
     pub fn update(&self, live: Option<&Value>, new: &mut Value) {
         let given = take_managed(new);
         let known = live.map(|live| &live["metadata"]["managedFields"]);
         let entries = self.start(known, given);
         if entries.is_empty() && live.is_some_and(|live| live["metadata"]["uid"].is_string()) {
-            // nothing was tracked, and only an apply starts to
+            // The object is untracked, and only an apply starts tracking.
             return;
         }
         let entries = self.record(live, new, entries);
@@ -37,13 +37,13 @@ impl Writer<'_> {
     /// The entries before the write.
     fn start(&self, known: Option<&Value>, given: Option<Value>) -> List {
         let given = match given {
-            // the usual case, since clients send back what they have read
+            // The usual case, because clients send back what they read.
             Some(Value::Array(list)) if known.is_some_and(|k| k.as_array() == Some(&list)) => {
                 return list;
             }
             given => given,
         };
-        // Their fields were read when they came, and are not read again unless the write touches them.
+        // Their fields were parsed when they arrived, and are parsed again only if the write touches them.
         let known = || {
             known.and_then(Value::as_array).filter(|known| check(known).is_ok()).cloned().unwrap_or_default()
         };
@@ -59,7 +59,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The entries after a write that made `new` of `live`.
+    /// The entries after a write that changed `live` into `new`.
     pub(super) fn record(&self, live: Option<&Value>, new: &Value, entries: List) -> List {
         let diff = self.reset.filter_all(compare(self.schema, self.ty, live, new));
         let mut slots: Vec<Slot> = entries.into_iter().map(Slot::new).collect();
@@ -71,7 +71,7 @@ impl Writer<'_> {
         let mut others = Others::default();
         slots.retain_mut(|slot| {
             if slot.text("apiVersion") == self.api_version {
-                // It has to be read anyway, and a set is cut sooner than a text.
+                // The entry has to be parsed anyway, and subtracting from a set is faster than from text.
                 if owns_more && is_own(slot) {
                     slot.fields(self.schema, self.ty);
                 }
@@ -106,7 +106,7 @@ impl Writer<'_> {
     }
 }
 
-/// What a write changed, as another version of the API sees it.
+/// The changes of a write in another API version.
 pub(super) struct Other {
     api_version: String,
     pub ty: crate::schema::TypeId,
@@ -115,12 +115,12 @@ pub(super) struct Other {
     pub removed: super::FieldSet,
 }
 
-/// Other versions, each worked out once.
+/// The changes in other versions, each computed once.
 #[derive(Default)]
 pub(super) struct Others(Vec<Other>);
 
 impl Others {
-    /// `None`: the version is not served, and what it recorded is dropped.
+    /// `None` if the version is not served. Its entries are then dropped.
     pub fn of(
         &mut self,
         writer: &Writer<'_>,
@@ -155,7 +155,7 @@ pub(super) fn into_list(value: Value) -> List {
     }
 }
 
-/// Puts the oldest entries of updaters together, version by version, until few enough are left.
+/// Merges the oldest Update entries, per version, until the limit is met.
 fn cap(mut entries: Vec<Entry>) -> Vec<Entry> {
     let updaters = |entries: &[Entry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
     let mut left = updaters(&entries);
@@ -170,11 +170,11 @@ fn cap(mut entries: Vec<Entry>) -> Vec<Entry> {
             &b.subresource,
         ))
     });
-    // An entry that holds older ones already takes the next, also where it is not the oldest: a second of its name
-    // would hide it.
+    // An existing merged entry absorbs the next one even if it is not the oldest, because a second entry of
+    // the same name would shadow it.
     entries.sort_by_key(|entry| entry.manager != OLD_UPDATES || !entry.subresource.is_empty());
     let mut kept: Vec<Entry> = Vec::with_capacity(entries.len());
-    // By version: where its first updater stands, and the fields that go to it.
+    // Per version: the index of its first updater, and the fields to merge into it.
     let mut buckets: BTreeMap<String, (usize, Vec<FieldSet>)> = BTreeMap::new();
     for entry in entries {
         if entry.operation == Operation::Update && left > MAX_UPDATE_ENTRIES {

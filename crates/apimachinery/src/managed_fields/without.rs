@@ -1,5 +1,5 @@
-//! Objects read without their managed fields, which are the bulk of most and of no use to those who only look. An update
-//! that leaves them out leaves them as they are.
+//! Strips managed fields from an object's JSON. They are the bulk of most objects, and useless to readers. An
+//! update that omits them leaves them unchanged.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use crate::codec::json::skim::{member, skip};
 
 /// The object's JSON with null for `metadata.managedFields`.
 pub fn without_managed_fields(object: &str) -> Cow<'_, str> {
-    // What does not read is for the caller to complain about.
+    // The caller reports invalid JSON.
     let fields = || {
         let json = object.as_bytes();
         let start = member(json, member(json, 0, "metadata")?, "managedFields")?;

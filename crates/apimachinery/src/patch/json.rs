@@ -1,8 +1,8 @@
-//! RFC 6902: a list of operations.
+//! JSON Patch (RFC 6902).
 //!
-//! Own code and no library, because clients have come to rely on how upstream's one (evanphx/json-patch v4)
-//! differs from the standard: negative indices count from the end, `replace` of an absent key adds it, a
-//! `test` against null holds for an absent key, text before the first slash of a path is ignored.
+//! This is not a library, because clients rely on how upstream's (evanphx/json-patch v4) deviates from the
+//! standard: negative indices count from the end, `replace` adds an absent key, a `test` for null succeeds on
+//! an absent key, and text before a path's first slash is ignored.
 
 use tree::{Map, Value};
 
@@ -14,25 +14,25 @@ use crate::field::quote;
 pub const MAX_OPERATIONS: usize = 10_000;
 /// How many bytes of JSON the copy operations of one patch may add.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
-/// How many bytes of memory they may take: empty objects weigh far more than their text.
+/// How many bytes of memory the copies may take. Empty objects take far more than their JSON.
 const MAX_HELD: usize = 32 << 20;
-/// How many values one patch may shift within lists, copy and walk over. It takes well below a second.
+/// How many values one patch may shift in lists, copy and visit. This takes well under a second.
 const MAX_WORK: usize = 50_000_000;
 
-/// A patch that has been read but not checked against any object.
+/// A parsed patch, not yet checked against any object.
 #[derive(Clone, Debug)]
 pub struct Patch {
     operations: tree::List,
 }
 
 impl Patch {
-    /// From the request's body.
+    /// Parses a request body.
     pub fn parse(body: &[u8]) -> Result<Patch, Error> {
         let (value, _) = codec::json::parse(body).map_err(|e| Error::BadRequest(e.to_string()))?;
         Patch::from_value(value)
     }
 
-    /// From a value.
+    /// Converts a JSON value to a patch.
     pub fn from_value(value: Value) -> Result<Patch, Error> {
         let wrong = |what: &str, into: &str| {
             Error::BadRequest(format!("json: cannot unmarshal {what} into Go value of type jsonpatch.{into}"))
@@ -54,7 +54,7 @@ impl Patch {
         Ok(Patch { operations })
     }
 
-    /// What strict field validation has to say about the operations themselves.
+    /// The strict field validation errors in the operations themselves.
     pub fn unknown_fields(&self) -> Vec<String> {
         let mut errors = Vec::new();
         for (i, operation) in self.operations.iter().enumerate() {
@@ -67,7 +67,7 @@ impl Patch {
         errors
     }
 
-    /// Carries out the operations in order. If one fails, none has happened.
+    /// Applies the operations in order. If one fails, none takes effect.
     pub fn apply(&self, mut object: Value) -> Result<Value, Error> {
         let mut account = Account { depth: Size::of(&object).depth, ..Account::default() };
         for operation in &self.operations {
@@ -78,15 +78,15 @@ impl Patch {
     }
 }
 
-/// What a patch has cost so far. A few operations could otherwise make an object so deep that whoever walks it runs
-/// out of stack, or so large that it fills the memory, or keep a processor busy for minutes.
+/// The resources that a patch has used so far. Without limits, a few operations could nest an object deeply
+/// enough to overflow the stack, grow it until memory runs out, or keep a CPU busy for minutes.
 #[derive(Default)]
 struct Account {
-    /// Bytes of JSON that were copied, and of memory that they take.
+    /// The bytes of JSON copied. `held` is the memory that they take.
     copied: usize,
     held: usize,
     work: usize,
-    /// No value of the object is deeper than this.
+    /// An upper bound on the object's depth.
     depth: usize,
 }
 
@@ -113,12 +113,13 @@ impl Account {
         self.work(size.values)
     }
 
-    /// Something of this depth now stands at the path.
+    /// Records that a value of this depth was put at the path.
     fn put(&mut self, path: &str, depth: usize) {
         self.depth = self.depth.max(parts(path) + depth);
     }
 
-    /// After an operation. Only a patch that may have gone too deep has its object measured again.
+    /// Checks the limits after an operation. The object is measured again only if it may have become too
+    /// deep.
     fn settle(&mut self, object: &Value) -> Result<(), String> {
         if self.depth > MAX_DEPTH {
             let size = Size::of(object);
@@ -134,7 +135,7 @@ impl Account {
 struct Size {
     values: usize,
     depth: usize,
-    /// Bytes of memory, about.
+    /// The approximate memory size in bytes.
     held: usize,
 }
 
@@ -155,7 +156,7 @@ impl Size {
         match value {
             Value::Array(_) => size.depth += 1,
             Value::Object(map) => {
-                // a node of the tree has room for eleven entries, and is half full at least
+                // A tree node holds up to eleven entries, and is at least half full.
                 let entry = size_of::<String>() + size_of::<Value>();
                 size.held += 11 * entry * map.len().div_ceil(6);
                 size.held += map.keys().map(|key| key.len()).sum::<usize>();
@@ -168,7 +169,7 @@ impl Size {
     }
 }
 
-/// How deep a path leads.
+/// The number of segments in a path.
 fn parts(path: &str) -> usize {
     path.bytes().filter(|b| *b == b'/').count()
 }
@@ -254,7 +255,7 @@ fn missing(path: &str) -> String {
     format!("doc is missing path: {}: missing value", quote(path))
 }
 
-/// The container of what the path names, and its key there. The container is a list or an object.
+/// The list or object that contains the path's target, and the target's key in it.
 fn find<'a>(object: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), String> {
     let mut parts = path.split('/').skip(1).map(|part| part.replace("~1", "/").replace("~0", "~")).peekable();
     let mut at = object;
@@ -275,7 +276,7 @@ fn find<'a>(object: &'a mut Value, path: &str) -> Result<(&'a mut Value, String)
     Err(missing(path))
 }
 
-/// A place in a list of this length; negative numbers count from the end.
+/// Parses an index into a list of this length. Negative indices count from the end.
 fn index(key: &str, length: usize) -> Result<usize, String> {
     let number = parse(key)?;
     let at = if number < 0 { number + length as i64 } else { number };
@@ -392,7 +393,7 @@ mod tests {
         let copy = json!([{"op": "copy", "from": "/a", "path": "/b"}, {"op": "copy", "from": "/a", "path": "/c"},
             {"op": "copy", "from": "/a", "path": "/d"}]);
         assert!(Patch::from_value(copy).unwrap().apply(big).is_err());
-        // each copy puts the whole below itself: refused before anybody's stack is too short
+        // Each copy nests the whole object in itself. The patch is rejected before any stack overflows.
         let doubling: tree::List =
             (0..20).map(|n| json!({"op": "copy", "from": "/a", "path": "/a".repeat((1 << n) + 1)})).collect();
         let doubled = Patch::from_value(doubling.into()).unwrap().apply(json!({"a": {"a": 1}}));

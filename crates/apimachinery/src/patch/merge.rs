@@ -1,21 +1,21 @@
-//! RFC 7386: the patch is laid over the object, null removes.
+//! JSON Merge Patch (RFC 7386): the patch is merged into the object, and null removes a field.
 //!
-//! As upstream's library does it, null values go from everything the patch brings in anew, objects within
-//! new lists included.
+//! As in upstream's library, nulls are stripped from everything that the patch adds, including objects in new
+//! lists.
 
 use tree::{Map, Value};
 
 use super::Error;
 use crate::codec;
 
-/// Reads the patch from the request's body and applies it.
+/// Parses the patch from a request body and applies it.
 pub fn apply_bytes(object: Value, body: &[u8]) -> Result<Value, Error> {
     let bad = || Error::BadRequest("Invalid JSON Patch".into());
     let (patch, _) = codec::json::parse(body).map_err(|_| bad())?;
     apply(object, patch)
 }
 
-/// Lays an object over the object. A list replaces the whole; anything else is no patch.
+/// Merges an object patch into the object. A list replaces the whole object; any other patch is an error.
 pub fn apply(mut object: Value, patch: Value) -> Result<Value, Error> {
     match (&mut object, patch) {
         (Value::Object(object), Value::Object(patch)) => merge_maps(object, patch),

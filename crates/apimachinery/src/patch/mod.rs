@@ -1,8 +1,8 @@
-//! The three ways to change an object by a patch: [`json`] (RFC 6902), [`merge`] (RFC 7386) and
-//! [`strategic`] (Kubernetes' own, which knows how lists merge).
+//! The three patch types: [`json`] (RFC 6902), [`merge`] (RFC 7386) and [`strategic`] (Kubernetes' own, which
+//! knows how lists merge).
 //!
-//! All work on values and leave checking and defaulting of the result to the caller. Server-side apply is
-//! not a patch in this sense: see [`crate::managed_fields`].
+//! All of them work on values, and leave validation and defaulting of the result to the caller. Server-side
+//! apply is in [`crate::managed_fields`].
 
 pub mod json;
 pub mod merge;
@@ -10,7 +10,7 @@ pub mod strategic;
 
 use crate::status::{Status, reason};
 
-/// Why a patch cannot be carried out, sorted by how the server answers.
+/// Why a patch failed, classified by the server's response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// 400: the patch itself is malformed.
@@ -19,16 +19,16 @@ pub enum Error {
     /// 413: too many operations.
     #[error("{0}")]
     TooLarge(String),
-    /// 422: the patch does not fit the object. The answer does not say why, as upstream's does not.
+    /// 422: the patch does not apply to the object. As upstream, the response does not say why.
     #[error("{0}")]
     Unprocessable(String),
-    /// 500 without a reason: what upstream does not sort.
+    /// 500 without a reason, for errors that upstream does not classify.
     #[error("{0}")]
     Other(String),
 }
 
 impl Error {
-    /// The answer to the request.
+    /// The response to the request.
     pub fn to_status(&self) -> Status {
         match self {
             Error::BadRequest(message) => Status::bad_request(message.as_str()),

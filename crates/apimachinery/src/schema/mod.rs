@@ -1,7 +1,10 @@
-//! The *field plan*: what is known of a type as plain records, from which everything else is worked out
-//! (decoding in three encodings, strictness, pruning, merging, ownership, documentation).
+//! The *field plan*: plain records that describe a type, built-in or custom.
 //!
-//! [`Schema`] is a value: the built-in one comes from `api::schema()`, and a custom resource compiles to a
+//! For each field they give the JSON name, protobuf tag, pointer or value, `omitempty`, list type, merge
+//! strategy and default. They drive all three codecs, strict decoding, pruning, patches, field ownership and
+//! documentation.
+//!
+//! [`Schema`] is an ordinary value: the built-in one comes from `api::schema()`, and a CRD compiles to a
 //! small one that [extends](Schema::extending) it. Read [`Type`], then [`Field`], then [`Shape`].
 
 use std::collections::HashMap;
@@ -14,16 +17,16 @@ pub use resource::{Resource, ResourceRef, Resources, Storage, Subresource};
 pub use wire::Wire;
 pub(crate) use wire::WirePlan;
 
-/// A name, as the keys of objects have it.
+/// A name, in the same representation as object keys.
 pub type Name = tree::Text;
 
 /// A type of one [`Schema`] or of the schema it extends. Meaningless in any other schema.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct TypeId(u32);
 
-/// What a value looks like.
+/// The type of a value.
 ///
-/// Each shape has one form in JSON, one in protobuf and one as `tree::Value`.
+/// Each shape has one representation in JSON, one in protobuf and one as a `tree::Value`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Shape {
     String,
@@ -61,7 +64,7 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// The message that objects of this shape are, if it is one.
+    /// The message type, if this shape is a message.
     pub fn message(&self) -> Option<TypeId> {
         match self {
             Shape::Message(id) => Some(*id),
@@ -83,13 +86,13 @@ impl Shape {
         }
     }
 
-    /// Any JSON that is passed on as it is.
+    /// Whether this is untyped JSON that is passed through unchanged.
     pub fn is_free(&self) -> bool {
         matches!(self, Shape::FieldsV1 | Shape::RawExtension | Shape::Json)
     }
 
-    /// A Go type that has a zero value other than nil and that `omitempty` never omits: a struct in Go,
-    /// whatever it looks like in JSON.
+    /// Whether this is a struct in Go, whatever its JSON form. Its zero value is not nil, and `omitempty`
+    /// never omits it.
     pub(crate) fn is_struct(&self) -> bool {
         !matches!(
             self,
@@ -109,13 +112,13 @@ impl Shape {
         matches!(self, Shape::Bytes | Shape::List(_) | Shape::Map(_))
     }
 
-    /// Protobuf can tell an empty one from nil.
+    /// Whether protobuf can distinguish an empty value from nil.
     pub(crate) fn keeps_empty(&self) -> bool {
         matches!(self, Shape::Bytes) || self.as_list().is_some_and(|list| list.wrapped)
     }
 }
 
-/// A list and how its elements are told apart when two lists are merged.
+/// A list, and how its elements are identified when two lists are merged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub element: Shape,
@@ -177,7 +180,7 @@ pub struct Field {
     /// A pointer in Go: absent and zero differ, in every encoding.
     pub pointer: bool,
     pub omit: Omit,
-    /// In the OpenAPI schema's `required`. (Whether a value must be non-empty is validation's matter.)
+    /// Listed in the OpenAPI schema's `required`. (Validation decides whether a value may be empty.)
     pub required: bool,
     /// `null` is a value of its own here (custom resources' `nullable`).
     pub nullable: bool,
@@ -186,15 +189,15 @@ pub struct Field {
     pub patch: Patch,
     /// OpenAPI `default`, as JSON text.
     pub default: Option<Name>,
-    /// The named Go type of a string, for error texts and known values.
+    /// The named Go type of a string, for error messages and enum values.
     pub named: Option<NamedId>,
-    /// Go names of the embedded structs through which this field is reached (`VolumeSource`), joined by
-    /// dots; empty for a field of the struct itself. Only error texts show it.
+    /// The Go names of the embedded structs that lead to this field (`VolumeSource`), joined by dots. Empty
+    /// for the struct's own fields. Used only in error messages.
     pub via: Name,
 }
 
 impl Field {
-    /// A field as custom resources have it: no protobuf, absent when not given.
+    /// A field of a custom resource: it has no protobuf tag, and is omitted when unset.
     pub fn new(name: impl Into<Name>, shape: Shape) -> Field {
         Field {
             name: name.into(),
@@ -218,7 +221,7 @@ impl Field {
     }
 }
 
-/// A named string type of Go and its constants.
+/// Identifies a named Go string type and its constants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NamedId(u16);
 
@@ -226,7 +229,8 @@ pub struct NamedId(u16);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     pub name: Name,
-    /// The constants upstream declares, in its order. Whether others are allowed is validation's matter.
+    /// The constants that upstream declares, in its order. Validation decides whether other values are
+    /// allowed.
     pub values: Vec<Name>,
 }
 
@@ -252,23 +256,23 @@ pub struct Type {
     pub kinds: Vec<(Name, Name, Name)>,
     /// `x-kubernetes-unions`, as JSON text.
     pub unions: Option<Name>,
-    /// Places of fields by what [`sort_key`] says of their names, and then by name.
+    /// Field positions, sorted by the [`sort_key`] of their names and then by name.
     by_name: Box<[(u32, u16)]>,
     pub(crate) order: Order,
     wire: WirePlan,
 }
 
-/// The fields of a type as normal form has them. A rank is a field's place among the sorted names, which is its place in an
-/// object.
+/// The order of a type's fields in normal form. A field's rank is its index among the sorted names, and so
+/// its index in an object.
 #[derive(Clone, Debug)]
 pub(crate) struct Order {
-    /// Of each field, by its place in [`Type::fields`].
+    /// The rank of each field, indexed by its position in [`Type::fields`].
     pub ranks: Box<[u16]>,
-    /// Of each rank the field's place.
+    /// The position of each field, indexed by rank.
     pub places: Box<[u16]>,
-    /// Places, in order, of those that are there even if nobody gave them.
+    /// The positions, in order, of the fields that are present even when unset.
     pub always: Box<[u16]>,
-    /// The same as ranks.
+    /// The same fields, as ranks.
     pub always_ranked: Box<[u16]>,
 }
 
@@ -290,7 +294,7 @@ impl Order {
     }
 }
 
-/// The next of two ascending lists, one of them given by its first element only, and no element twice.
+/// One step of merging two ascending lists without duplicates. `given` is the head of the first list.
 pub(crate) fn next_of(given: Option<u16>, always: &mut &[u16]) -> Option<u16> {
     let next = match (given, always.first().copied()) {
         (Some(given), Some(always)) => given.min(always),
@@ -302,8 +306,7 @@ pub(crate) fn next_of(given: Option<u16>, always: &mut &[u16]) -> Option<u16> {
     Some(next)
 }
 
-/// What a [`Type`] is made of: a field, or a struct whose fields are inlined in JSON but which is a message
-/// of its own in protobuf.
+/// A member of a [`Type`]: a field, or a struct that is inlined in JSON but a nested message in protobuf.
 #[derive(Clone, Debug)]
 pub enum Member {
     Field(Field),
@@ -311,7 +314,7 @@ pub enum Member {
 }
 
 impl Type {
-    /// Puts a type together; the order of `members` is the order of JSON.
+    /// Builds a type. `members` are in JSON order.
     pub fn new(name: impl Into<Name>, members: Vec<Member>) -> Type {
         let mut fields = Vec::with_capacity(members.len());
         let wire = WirePlan::build(members, &mut fields);
@@ -337,7 +340,7 @@ impl Type {
         self.position(name).and_then(|at| self.fields.get(at))
     }
 
-    /// Where in [`Type::fields`] the field of this JSON name is.
+    /// The index in [`Type::fields`] of the field with this JSON name.
     pub fn position(&self, name: &str) -> Option<usize> {
         let wanted = sort_key(name);
         let name_of = |at: u16| &*self.fields[at as usize].name;
@@ -371,8 +374,7 @@ impl Type {
     }
 }
 
-/// A number that tells the fields of nearly every type apart, so that names are compared once and not at every step
-/// of a search.
+/// A key that distinguishes the fields of nearly every type, so that a search compares names only once.
 fn sort_key(name: &str) -> u32 {
     let bytes = name.as_bytes();
     let ends = match (bytes.first_chunk(), bytes.last_chunk()) {
@@ -410,7 +412,7 @@ impl Schema {
         Schema { base: Some(base), ..Schema::default() }
     }
 
-    /// Room for a type that others may already refer to; [`Schema::set`] fills it.
+    /// Reserves an id that other types can refer to before [`Schema::set`] defines it.
     pub fn reserve(&mut self, name: impl Into<Name>) -> TypeId {
         let name = name.into();
         let id = TypeId(self.offset() + self.types.len() as u32);
@@ -419,7 +421,7 @@ impl Schema {
         id
     }
 
-    /// Fills what [`Schema::reserve`] returned. A type of the base schema is not touched.
+    /// Defines a type from [`Schema::reserve`]. Types of the base schema are never changed.
     pub fn set(&mut self, id: TypeId, ty: Type) {
         let at = id.0.checked_sub(self.offset());
         if let Some(slot) = at.and_then(|at| self.types.get_mut(at as usize)) {
@@ -434,7 +436,7 @@ impl Schema {
         id
     }
 
-    /// Adds a named string type. More than 65,535 of them: `None`.
+    /// Adds a named string type. `None` if there are more than 65,535.
     pub fn add_named(&mut self, named: Named) -> Option<NamedId> {
         let id = u16::try_from(self.named.len()).ok()?;
         self.named.push(named);

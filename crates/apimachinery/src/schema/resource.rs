@@ -1,4 +1,5 @@
-//! What is served: one record per group, version and resource. Custom resources make the same records.
+//! Descriptions of API resources: one record per group, version and resource, for built-in and custom
+//! resources alike.
 
 use std::any::Any;
 use std::ops::Deref;
@@ -21,20 +22,20 @@ pub struct Resource {
     pub short_names: Vec<Name>,
     pub categories: Vec<Name>,
     pub verbs: Vec<Name>,
-    /// Served without being asked for: stable versions are, alpha and beta ones are not.
+    /// Enabled by default. Stable versions are; alpha and beta ones are not.
     pub default_on: bool,
-    /// The type of one object. A custom resource's is in a schema of its own, which is with [`Resource::custom`].
+    /// The type of one object. For a custom resource, it refers to the schema held in [`Resource::custom`].
     pub object: TypeId,
     /// The type of a list (`DeploymentList`), for resources that can be listed.
     pub list: Option<TypeId>,
     pub subresources: Vec<Subresource>,
-    /// `None`: answers are computed and nothing is stored (reviews, bindings, component statuses).
+    /// `None` if responses are computed and nothing is stored (reviews, bindings, component statuses).
     pub storage: Option<Storage>,
-    /// What whoever serves a custom resource keeps with its record. Built-in ones have nothing here.
+    /// The API server's own data for a custom resource. `None` for built-in resources.
     pub custom: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-/// A resource that somebody holds on to: built-in, or made at run time.
+/// A reference that keeps a resource alive, whether built-in or created at run time.
 #[derive(Clone, Debug)]
 pub enum ResourceRef {
     BuiltIn(&'static Resource),
@@ -68,7 +69,7 @@ impl Resource {
         GroupVersionKind { group: self.group.clone(), version: self.version.clone(), kind: self.kind.clone() }
     }
 
-    /// `deployments`, `deployments.apps`: the resource as error texts and RBAC name it.
+    /// The resource as error messages and RBAC name it: `deployments`, `deployments.apps`.
     pub fn qualified(&self) -> String {
         match &*self.group {
             "" => self.plural.to_string(),
@@ -90,17 +91,18 @@ impl Resource {
 pub struct Subresource {
     /// `log`
     pub name: Name,
-    /// The kind that it takes and answers.
+    /// The kind of its requests and responses.
     pub kind: GroupVersionKind,
     pub verbs: Vec<Name>,
     /// The type of that kind.
     pub object: Option<TypeId>,
 }
 
-/// Where and how a resource's objects lie in the store.
+/// Where and how a resource's objects are stored.
 #[derive(Clone, Debug)]
 pub struct Storage {
-    /// Below the root (`/registry`), without slashes at the ends: `pods`, `minions`, `services/specs`.
+    /// The key prefix under the root (`/registry`), without leading or trailing slashes: `pods`, `minions`,
+    /// `services/specs`.
     pub prefix: Name,
     /// The version (and group: Events are stored as core) that objects are encoded in.
     pub group: Name,
@@ -114,11 +116,11 @@ pub struct Storage {
     pub hash: Name,
 }
 
-/// Resources in the order of preference that discovery lists them in, and found by name.
+/// Resources in discovery's order of preference, indexed by name.
 #[derive(Debug, Default)]
 pub struct Resources {
     all: Vec<Resource>,
-    /// Positions in `all`, after the [`sort_key`] of their plurals, and sorted.
+    /// Indices into `all`, each with the [`sort_key`] of its plural, sorted.
     by_name: Vec<(u32, usize)>,
     /// Positions in `all`, sorted by (kind, group, version).
     by_kind: Vec<usize>,

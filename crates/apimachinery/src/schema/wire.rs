@@ -1,4 +1,4 @@
-//! How a type's fields lie in protobuf, next to how they lie in JSON.
+//! The protobuf layout of a type's fields, and how it maps to their JSON layout.
 
 use super::{Field, Member};
 

@@ -1,7 +1,8 @@
-//! The authorizer: an expression asks whether somebody may do something.
+//! The `authorizer` library, with which an expression checks whether a user may perform an action.
 //!
-//! Deciding can take time, and evaluation does not wait: an [`Authorizer`] that does not know yet says so, evaluation
-//! ends with [`Error::Undecided`], and the caller finds the decision out, remembers it, and evaluates again.
+//! A decision can take time, and evaluation never blocks. If an [`Authorizer`] has no decision yet,
+//! evaluation ends with [`Error::Undecided`]. The caller then obtains the decision, caches it, and evaluates
+//! again.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,14 +11,14 @@ use crate::error::Error;
 use crate::library::{Implementation, string};
 use crate::value::{Result, Value};
 
-/// Who asks: the user of the request, or a service account in their place.
+/// The subject of a check: the request's user, or a service account.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Asker {
     Requester,
     ServiceAccount { namespace: String, name: String },
 }
 
-/// What is asked. One and the same question is asked once in a request.
+/// An authorization check. Identical checks are made only once per request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Check {
     pub asker: Asker,
@@ -43,16 +44,16 @@ pub struct Resource {
     pub label_selector: String,
 }
 
-/// An answer.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decision {
     pub allowed: bool,
     pub reason: String,
-    /// Why there was no proper answer.
+    /// The authorizer's error, if any.
     pub error: Option<String>,
 }
 
-/// Who answers.
+/// The source of decisions.
 pub trait Authorizer: Sync {
     /// The decision, or none if it is not known yet.
     fn decide(&self, check: &Check) -> Option<Decision>;
@@ -75,7 +76,7 @@ impl fmt::Debug for Subject<'_> {
 }
 
 impl Subject<'_> {
-    /// Bytes that the next function copies.
+    /// The number of bytes that the next function in the chain copies.
     pub(crate) fn bulk(&self) -> usize {
         match self {
             Subject::Path { path: text, .. } | Subject::Group { group: text, .. } => text.len(),

@@ -22,7 +22,7 @@ pub(super) fn implementation(name: &str) -> Option<Implementation> {
     })
 }
 
-/// Whether a call with a constant is worked out when compiling.
+/// Whether a call with a constant argument is folded at compile time.
 pub(crate) fn is_conversion(name: &str) -> bool {
     implementation(name).is_some()
 }
@@ -66,7 +66,7 @@ fn to_double<'a>(value: &Value<'a>) -> Result<Value<'a>> {
     }))
 }
 
-/// Go reads `infinity` and `NaN` in any case, and numbers too large not at all.
+/// Go accepts `infinity` and `NaN` in any case, and rejects numbers that overflow.
 pub(crate) fn parse_double(text: &str) -> Option<f64> {
     let value: f64 = text.parse().ok()?;
     let spelled = text.bytes().any(|it| matches!(it, b'n' | b'N'));
@@ -127,13 +127,13 @@ fn to_timestamp<'a>(value: &Value<'a>) -> Result<Value<'a>> {
 
 /// Seconds without trailing zeros.
 pub(crate) fn duration_text(nanos: i64) -> String {
-    // As the reference has it: by way of a double, so that the last digits of long durations are lost.
+    // cel-go converts through a double, so long durations lose their last digits.
     let seconds = (nanos / 1_000_000_000) as f64 + (nanos % 1_000_000_000) as f64 / 1e9;
     format!("{seconds}s")
 }
 
 /// # Errors
-/// Bytes that are no UTF-8; what has no text.
+/// Bytes that are not UTF-8, or a value with no string form.
 pub(crate) fn to_string<'a>(value: &Value<'a>) -> Result<Text<'a>> {
     Ok(Text::Shared(
         match value {

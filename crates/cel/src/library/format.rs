@@ -1,4 +1,4 @@
-//! `kubernetes.NamedFormat`: checks of text by the name of its format.
+//! `kubernetes.NamedFormat`: validates strings against a named format.
 
 use std::sync::OnceLock;
 
@@ -15,7 +15,7 @@ pub struct NamedFormat {
     key: &'static str,
     pub name: &'static str,
     check: fn(&str) -> Vec<String>,
-    /// What the cost rules take for the length of its regular expression.
+    /// The length of its regular expression, for the cost rules.
     pub regex_size: u64,
 }
 
@@ -53,7 +53,7 @@ fn fault(good: bool, otherwise: &str) -> Vec<String> {
     if good { Vec::new() } else { vec![otherwise.to_owned()] }
 }
 
-/// What may end in a dash, since something will be appended.
+/// Masks a trailing dash, which a prefix may have because a suffix will follow.
 fn prefix(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(rest) if text.len() > 1 => {

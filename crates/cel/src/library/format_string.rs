@@ -1,4 +1,5 @@
-//! `'%d items'.format([3])`: working it out, and checking it when both the text and the list are written out.
+//! String formatting (`'%d items'.format([3])`): evaluation, and compile-time checks when both the format
+//! string and the list are literals.
 
 use crate::ast::{Expr, Id, Literal};
 use crate::checker::Checked;
@@ -11,11 +12,11 @@ use crate::value::{List, Map, Result, Value};
 use crate::work::{self, MADE};
 use apimachinery::field::quote;
 
-/// Digits after the point where none are asked for.
+/// The default number of fractional digits.
 const PRECISION: usize = 6;
-/// More digits than this say nothing more, and cost memory.
+/// The maximum precision. More digits add no information, and cost memory.
 const MOST_PRECISE: usize = 1000;
-/// Bytes of a result: a list can hold the same list many times over.
+/// The maximum size of a result in bytes. A list can contain the same list many times over.
 const LONGEST: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
@@ -23,7 +24,7 @@ enum Clause {
     String,
     Decimal,
     Fixed(usize),
-    /// Its precision is read and not heeded, as in the reference.
+    /// Its precision is parsed but ignored, as in cel-go.
     Scientific,
     Binary,
     Hex {
@@ -32,7 +33,7 @@ enum Clause {
     Octal,
 }
 
-/// Puts what `clause` makes of each argument in its place.
+/// Replaces each clause with the result of `clause` for its argument.
 fn expand<E>(
     text: &str,
     count: usize,
@@ -126,7 +127,7 @@ pub(super) fn format<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     expand(text, list.len(), Error::new, clause).map(Value::string)
 }
 
-/// A part of a text that has `length` bytes so far.
+/// Adds a part to the output `length`, and checks the limit.
 fn counted(part: String, length: &mut usize) -> Result<String> {
     work::spend(part.len() / MADE)?;
     *length += part.len();
@@ -176,7 +177,7 @@ fn bytes(bytes: &[u8]) -> String {
     bytes.iter().map(|it| format!("{it:02x}")).collect()
 }
 
-/// Numbers as they are printed in American English: thousands apart, exponents raised.
+/// Formats a number for the en-US locale, with thousands separators and superscript exponents.
 fn localized(clause: Clause, value: f64) -> String {
     if !value.is_finite() {
         let text = if value.is_nan() {
@@ -186,7 +187,7 @@ fn localized(clause: Clause, value: f64) -> String {
         } else {
             "-\u{221e}"
         };
-        // The reference pads to the precision here.
+        // cel-go pads to the precision here.
         return match clause {
             Clause::Scientific => format!("{text:>PRECISION$}"),
             _ => text.to_owned(),
@@ -314,7 +315,7 @@ pub(crate) fn validate(checked: &Checked, issues: &mut Issues) {
     }
 }
 
-/// The expression that does not suit the clause.
+/// The subexpression whose type does not match the clause.
 fn misfit(checked: &Checked, clause: Clause, id: Id) -> Option<Id> {
     let kind = checked.kind(id);
     let suits = match clause {

@@ -1,4 +1,4 @@
-//! `net.IP` and `net.CIDR`: addresses and networks as Go's `net/netip` reads them.
+//! `net.IP` and `net.CIDR`: IP addresses and CIDRs, parsed like Go's `net/netip`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -8,7 +8,7 @@ use crate::library::string;
 use crate::value::{Result, Value};
 use apimachinery::field::quote;
 
-/// An address and how many of its bits are the network's.
+/// An address and its prefix length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
     pub address: IpAddr,
@@ -30,7 +30,7 @@ fn number(address: IpAddr) -> (u128, u8) {
 }
 
 impl Cidr {
-    /// The bits of the network, with those of the host zero.
+    /// The network address, with the host bits cleared.
     fn masked(self) -> Cidr {
         let (value, width) = number(self.address);
         let host = u32::from(width - self.bits);
@@ -252,7 +252,7 @@ fn network(args: &[Value<'_>]) -> Result<Cidr> {
 pub(super) fn contains_ip<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let address = match args.get(1) {
         Some(Value::Ip(it)) => *it,
-        // What cannot be read is no address, and there is no overload for that.
+        // A string that does not parse as an address gives "no such overload".
         _ => to_ip(string(args, 1)?).map_err(|_| Error::no_such_overload())?,
     };
     Ok(Value::Bool(network(args)?.contains(address)))

@@ -1,4 +1,4 @@
-//! Functions of lists: Kubernetes' own, the lists and sets extensions, and those around optional values.
+//! List functions: Kubernetes' own, the lists and sets extensions, and those for optional values.
 
 use std::cmp::Ordering;
 
@@ -42,7 +42,7 @@ fn list<'v, 'a>(args: &'v [Value<'a>], index: usize) -> Result<&'v List<'a>> {
     }
 }
 
-/// What can be compared at all.
+/// Fails unless the value's type has an order.
 fn comparable(value: &Value<'_>) -> Result<()> {
     match value {
         Value::Bool(_)
@@ -78,7 +78,7 @@ fn sum<'a>(args: &[Value<'a>], overload: &str) -> Result<Value<'a>> {
         "list_double_sum_double" => Value::Double(0.0),
         "list_duration_sum_duration" => Value::Duration(0),
         "list_int_sum_int" => Value::Int(0),
-        // The first item tells.
+        // The first item determines the type.
         _ => match list(args, 0)?.iter().next() {
             Some(Ok(Value::Uint(_))) => Value::Uint(0),
             Some(Ok(Value::Double(_))) => Value::Double(0.0),
@@ -170,11 +170,11 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
     if keys.len() > 1 && keys.iter().any(|key| key.type_name() != first.type_name()) {
         return Err(Error::new("list elements must have the same type"));
     }
-    // Beforehand, since sorting cannot be ended.
+    // Charge in advance, because a sort cannot be interrupted.
     let round: usize = keys.iter().map(|key| 1 + key.bulk() / READ).sum();
     work::spend(round.saturating_mul(keys.len().ilog2() as usize))?;
     let mut order: Vec<usize> = (0..keys.len()).collect();
-    // Sorting needs an order of all: what is not a number comes last.
+    // Sorting needs a total order, so NaN comes last.
     order.sort_by(|one, other| {
         let (one, other) = (&keys[*one], &keys[*other]);
         is_nan(one).cmp(&is_nan(other)).then_with(|| ops::compare(one, other).unwrap_or(Ordering::Equal))
@@ -201,7 +201,7 @@ fn distinct<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let mut known = std::collections::BTreeSet::new();
     for item in list(args, 0)?.iter() {
         let item = item?;
-        // Scalars are looked up; the rest is compared with all before.
+        // Scalars are looked up in a set. Other items are compared with all earlier ones.
         let scalar = !matches!(item, Value::List(_) | Value::Map(_) | Value::Optional(_) | Value::Null)
             && comparable(&item).is_ok();
         let fresh = if scalar {
@@ -254,7 +254,7 @@ fn covers(list: &List<'_>, part: &List<'_>) -> Result<bool> {
 }
 
 fn intersects(one: &List<'_>, other: &List<'_>) -> Result<bool> {
-    // Its price is the product of the lengths.
+    // The cost is the product of the lengths.
     if other.is_empty() {
         return Ok(false);
     }

@@ -1,5 +1,6 @@
-//! The functions, by name. Which overload is meant is seen from the values, as the checker leaves it open where
-//! types are dynamic; the overload's name is passed for the few that need it, empty where several can be meant.
+//! Function implementations by name. Each picks its overload from the argument values, because the checker
+//! leaves that open for dynamic types. The overload's name is passed for the few that need it, and is empty
+//! if there are several candidates.
 
 pub mod authz;
 pub mod convert;
@@ -18,10 +19,10 @@ pub mod url;
 use crate::error::Error;
 use crate::value::{Result, Value};
 
-/// What a function does with its arguments; a member's target is the first.
+/// A function's implementation. For a member function, the first argument is the target.
 pub type Implementation = for<'a> fn(&[Value<'a>], &str) -> Result<Value<'a>>;
 
-/// The function of a name that is neither an operator nor evaluated lazily, and takes no pattern.
+/// Looks up a function that is not an operator, is not evaluated lazily, and takes no pattern.
 pub fn implementation(name: &str) -> Option<Implementation> {
     let found = convert::implementation(name)
         .or_else(|| text::implementation(name))
@@ -32,7 +33,7 @@ pub fn implementation(name: &str) -> Option<Implementation> {
     found.or_else(|| kubernetes(name))
 }
 
-/// Functions of several of Kubernetes' types share names, and are told apart by their target.
+/// Several Kubernetes types share function names, so these dispatch on their target.
 fn kubernetes(name: &str) -> Option<Implementation> {
     Some(match name {
         "quantity" => quantity::quantity,
@@ -89,7 +90,7 @@ fn ordered(args: &[Value<'_>]) -> Result<std::cmp::Ordering> {
     }
 }
 
-/// The text in an argument's place.
+/// The string argument at `index`.
 pub(crate) fn string<'v>(args: &'v [Value<'_>], index: usize) -> Result<&'v str> {
     args.get(index).and_then(Value::as_str).ok_or_else(Error::no_such_overload)
 }
@@ -98,7 +99,7 @@ pub(crate) fn int(args: &[Value<'_>], index: usize) -> Result<i64> {
     args.get(index).and_then(Value::as_int).ok_or_else(Error::no_such_overload)
 }
 
-/// The map with an entry, or all of another map's, that it must not have.
+/// Inserts an entry, or all entries of another map. The keys must not exist yet.
 fn map_insert<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     use crate::value::{Entries, Map};
     let entries = |it: &Value<'a>| -> Result<Entries<'a>> {

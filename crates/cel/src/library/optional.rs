@@ -1,4 +1,4 @@
-//! Values that may be absent. `or` and `orValue` are evaluated lazily and live with the interpreter.
+//! Optional values. `or` and `orValue` are evaluated lazily, so they are in the interpreter.
 
 use crate::error::Error;
 use crate::library::Implementation;

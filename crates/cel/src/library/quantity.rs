@@ -1,4 +1,4 @@
-//! `kubernetes.Quantity`.
+//! `kubernetes.Quantity`: functions on resource quantities.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The functions over regular expressions; [`crate::re2`] compiles them.
+//! Regular expression functions. [`crate::re2`] compiles the patterns.
 
 use regex::Regex;
 
@@ -8,9 +8,10 @@ use crate::re2::{Pattern, Patterns};
 use crate::value::{LONGEST, Result, Value};
 use crate::work::{self, MADE, READ};
 
-/// Steps for each unit of a pattern's weight, when it is first used.
+/// Steps charged per unit of a pattern's weight, on its first use.
 const COMPILING: u64 = 4;
-/// Bytes times places for a step, in what a search may have read beyond its match. Few read as far as they may.
+/// One step is charged per this many bytes times pattern width, for input that a search may have read past
+/// its match. Few searches read that far.
 const REREAD: usize = 1024;
 
 /// Whether the second argument is a pattern.
@@ -26,7 +27,7 @@ pub(crate) fn apply<'a>(function: &str, patterns: &Patterns, args: &[Value<'a>])
     let before = if function == "matches" { "" } else { "Illegal regex: " };
     let regex = pattern.regex().map_err(|why| Error::new(format!("{before}{why}")))?;
     let text = string(args, 0)?;
-    // The price goes by the length of the pattern, in which `{1000}` is short.
+    // The cost depends on the pattern's length, but `{1000}` is short and slow.
     work::spend(text.len().saturating_mul(pattern.width()) / READ)?;
     match function {
         "matches" => Ok(Value::Bool(regex.is_match(text))),
@@ -42,7 +43,7 @@ fn find_all<'a>(regex: &Regex, pattern: &Pattern, args: &[Value<'a>]) -> Result<
     let ahead = pattern.ahead(text);
     let mut found = Vec::new();
     for it in regex.find_iter(text).take(most) {
-        // A search may have gone on, for a better match that was not there.
+        // The search may have read on, looking for a better match that did not exist.
         work::spend(1 + ahead.min(text.len() - it.end()).saturating_mul(pattern.width()) / REREAD)?;
         if found.len() == LONGEST {
             return Err(Error::CostExceeded);

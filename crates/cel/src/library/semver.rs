@@ -47,7 +47,7 @@ impl fmt::Display for Version {
 }
 
 impl Version {
-    /// Bytes that it holds, about.
+    /// Its approximate size in bytes.
     pub(crate) fn bulk(&self) -> usize {
         let length = |part: &Pre| match part {
             Pre::Number(_) => 0,
@@ -57,7 +57,7 @@ impl Version {
         lengths.map(|length| length + size_of::<String>()).sum()
     }
 
-    /// The order of precedence, to which the build says nothing.
+    /// Compares by precedence, which ignores build metadata.
     pub fn order(&self, other: &Version) -> Ordering {
         let pre = || match (self.pre.is_empty(), other.pre.is_empty()) {
             (true, true) => Ordering::Equal,
@@ -103,7 +103,7 @@ impl Version {
         Ok(Version { numbers, pre, build })
     }
 
-    /// The same with a leading `v`, leading zeros and missing parts forgiven.
+    /// Parses a version, tolerating a leading `v`, leading zeros and missing parts.
     fn parse_tolerant(text: &str) -> std::result::Result<Version, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();

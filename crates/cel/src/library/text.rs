@@ -1,4 +1,4 @@
-//! Functions of text: the standard ones, the strings extension and `jsonpatch.escapeKey`. Places are counted in
+//! String functions: the standard ones, the strings extension and `jsonpatch.escapeKey`. Indices count
 //! characters.
 
 use base64::Engine;
@@ -7,7 +7,8 @@ use crate::error::Error;
 use crate::library::{Implementation, int, lists, string};
 use crate::value::{List, Result, Value};
 
-/// Bytes of text that is made: more than any budget pays for where size has its price.
+/// The maximum size in bytes of a created string. It exceeds what any budget allows for functions that are
+/// charged by size.
 const LONGEST_TEXT: usize = 64 << 20;
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
@@ -52,7 +53,7 @@ fn out_of_range(index: i64) -> Error {
     Error::new(format!("index out of range: {index}"))
 }
 
-/// Where the character at an index begins, in bytes; the length counts as one.
+/// The byte offset of the character at an index. The string's length is a valid index.
 fn place(text: &str, index: i64) -> Result<usize> {
     let wanted = usize::try_from(index).map_err(|_| out_of_range(index))?;
     let mut starts = text.char_indices().map(|(at, _)| at).chain([text.len()]);
@@ -114,7 +115,7 @@ fn last_index_of<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
 
 fn replace<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let (text, old, new) = (string(args, 0)?, string(args, 1)?, string(args, 2)?);
-    // The price is that of the text gone through, whatever comes out.
+    // The cost depends only on the input, however large the result.
     if text.matches(old).count().saturating_mul(new.len()) > LONGEST_TEXT {
         return Err(Error::CostExceeded);
     }
@@ -187,7 +188,7 @@ fn join_list(list: &List<'_>, separator: &str) -> Result<String> {
     Ok(out)
 }
 
-/// Text as a literal of the language.
+/// Quotes a string as a CEL literal.
 pub(crate) fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

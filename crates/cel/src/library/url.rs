@@ -1,4 +1,4 @@
-//! `kubernetes.URL`: URLs as Go's `net/url` reads them.
+//! `kubernetes.URL`: URLs, parsed like Go's `net/url`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +26,7 @@ pub struct Url {
 
 type Fault = String;
 
-/// Reads a URL of a request: absolute, or an absolute path; a fragment belongs to the path.
+/// Parses a request URI: an absolute URL or an absolute path. A fragment is part of the path.
 pub(crate) fn parse_request_uri(text: &str) -> std::result::Result<Url, Fault> {
     parse(text, true).map_err(|fault| format!("parse {}: {fault}", quote(text)))
 }
@@ -148,7 +148,7 @@ fn unescape(text: &str, part: Part) -> std::result::Result<String, Fault> {
                     let end = text.ceil_char_boundary(at + 3);
                     return Err(format!("invalid URL escape {}", quote(&text[at..end])));
                 };
-                // Only what is not ASCII may be escaped in a host, but for the sign itself.
+                // In a host, only non-ASCII bytes and the percent sign itself may be escaped.
                 if part == Part::Host && value < 0x80 && &bytes[at..at + 3] != b"%25" {
                     return Err(format!("invalid URL escape {}", quote(&text[at..at + 3])));
                 }
@@ -177,7 +177,7 @@ fn host_may_hold(byte: u8) -> bool {
 }
 
 impl Url {
-    /// Bytes of its text, about.
+    /// Its approximate size in bytes.
     pub(crate) fn bulk(&self) -> usize {
         let parts = [&self.scheme, &self.opaque, &self.host, &self.path, &self.raw_path, &self.fragment];
         parts.into_iter().chain(&self.user).chain(&self.query).map(String::len).sum()

@@ -1,20 +1,22 @@
-//! How far a search can read beyond the match that it finds, for a better one that is not there. The next search reads that again.
+//! Bounds how far a search can read past its match while looking for a better one. The next search reads that
+//! input again.
 //!
-//! A loop that may end the expression makes the match longer with each round. Only one that needs something after it can go on in
-//! vain, as `.*` does in `.*[^A-Z]|[A-Z]`, and only over its own characters. Each other character takes a place of the expression.
+//! A loop that can end the pattern extends the match with each iteration. Only a loop that must be followed
+//! by something can overrun, as `.*` does in `.*[^A-Z]|[A-Z]`, and only over its own characters. Every other
+//! character uses up one position of the pattern.
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 /// Stands for all that is not ASCII.
 const OTHER: usize = 128;
-/// Bytes of the longest character.
+/// The maximum size of a character in bytes.
 const CHARACTER: usize = 4;
 
-/// The bytes that a search can go over in vain, however many they are.
+/// The bytes over which a search can overrun without bound.
 pub(super) struct Ahead([bool; OTHER + 1]);
 
 impl Ahead {
-    /// Of an expression in the `regex` crate's syntax.
+    /// Analyses a pattern in the `regex` crate's syntax.
     pub fn of(expression: &str) -> Ahead {
         let Ok(tree) = regex_syntax::parse(expression) else { return Ahead([true; OTHER + 1]) };
         let mut ahead = Ahead([false; OTHER + 1]);
@@ -22,7 +24,8 @@ impl Ahead {
         ahead
     }
 
-    /// `last`: nothing is needed after this part. `vain`: it is in a loop after which something is.
+    /// `last` means that nothing must follow this part; `vain` that it is inside a loop that something must
+    /// follow.
     fn mark(&mut self, tree: &Hir, mut last: bool, vain: bool) {
         match tree.kind() {
             HirKind::Literal(literal) if vain => {
@@ -62,7 +65,7 @@ impl Ahead {
         self.0[first.min(OTHER)..=last.min(OTHER)].fill(true);
     }
 
-    /// The most bytes in this text, for an expression of so many places.
+    /// The maximum overrun in bytes in this text, for a pattern of this width.
     pub fn most(&self, text: &str, width: usize) -> usize {
         let runs = text.as_bytes().split(|byte| !self.0[usize::from(*byte).min(OTHER)]);
         let longest = runs.map(<[u8]>::len).max().unwrap_or(0);

@@ -1,7 +1,8 @@
-//! Compiled expressions that clients have written. A few bytes can compile to megabytes, so no schema or program holds its own: the
-//! process keeps some, and who checks an object holds those that it has used until it is done.
+//! A cache of compiled client-supplied patterns. A few bytes can compile to megabytes, so no schema or
+//! program holds a compiled pattern. The process caches them up to a total weight, with random eviction, and
+//! the validation of an object holds the ones it has used until it finishes.
 //!
-//! What is kept decides only how long things take. What is counted and refused goes by one object alone.
+//! The cache affects only speed. Charges and rejections depend on the one object alone.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock};
@@ -11,18 +12,18 @@ use regex::Regex;
 use super::ahead::Ahead;
 use super::{LONGEST, Read, build, read};
 
-/// The load that the process keeps, and that one object holds.
+/// The maximum load that the process caches, and that one object holds.
 const KEPT: u64 = 4_000_000;
-/// The load that may be compiled for one object. What it cannot hold counts each time.
+/// The maximum load that may be compiled for one object. A pattern that it cannot hold counts on each use.
 const COMPILED: u64 = 32_000_000;
-/// The load of the least expression, for the room that it searches in.
+/// The minimum load of a pattern, which covers its search memory.
 const LEAST: u64 = 1000;
-/// What is heavier is rarely compiled at all, and then no larger.
+/// The maximum load of a pattern. Heavier patterns rarely compile at all, and are then no larger.
 const LARGEST: u64 = 600_000;
 
 static LATEST: LazyLock<RwLock<Store>> = LazyLock::new(RwLock::default);
 
-/// An expression that is compiled when it is first used.
+/// A pattern that is compiled on first use.
 pub struct Pattern {
     text: Arc<str>,
     read: Result<Read, String>,
@@ -35,33 +36,33 @@ impl Pattern {
         Pattern { text: text.into(), read: read(text), compiled: OnceLock::new(), ahead: OnceLock::new() }
     }
 
-    /// It has no groups to be asked for.
+    /// The compiled regex, without capture groups.
     ///
     /// # Errors
-    /// As those of [`super::compile`].
+    /// Those of [`super::compile`].
     pub fn regex(&self) -> Result<&Regex, &str> {
         let read = self.read.as_ref().map_err(String::as_str)?;
         let compile = || build(&self.text, &read.without_groups(), read.measure.weight);
         self.compiled.get_or_init(compile).as_ref().map_err(String::as_str)
     }
 
-    /// What reading and compiling it takes: see [`super::check`].
+    /// The cost of parsing and compiling it; see [`super::check`].
     pub(crate) fn weight(&self) -> u64 {
         self.read.as_ref().map_or(0, |it| it.measure.weight).saturating_add(self.text.len() as u64)
     }
 
-    /// At how many places of it a search can be at once.
+    /// The number of positions in the pattern that a search can be at simultaneously.
     pub(crate) fn width(&self) -> usize {
         self.read.as_ref().map_or(0, |it| it.measure.width)
     }
 
-    /// The most bytes of a text that a search reads beyond its match.
+    /// The maximum number of bytes that a search of this text reads past its match.
     pub(crate) fn ahead(&self, text: &str) -> usize {
         let Ok(read) = &self.read else { return 0 };
         self.ahead.get_or_init(|| Ahead::of(&read.translated)).most(text, read.measure.width)
     }
 
-    /// What it takes of memory, as a weight.
+    /// Its memory use, in units of weight.
     fn load(&self) -> u64 {
         LEAST + self.weight().min(LARGEST)
     }
@@ -72,7 +73,7 @@ struct Store {
     by_text: BTreeMap<Arc<str>, Arc<Pattern>>,
     all: Vec<Arc<Pattern>>,
     load: u64,
-    /// The last of a sequence of numbers that look random.
+    /// The state of a pseudo-random generator.
     lot: u64,
 }
 
@@ -81,7 +82,8 @@ impl Store {
         if pattern.text.len() > LONGEST || self.by_text.contains_key(&*pattern.text) {
             return;
         }
-        // Who goes is drawn by lot. Were it the oldest, writes that need a few too many in turn would find none.
+        // Evict at random. With oldest-first eviction, writes that cycle through slightly too many patterns
+        // would always miss.
         while self.load + pattern.load() > KEPT && !self.all.is_empty() {
             self.lot = self.lot.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let gone = self.all.swap_remove((self.lot >> 33) as usize % self.all.len());
@@ -103,19 +105,19 @@ fn latest(text: &str) -> Arc<Pattern> {
     })
 }
 
-/// The expressions that one object is checked with.
+/// The patterns used to validate one object.
 #[derive(Default)]
 pub struct Patterns(Mutex<Used>);
 
 #[derive(Default)]
 struct Used {
     held: Store,
-    /// The load of all that may have had to be compiled.
+    /// The total load of the patterns that may have needed compiling.
     compiled: u64,
 }
 
 impl Patterns {
-    /// An expression, and whether it is new to this object; none if that has needed too many.
+    /// Returns a pattern, and whether it is new to this object. `None` if the object has needed too many.
     pub fn get(&self, text: &str) -> Option<(Arc<Pattern>, bool)> {
         let mut used = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pattern) = used.held.by_text.get(text) {
@@ -126,14 +128,14 @@ impl Patterns {
         }
         let pattern = latest(text);
         used.compiled += pattern.load();
-        // The first ones stay: items of a list ask for all in turn, and the oldest is the next.
+        // Keep the first ones: the items of a list cycle through all patterns, so the oldest is needed next.
         if used.held.load + pattern.load() <= KEPT {
             used.held.put(&pattern);
         }
         (used.compiled <= COMPILED).then_some((pattern, true))
     }
 
-    /// Whether one was refused.
+    /// Whether a pattern was refused because of the limit.
     pub fn is_spent(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).compiled > COMPILED
     }

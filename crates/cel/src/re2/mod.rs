@@ -1,8 +1,9 @@
-//! Regular expressions as Go reads them (RE2's syntax), run by the `regex` crate.
+//! Regular expressions in Go's (RE2) syntax, run by the `regex` crate.
 //!
-//! The two agree in nearly everything; what differs is rewritten: `\d`, `\s`, `\w` and `\b` are ASCII only, a `[`
-//! or `&&` within a class is itself, `\Q…\E` quotes, `\z` ends and `\C` is refused. Repetition is limited to a
-//! thousand, as in RE2, and what compiles to more than sixteen megabytes is refused.
+//! The two syntaxes are nearly the same, and the differences are rewritten: `\d`, `\s`, `\w` and `\b` are
+//! ASCII only, `[` and `&&` are literal inside a class, `\Q…\E` quotes, `\z` matches the end, and `\C` is
+//! rejected. Repetition is limited to a thousand, as in RE2, and a pattern that compiles to more than sixteen
+//! megabytes is rejected.
 
 mod ahead;
 mod kept;
@@ -12,27 +13,27 @@ use regex::{Regex, RegexBuilder};
 
 pub use kept::{Pattern, Patterns};
 
-/// Most repetitions of one thing: `a{1000}`.
+/// The maximum repetition count: `a{1000}`.
 const MOST_REPETITIONS: u32 = 1000;
-/// Bytes that one compiled expression may take.
+/// The maximum size of a compiled pattern in bytes.
 const MOST_BYTES: usize = 16 << 20;
-/// Bytes that a search may keep of the states that it has been in: so many, and so many for each unit of weight. With the right text
-/// the shortest expression fills all that it is given.
+/// The size in bytes of a search's state cache: this base, plus an amount per unit of weight. With the right
+/// input, even the shortest pattern fills whatever it is given.
 const STATES: usize = 64 << 10;
 const STATES_PER_WEIGHT: usize = 128;
-/// Bytes of an expression's text.
+/// The maximum length of a pattern in bytes.
 const LONGEST: usize = 64 << 10;
-/// What is heavier would compile to too much, and is not even tried: see [`check`].
+/// Heavier patterns would exceed the size limit, and are not compiled at all. See [`check`].
 const HEAVIEST: u64 = 4_000_000;
 
-/// A well-formed expression, in the `regex` crate's syntax.
+/// A well-formed pattern, in the `regex` crate's syntax.
 struct Read {
     translated: String,
     measure: weight::Measure,
 }
 
 impl Read {
-    /// The same with groups that capture nothing: a search takes memory by their number times that of the states.
+    /// The pattern with non-capturing groups, because a search's memory grows with groups times states.
     fn without_groups(&self) -> String {
         let (mut out, mut from) = (String::new(), 0);
         for opening in &self.measure.groups {
@@ -45,10 +46,10 @@ impl Read {
     }
 }
 
-/// Compiles an expression that is kept for good. Those of clients go through [`Patterns`].
+/// Compiles a pattern that is kept permanently. Client-supplied patterns go through [`Patterns`].
 ///
 /// # Errors
-/// A text such as Go's: ``error parsing regexp: missing closing ): `a(b` ``.
+/// A message like Go's: ``error parsing regexp: missing closing ): `a(b` ``.
 pub fn compile(expression: &str) -> Result<Regex, String> {
     let read = read(expression)?;
     build(expression, &read.translated, read.measure.weight)
@@ -68,7 +69,7 @@ fn build(expression: &str, translated: &str, weight: u64) -> Result<Regex, Strin
     })
 }
 
-/// The first repetition of a repetition, `a**`, in an expression that is well-formed otherwise.
+/// The first nested repetition (`a**`) in an otherwise well-formed pattern.
 fn nested_repetition(expression: &str) -> Option<&str> {
     let bytes = expression.as_bytes();
     let find =
@@ -103,12 +104,12 @@ fn nested_repetition(expression: &str) -> Option<&str> {
     None
 }
 
-/// Where the `:]` of a name such as `[:^xdigit:]` stands.
+/// The offset of the `:]` in a class name such as `[:^xdigit:]`.
 fn name_end(bytes: &[u8]) -> Option<usize> {
     bytes.windows(2).take(16).position(|two| two == b":]")
 }
 
-/// Where a class ends that begins at a bracket.
+/// The end of the class that starts at the bracket at `at`.
 fn class_end(bytes: &[u8], at: usize) -> usize {
     let mut at = at + 1;
     at += usize::from(bytes.get(at) == Some(&b'^'));
@@ -124,11 +125,11 @@ fn class_end(bytes: &[u8], at: usize) -> usize {
     at
 }
 
-/// Whether an expression is one, without the time and memory that compiling it takes; and an estimate of those, its *weight*, in
-/// which a letter counts one. That it would compile to too much is found only then.
+/// Checks a pattern without the time and memory of compiling it. Returns an estimate of those, its *weight*,
+/// in which a letter counts one. Only compiling reveals whether it exceeds the size limit.
 ///
 /// # Errors
-/// As those of [`compile`].
+/// Those of [`compile`].
 pub fn check(expression: &str) -> Result<u64, String> {
     read(expression).map(|read| read.measure.weight)
 }
@@ -149,7 +150,7 @@ fn fault(why: &str, part: &str) -> String {
     format!("error parsing regexp: {why}: `{part}`")
 }
 
-/// What Go would say of an expression that does not compile, where its words are known.
+/// Go's message for a pattern that does not compile, where it is known.
 fn reason(text: &str, pattern: &str) -> String {
     let last = text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
     let go = match last.as_str() {
@@ -178,11 +179,11 @@ fn perl(pattern: &str) -> &str {
     pattern.get(at..at + end).unwrap_or("(?")
 }
 
-/// The same expression in the `regex` crate's syntax.
+/// Translates a pattern to the `regex` crate's syntax.
 fn translate(expression: &str) -> Result<String, String> {
     let mut out = String::with_capacity(expression.len() + 16);
     let mut rest = expression;
-    // The class that is open, and whether something stands in it already.
+    // Inside a class: whether it has any content yet.
     let mut class: Option<bool> = None;
     while let Some(c) = rest.chars().next() {
         let after = &rest[c.len_utf8()..];
@@ -192,7 +193,7 @@ fn translate(expression: &str) -> Result<String, String> {
                 out.push('[');
                 let after = after.strip_prefix('^').inspect(|_| out.push('^')).unwrap_or(after);
                 class = Some(false);
-                // A bracket that comes first is itself.
+                // A leading bracket is literal.
                 after
                     .strip_prefix(']')
                     .inspect(|_| {
@@ -239,7 +240,7 @@ fn translate(expression: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// What follows a backslash. Returns what follows that.
+/// Translates the escape after a backslash, and returns the rest of the input.
 fn escape<'a>(rest: &'a str, in_class: bool, out: &mut String) -> Result<&'a str, String> {
     let Some(c) = rest.chars().next() else {
         return Err(fault("trailing backslash at end of expression", ""));
@@ -266,7 +267,7 @@ fn escape<'a>(rest: &'a str, in_class: bool, out: &mut String) -> Result<&'a str
             return Ok(after);
         }
         ('0'..='7', _) => {
-            // Octal: one to three digits, of which the first alone is no reference.
+            // Octal: one to three digits, but not a lone digit that would be a backreference.
             let digits: String = rest.chars().take(3).take_while(|c| ('0'..='7').contains(c)).collect();
             let value = u32::from_str_radix(&digits, 8).unwrap_or_default();
             if c != '0' && digits.len() < 2 {
@@ -304,7 +305,8 @@ fn escape<'a>(rest: &'a str, in_class: bool, out: &mut String) -> Result<&'a str
     Ok(after)
 }
 
-/// What follows a brace: a repetition, or else the brace is itself. Returns what follows it, and whether it is one.
+/// Translates a brace, which starts a repetition or else is literal. Returns the rest of the input, and
+/// whether it was a repetition.
 fn repetition<'a>(rest: &'a str, out: &mut String) -> Result<(&'a str, bool), String> {
     let number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (inner, behind) =

@@ -1,4 +1,5 @@
-//! What compiling an expression would take, told from its syntax. The weights are rough: they keep the hostile apart from the usual.
+//! Estimates the cost of compiling a pattern from its syntax. The weights are rough, and only need to
+//! separate malicious patterns from ordinary ones.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,24 +7,24 @@ use std::ops::Range;
 use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, RepetitionKind, RepetitionRange};
 use regex_syntax::hir::{Class, HirKind};
 
-/// Groups and classes within one another.
+/// The maximum nesting of groups and classes.
 pub(super) const DEEPEST: u32 = 200;
-/// A class of all but a few characters, in UTF-8.
+/// The weight of a class of all but a few characters, in UTF-8.
 const WIDE: u64 = 8;
-/// Ranges in the union of any classes of Unicode, about.
+/// The approximate maximum number of ranges in a union of Unicode classes.
 const RAGGED: u64 = 900;
-/// Ignoring case looks at each character of a class: so many weigh one.
+/// Case folding visits each character of a class. This many characters weigh one.
 const FOLDED: u64 = 100;
 
 pub(super) struct Measure {
     pub weight: u64,
-    /// Characters and classes, with all repetitions written out.
+    /// The number of characters and classes, with all repetitions expanded.
     pub width: usize,
-    /// What opens each group that captures, in their order.
+    /// The range of each capture group's opening, in order.
     pub groups: Vec<Range<usize>>,
 }
 
-/// The measure of an expression in the `regex` crate's syntax, or that crate's words for what is wrong with it.
+/// Measures a pattern in the `regex` crate's syntax. Errors are that crate's messages.
 pub(super) fn of(expression: &str) -> Result<Measure, String> {
     let mut parser = ast::parse::ParserBuilder::new().nest_limit(DEEPEST).build();
     let tree = parser.parse(expression).map_err(|why| why.to_string())?;
@@ -48,7 +49,7 @@ fn width(tree: &Ast) -> usize {
     }
 }
 
-/// How often what is repeated is written out.
+/// How many times a repetition expands its operand.
 fn times(repetition: &ast::Repetition) -> u32 {
     use RepetitionRange::{AtLeast, Bounded, Exactly};
     match repetition.op.kind {
@@ -60,12 +61,13 @@ fn times(repetition: &ast::Repetition) -> u32 {
 #[derive(Default)]
 struct Found<'a> {
     expression: &'a str,
-    /// How many ranges each class of Unicode has; the syntax does not even know their names.
+    /// The number of ranges in each Unicode class, cached because the syntax tree does not resolve their
+    /// names.
     named: BTreeMap<&'a str, Result<u64, String>>,
-    /// In all such classes.
+    /// The total ranges in Unicode classes.
     ranges: u64,
     ignores_case: bool,
-    /// In all classes.
+    /// The total characters in all classes.
     characters: u64,
     groups: Vec<Range<usize>>,
 }

@@ -1,4 +1,5 @@
-//! Writes of several managers to one object: who owns what, and what server-side apply makes.
+//! Oracle cases in which several managers write one object: field ownership, and the results of server-side
+//! apply.
 
 use apimachinery::codec::{json as codec, normal};
 use apimachinery::managed_fields::{Reset, Writer};
@@ -10,7 +11,7 @@ use crate::{Case, Difference, Gvk, same, text};
 
 pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     let schema = api::schema();
-    // only what is stored is applied
+    // Only stored kinds can be applied.
     let Some(resource) = api::resources().by_kind(&gvk.group, &gvk.version, &gvk.kind) else {
         return Vec::new();
     };
@@ -26,7 +27,7 @@ pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
         for _ in 0..2 + random.below(4) {
             let size = *random.pick(&[5, 15, 40]);
             let update = random.chance(35);
-            // what a storage in protobuf forgets is of no interest in what is written to it
+            // Leave out empty values, which protobuf storage would drop anyway.
             random.empties = !update;
             let mut object = random.object(schema, ty, size);
             if let Some(before) = steps.last()
@@ -61,7 +62,7 @@ pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     cases
 }
 
-/// Converted by the API server, which is another crate, and told of elsewhere.
+/// Kinds that the API server converts. That is another crate, and is tested elsewhere.
 const CONVERTED: &[&str] = &[
     "stringData",
     "serviceAccount",
@@ -85,14 +86,14 @@ fn without_converted(value: &mut Value) {
     }
 }
 
-/// The lines of a text in order: upstream tells faults in the order of a map.
+/// Sorts the lines of a text, because upstream reports errors in map order.
 fn sorted(text: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_unstable();
     lines.join("\n")
 }
 
-/// What is there already stays as it is, mostly.
+/// Keeps most existing values unchanged.
 fn keep(object: &mut Value, before: &Value, random: &mut Random) {
     match (object, before) {
         (Value::Object(object), Value::Object(before)) => {

@@ -1,4 +1,4 @@
-//! Reading and writing: JSON, YAML and protobuf.
+//! Oracle cases for decoding and encoding JSON, YAML and protobuf.
 
 use apimachinery::codec::protobuf::{self, Head, envelope};
 use apimachinery::codec::{json, yaml};
@@ -32,8 +32,8 @@ fn objects(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> tree::List {
     objects.into()
 }
 
-/// Takes out what protobuf can tell from absent and JSON cannot: empty bytes with `omitempty`, pointers to the zero
-/// of a time. Normal form has neither, so that our protobuf is shorter by them.
+/// Removes values that protobuf can distinguish from absent ones but JSON cannot: empty bytes with
+/// `omitempty`, and pointers to a zero time. Normal form has neither, so our protobuf omits them.
 fn spare(schema: &Schema, shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::List(list), Value::Array(items)) => {
@@ -98,15 +98,15 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
         return found;
     }
     let written = String::from_utf8(json::to_vec(schema, ty, &read.value)).unwrap_or_default();
-    // YAML is made of JSON, as the server does it
+    // YAML is converted from JSON, as in the server.
     let shown = json::parse(written.as_bytes()).map(|(value, _)| value).unwrap_or_default();
-    // what protobuf cannot carry is gone here from the start
+    // We drop what protobuf cannot carry from the start.
     let theirs = text(answer, "json").trim_end();
     if theirs != text(answer, "again").trim_end() || theirs != written {
         found.extend(same("json", text(answer, "again").trim_end(), &written));
     }
     found.extend(same("json read from our protobuf", text(answer, "pbjson").trim_end(), &written));
-    // upstream writes and reads frames of a watch without kind and version
+    // Upstream writes and reads watch frames without kind and version.
     if text(case, "kind") != "WatchEvent" {
         found.extend(same("protobuf", text(answer, "pb"), text(case, "pb")));
         found.extend(same("protobuf read from our protobuf", text(answer, "pbpb"), text(case, "pb")));
@@ -131,7 +131,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
     found
 }
 
-/// Objects with something wrong in them.
+/// Writes cases with malformed objects.
 pub fn write_broken(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     let mut cases = Vec::new();
     for n in 0..count {
@@ -143,7 +143,7 @@ pub fn write_broken(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
         }
         let mut input = object.to_string();
         if random.chance(30) {
-            // the same field again
+            // Add a duplicate field.
             input.pop();
             input.push_str(&format!(",\"metadata\":{{}},\"kind\":{:?}}}", gvk.kind));
         }

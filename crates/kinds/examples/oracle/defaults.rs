@@ -1,4 +1,4 @@
-//! Defaults.
+//! Oracle cases for defaulting.
 
 use apimachinery::codec::{json, normal};
 use apimachinery::schema::TypeId;

@@ -1,5 +1,6 @@
-//! Made-up objects of every kind, for upstream's own libraries to say what they make of them, and the comparison
-//! of that with what we make of them. [docs/dev/testing.md](../../../../docs/dev/testing.md) says how to go about it.
+//! A differential test against upstream's libraries. It generates objects of every kind, and compares
+//! upstream's results for them with ours. [docs/dev/testing.md](../../../../docs/dev/testing.md) describes
+//! the procedure.
 //!
 //! ```text
 //! oracle write SEED COUNT [SUBJECT...] > cases.jsonl
@@ -27,8 +28,8 @@ type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 /// A line of the cases: `op` says which subject it belongs to.
 type Case = Map;
 
-/// What is compared: how cases are made (`(type, its group, version and kind, seed, count)`), and what differs
-/// between an answer and ours.
+/// One area of comparison: how its cases are generated (`(type, its group, version and kind, seed, count)`),
+/// and how upstream's result is compared with ours.
 struct Subject {
     name: &'static str,
     write: fn(TypeId, &Gvk, u64, u64) -> Vec<Case>,
@@ -54,7 +55,7 @@ impl Gvk {
         apimachinery::gvk::api_version(&self.group, &self.version)
     }
 
-    /// The start of every object of the kind.
+    /// Adds the fields that every object of the kind starts with.
     fn stamp(&self, object: &mut Value) {
         if let Some(object) = object.as_object_mut() {
             object.insert("apiVersion".into(), self.api_version().into());
@@ -70,7 +71,7 @@ impl Gvk {
     }
 }
 
-/// What is not the same: where, what upstream has and what we have.
+/// A difference: its location, upstream's value and ours.
 struct Difference {
     what: String,
     theirs: String,
@@ -81,7 +82,7 @@ fn text<'a>(case: &'a Case, field: &str) -> &'a str {
     case.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Two texts that ought to be the same; of JSON, only what differs in it.
+/// Compares two texts that should be equal. For JSON, only the differing part is reported.
 fn same(what: &str, theirs: &str, ours: &str) -> Option<Difference> {
     if theirs == ours {
         return None;
@@ -130,7 +131,7 @@ fn first_difference(a: &Value, b: &Value, path: String) -> (String, String, Stri
     }
 }
 
-/// Every type that calls itself a kind.
+/// Every type that has a kind.
 fn kinds() -> impl Iterator<Item = (TypeId, &'static Type)> {
     api::schema().types().filter(|(_, ty)| !ty.kinds.is_empty())
 }
@@ -175,7 +176,7 @@ fn at(case: &Case) -> String {
     }
 }
 
-/// Cases and their answers, by line.
+/// Pairs cases with upstream's results, line by line.
 fn pairs(cases: &str, answers: &str) -> Fallible<Vec<(Case, Case)>> {
     let read = |path: &str| -> Fallible<Vec<Case>> {
         let text = std::fs::read_to_string(path)?;
@@ -216,7 +217,7 @@ fn compare(args: &[String]) -> Fallible<()> {
     if faults.is_empty() { Ok(()) } else { Err("not the same".into()) }
 }
 
-/// Cases of some kinds together with the answers, to be kept.
+/// Writes the cases of some kinds with upstream's results, as a golden file.
 fn golden(args: &[String]) -> Fallible<()> {
     let [cases, answers, kinds @ ..] = args else { return Err("CASES ANSWERS KIND...".into()) };
     for (mut case, mut answer) in pairs(cases, answers)? {

@@ -1,4 +1,4 @@
-//! Objects that nobody would write, the same for the same seed.
+//! Generates unusual random objects, deterministically from a seed.
 
 use apimachinery::schema::{Field, ListType, Schema, Shape, TypeId};
 use tree::{Map, Value, json};
@@ -6,11 +6,11 @@ use tree::{Map, Value, json};
 /// A small generator of random numbers (splitmix64).
 pub struct Random {
     state: u64,
-    /// How many more fields there may be.
+    /// How many more fields may be generated.
     budget: u32,
-    /// Nulls where a client may write them.
+    /// Generate nulls where a client may write them.
     pub nulls: bool,
-    /// Lists and maps without anything in them, zero times.
+    /// Generate empty lists and maps, and zero times.
     pub empties: bool,
 }
 
@@ -49,7 +49,7 @@ impl Random {
         let mut object = Map::new();
         let fields = &schema[ty].fields;
         let percent = if depth < 2 { 70 } else { (500 / fields.len().max(1)).clamp(15, 60) };
-        // from any field on, so that the last get their share
+        // Start at a random field, so that the last fields get their share.
         let start = self.below(fields.len());
         for at in 0..fields.len() {
             let field = &fields[(at + start) % fields.len()];

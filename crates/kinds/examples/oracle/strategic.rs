@@ -1,4 +1,4 @@
-//! Strategic merge patch.
+//! Oracle cases for strategic merge patch.
 
 use apimachinery::patch::strategic;
 use apimachinery::schema::{Schema, Shape, TypeId};
@@ -28,7 +28,7 @@ pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     cases
 }
 
-/// Takes some of the original over, so that there is something to meet.
+/// Copies parts of the original into the patch, so that they overlap.
 fn mix(patch: &mut Value, original: &Value, random: &mut Random) {
     match (patch, original) {
         (Value::Object(patch), Value::Object(original)) => {
@@ -46,7 +46,7 @@ fn mix(patch: &mut Value, original: &Value, random: &mut Random) {
     }
 }
 
-/// Puts one directive somewhere.
+/// Inserts one directive at a random position.
 fn direct(schema: &Schema, ty: TypeId, patch: &mut Value, original: &Value, random: &mut Random) {
     let Some(map) = patch.as_object_mut() else { return };
     let inner: Vec<(String, TypeId, bool)> = schema[ty]

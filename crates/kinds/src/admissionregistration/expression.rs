@@ -1,20 +1,20 @@
-//! The language of admission: what expressions in policies and match conditions may name, and what is wrong with
-//! them, in upstream's words (`apiserver/pkg/admission/plugin/cel`).
+//! The CEL environment of admission policies and match conditions, and the compilation of their expressions
+//! with upstream's messages (`apiserver/pkg/admission/plugin/cel`).
 //!
-//! Objects and parameters are dynamic, the request and its namespace have types.
+//! Objects and parameters are dynamically typed; the request and its namespace have static types.
 
 use std::sync::{Arc, LazyLock};
 
 use cel::{DeclType, Environment, Field, Kind, Program, Type};
 
-/// What the budgets of one policy and of one set of match conditions are, in units of cost.
+/// The cost budgets of one policy and of one set of match conditions.
 pub const POLICY_BUDGET: u64 = cel::cost::RUNTIME_BUDGET;
 pub const MATCH_CONDITIONS_BUDGET: u64 = 2_500_000;
 
-/// Names that not every expression has.
+/// The optional declarations that an expression may use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Declared {
-    /// `params`: the policy has a kind of parameters.
+    /// `params`: the policy has a `paramKind`.
     pub params: bool,
     /// `authorizer` and `authorizer.requestResource`.
     pub authorizer: bool,
@@ -22,7 +22,7 @@ pub struct Declared {
     pub mutation: bool,
 }
 
-/// What an expression must evaluate to.
+/// The required result type of an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     /// Conditions and validations.
@@ -91,7 +91,7 @@ fn request() -> Arc<DeclType> {
     ))
 }
 
-/// The type of `namespaceObject`. `UID` is written like that upstream, and names nothing.
+/// The type of `namespaceObject`. Upstream spells `UID` like this, so it matches no field.
 fn namespace() -> Arc<DeclType> {
     let time = || DeclType::plain(Type::Timestamp);
     let int = || DeclType::plain(Type::Int);
@@ -138,16 +138,16 @@ fn namespace() -> Arc<DeclType> {
     ))
 }
 
-/// Types of objects where they are known: for warnings only, since evaluation goes by what is there.
+/// The static types of objects, where known. They are used only for warnings, because evaluation is dynamic.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Typed<'a> {
     pub object: Option<&'a Arc<DeclType>>,
     pub params: Option<&'a Arc<DeclType>>,
 }
 
-/// What expressions are compiled against. Values are given in this order, of which an expression that declares less
-/// sees a beginning: `object`, `oldObject`, `namespaceObject`, `request`, `variables` (in a policy), `params`,
-/// `authorizer`, `authorizer.requestResource`.
+/// Builds the environment for an expression. Values are passed in this order, and an expression with fewer
+/// declarations sees a prefix of it: `object`, `oldObject`, `namespaceObject`, `request`, `variables` (in a
+/// policy), `params`, `authorizer`, `authorizer.requestResource`.
 pub fn environment(declared: Declared, variables: Option<&Variables>, typed: Typed<'_>) -> Environment {
     static TYPES: LazyLock<(Arc<DeclType>, Arc<DeclType>)> = LazyLock::new(|| (request(), namespace()));
     let (request, namespace) = &*TYPES;
@@ -172,11 +172,12 @@ pub fn environment(declared: Declared, variables: Option<&Variables>, typed: Typ
     if declared.mutation { environment.with_mutation() } else { environment }
 }
 
-/// The variables of a policy as far as they have been compiled: each may name those before it.
+/// A policy's variables compiled so far. Each may refer to those before it.
 #[derive(Debug, Clone)]
 pub struct Variables {
-    /// Shared with environments, and added to in place once they are gone. It has fields only: properties are for viewing JSON
-    /// and for finding objects, of which there are none here, and each environment would go through them.
+    /// Shared with environments, and extended in place once they are dropped. It has only fields: properties
+    /// serve to view JSON and to find object types, of which there are none here, and every environment would
+    /// iterate over them.
     declaration: Arc<DeclType>,
 }
 
@@ -187,7 +188,7 @@ impl Default for Variables {
 }
 
 impl Variables {
-    /// A variable with the type of its expression; none if it does not compile.
+    /// Adds a variable with the type of its expression, or `None` if that does not compile.
     pub fn add(&mut self, name: &str, kind: Option<&Type>) {
         let kind = Arc::new(DeclType::plain(kind.map_or(Type::Dyn, without_objects)));
         if let Kind::Object(all) = &mut Arc::make_mut(&mut self.declaration).kind {
@@ -196,7 +197,7 @@ impl Variables {
     }
 }
 
-/// What is left of a type when it becomes a variable's.
+/// The type as a variable has it, with object types erased.
 fn without_objects(kind: &Type) -> Type {
     match kind {
         Type::Null
@@ -214,10 +215,10 @@ fn without_objects(kind: &Type) -> Type {
     }
 }
 
-/// Compiles an expression; with the type of what it evaluates to.
+/// Compiles an expression, and returns the program with its result type.
 ///
 /// # Errors
-/// What is wrong with it, as upstream words it.
+/// Upstream's message for the compilation error.
 pub fn compile(source: &str, environment: &Environment, wanted: Wanted) -> Result<(Program, Type), String> {
     let compiled =
         cel::compile(source, environment).map_err(|issues| format!("compilation failed: {issues}"))?;
@@ -250,7 +251,7 @@ fn shown(kind: &Type) -> String {
 mod tests {
     use super::*;
 
-    /// Else a policy takes time by the square of their number.
+    /// Otherwise compiling a policy is quadratic in the number of variables.
     #[test]
     fn variables_are_not_declared_anew_for_each_expression() {
         let mut variables = Variables::default();
@@ -264,7 +265,7 @@ mod tests {
         }
     }
 
-    /// The types that come out, and what is said where they are not wanted.
+    /// Result types, and the errors for unexpected ones.
     #[test]
     fn expressions() {
         let all = Declared { params: true, authorizer: true, mutation: true };

@@ -1,7 +1,7 @@
-//! Webhook configurations and admission policies.
+//! Strategies for webhook configurations and admission policies.
 //!
-//! Policies and match conditions hold expressions in CEL: [`expression`] is what they may name. Whether somebody may
-//! use the kind or the object of parameters that a policy names is for the server to ask.
+//! Policies and match conditions contain CEL expressions, whose environment is in [`expression`]. The API
+//! server checks whether the user may read the parameter kind or object that a policy names.
 
 pub mod expression;
 mod parts;
@@ -78,7 +78,7 @@ fn validating_update(new: &Value, old: &Value, subresource: &str, errors: &mut E
     }
 }
 
-/// Names that objects from files will have.
+/// Warns about names that are reserved for objects loaded from files.
 fn warnings(object: &Value) -> Vec<String> {
     const SUFFIX: &str = ".static.k8s.io";
     let name = object["metadata"]["name"].as_str().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What webhooks and policies have in common: the requests that they are about, and match conditions.
+//! Validation shared by webhooks and policies: request matching rules and match conditions.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ pub const REINVOCATION_POLICIES: [&str; 2] = ["IfNeeded", "Never"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const MOST_CONDITIONS: usize = 64;
 
-/// What the expressions of an object are compiled against.
+/// The environment in which an object's expressions are compiled.
 pub struct Language {
-    /// With the variables so far, if there may be any.
+    /// The variables so far, if variables are allowed.
     variables: Option<Variables>,
-    /// There is a kind of parameters.
+    /// The policy has a `paramKind`.
     pub params: bool,
 }
 
@@ -29,7 +29,7 @@ impl Language {
         Self { variables: composes.then(Variables::default), params }
     }
 
-    /// An expression that is required and compiled as it stands; with its type.
+    /// Compiles a required expression as written, and returns its type.
     pub fn expression(
         &self,
         (object, field, missing): (&Value, &str, &str),
@@ -45,7 +45,7 @@ impl Language {
         self.compile((source, source), (declared, wanted), &path.child(field), errors)
     }
 
-    /// Compiles `source`; if it is faulty, `shown` is what the error shows.
+    /// Compiles `source`. An error shows `shown` as the invalid value.
     pub fn compile(
         &self,
         (source, shown): (&str, &str),
@@ -64,7 +64,7 @@ impl Language {
         }
     }
 
-    /// The variables of a policy, each of which may name those before it.
+    /// Compiles a policy's variables. Each may refer to those before it.
     pub fn variables(&mut self, spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let list = path.child("variables");
         for (index, variable) in items(spec, "variables").iter().enumerate() {
@@ -86,10 +86,10 @@ impl Language {
     }
 }
 
-/// What most expressions may name.
+/// The declarations of most expressions.
 pub const ASKING: Declared = Declared { params: false, authorizer: true, mutation: false };
 
-/// A name in CEL that is none of its words.
+/// Whether a name is a CEL identifier and not a reserved word.
 fn is_identifier(name: &str) -> bool {
     let first = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
     name.bytes().next().is_some_and(first)
@@ -108,7 +108,7 @@ fn no_wildcard_among(rule: &Value, field: &str, what: &str, path: &Path<'_>, err
     }
 }
 
-/// Which operations on which resources.
+/// Validates a rule's operations and resources.
 pub fn rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     no_wildcard_among(rule, "operations", "operations", path, errors);
     let list = path.child("operations");
@@ -128,7 +128,7 @@ pub fn rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     one_of_if_set(present(rule, "scope"), &scopes, &path.child("scope"), errors);
 }
 
-/// `pods`, `pods/status`, `pods/*`, `*/status`, `*`, `*/*`; nothing that another one holds already.
+/// Validates `pods`, `pods/status`, `pods/*`, `*/status`, `*` and `*/*`. No entry may be covered by another.
 fn resources(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let all: Vec<&str> = texts(rule, "resources").collect();
     if all.is_empty() {
@@ -143,7 +143,7 @@ fn resources(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             continue;
         }
         let Some((resource, sub)) = one.split_once('/') else {
-            // The last one decides, as upstream has it.
+            // As upstream, the last entry decides.
             plain = *one != "*";
             continue;
         };
@@ -175,7 +175,7 @@ fn resources(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Which requests a policy or a binding is about.
+/// Validates the resource matching of a policy or binding.
 pub fn match_resources(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(resources) = present(object, field) else { return };
     let path = path.child(field);
@@ -209,7 +209,7 @@ fn named_rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     self::rule(rule, path, errors);
 }
 
-/// Conditions under which a webhook or policy is asked at all; `params`: of a policy with a kind of parameters.
+/// Validates the match conditions of a webhook or policy. `params` is set for a policy with a `paramKind`.
 pub fn match_conditions(object: &Value, params: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let language = Language::new(params, false);
     let list = path.child("matchConditions");

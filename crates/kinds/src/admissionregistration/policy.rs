@@ -1,4 +1,4 @@
-//! Admission policies and their bindings.
+//! Validation of admission policies and their bindings.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,13 @@ use crate::check::{items, messages, one_of, one_of_if_set, present, qualified, s
 use crate::meta::{conditions, same, selector, texts};
 
 const MOST_ANNOTATIONS: usize = 20;
-/// Bytes of the expression for an annotation of the audit log.
+/// The maximum length in bytes of an audit annotation's expression.
 const MOST_ANNOTATION: usize = 5 * 1024;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
-/// Deletions cannot be changed.
+/// DELETE requests cannot be mutated.
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 
-/// What both sorts of policy start with; with what their own expressions are compiled against.
+/// Validates the fields common to both policy kinds, and returns the environment for their other expressions.
 fn common(
     policy: &Value,
     old: Option<&Value>,
@@ -173,7 +173,7 @@ fn validation(validation: &Value, language: &Language, path: &Path<'_>, errors: 
     one_of_if_set(present(validation, "reason"), &REASONS, &path.child("reason"), errors);
 }
 
-/// What the server says of a policy's types.
+/// Validates the type checking results in a policy's status.
 pub fn status(status: &Value, errors: &mut ErrorList) {
     let path = Path::new("status");
     let checking = path.child("typeChecking");

@@ -1,7 +1,8 @@
-//! What expressions of a policy would stumble over, told from the types of the kinds that it is about. It is only
-//! told: evaluation goes by what is there (upstream's `plugin/policy/validating/typechecking.go`).
+//! Type-checks a policy's expressions against the kinds that it matches (upstream's
+//! `plugin/policy/validating/typechecking.go`). The results are only warnings, because evaluation is dynamic.
 //!
-//! Built-in kinds are known. Of others [`elsewhere`] says which are meant, and whoever asks brings their descriptions.
+//! Built-in kinds are known here. For the others, [`elsewhere`] lists their groups and versions, and the
+//! caller supplies their schemas.
 
 mod elsewhere;
 
@@ -20,10 +21,10 @@ use crate::check::{items, present, text};
 use crate::meta::texts;
 pub use elsewhere::{Described, Elsewhere};
 
-/// Kinds that one policy is checked against.
+/// The maximum number of kinds that one policy is checked against.
 const MOST_KINDS: usize = 10;
 
-/// An expression that does not fit a kind it is about.
+/// An expression that does not type-check against a matched kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
     /// `spec.validations[0].expression`
@@ -31,7 +32,7 @@ pub struct Warning {
     pub warning: String,
 }
 
-/// The groups and versions that a policy is about, or has its parameters in, and that are not built in.
+/// The groups and versions, other than built-in ones, that a policy matches or takes its parameters from.
 pub fn elsewhere(policy: &Value) -> BTreeSet<(String, String)> {
     let spec = &policy["spec"];
     let mut found = BTreeSet::new();
@@ -55,8 +56,8 @@ fn param_kind(spec: &Value) -> Option<GroupVersionKind> {
     Some(GroupVersionKind::new(group.to_owned(), version.to_owned(), text(kind, "kind").to_owned()))
 }
 
-/// The warnings about a ValidatingAdmissionPolicy's validations, and their messages. Kinds that are neither built in nor
-/// in `others` are passed by.
+/// The warnings for a ValidatingAdmissionPolicy's validations and their message expressions. Kinds that are
+/// neither built in nor in `others` are skipped.
 pub fn warnings(policy: &Value, others: &Elsewhere) -> Vec<Warning> {
     let spec = &policy["spec"];
     let param_kind = param_kind(spec);
@@ -95,7 +96,7 @@ pub fn warnings(policy: &Value, others: &Elsewhere) -> Vec<Warning> {
     found
 }
 
-/// What a policy's expressions may name, its variables too, where objects have these types.
+/// The environment of a policy's expressions, including its variables, for objects of these types.
 fn composed(spec: &Value, typed: Typed<'_>, params: bool) -> cel::Environment {
     let declared = super::expression::Declared { params, ..ASKING };
     let mut variables = Variables::default();
@@ -107,8 +108,8 @@ fn composed(spec: &Value, typed: Typed<'_>, params: bool) -> cel::Environment {
     environment(declared, Some(&variables), typed)
 }
 
-/// Tells of what a policy's rules name one by one, group, version and plural, rule for rule in order. `next` says whether
-/// the rule has more to tell.
+/// Calls `next` with each group, version and plural that a policy's rules name explicitly, rule by rule.
+/// `next` returns whether to continue with the current rule.
 fn named(spec: &Value, mut next: impl FnMut(&str, &str, &str) -> bool) {
     for rule in items(&spec["matchConstraints"], "resourceRules") {
         let sorted = |field: &str| texts(rule, field).collect::<BTreeSet<&str>>();
@@ -151,7 +152,7 @@ fn declared(kind: &GroupVersionKind, others: &Elsewhere) -> Option<Arc<DeclType>
     Some(Arc::new(DeclType::from_schema(&schema, true)?.named(&kind.kind)))
 }
 
-/// A type as OpenAPI has it, with all that it refers to. Where it comes back to itself it ends.
+/// The OpenAPI schema of a type, with references inlined. Recursion is cut off.
 fn message(schema: &Schema, ty: TypeId, above: &mut Vec<TypeId>) -> Value {
     if above.contains(&ty) {
         return json!({"type": "object"});
@@ -176,7 +177,7 @@ fn shape(schema: &Schema, shape_of: &Shape, above: &mut Vec<TypeId>) -> Value {
         Shape::Time | Shape::MicroTime => json!({"type": "string", "format": "date-time"}),
         Shape::IntOrString => json!({"x-kubernetes-int-or-string": true}),
         Shape::FieldsV1 | Shape::RawExtension => json!({"type": "object"}),
-        // One of several types, which is none that an expression could use.
+        // A union of types, which an expression cannot use.
         Shape::Quantity
         | Shape::Json
         | Shape::SchemaOrBool(_)
@@ -274,7 +275,7 @@ mod tests {
                  string)'",
             )],
         );
-        // Upstream's "should type check a CRD", and what it does not ask.
+        // Upstream's "should type check a CRD", and cases that it does not cover.
         let crontabs = || json!([rule("example.com", "v1", "crontabs")]);
         check(crontabs(), one("object.spec.replicas > 1 && object.metadata.labels['a'] == 'b'"), &[]);
         check(
@@ -302,7 +303,7 @@ mod tests {
                  timestamp)'",
             )],
         );
-        // A kind that holds itself.
+        // A recursive kind.
         check(
             json!([rule("apiextensions.k8s.io", "v1", "customresourcedefinitions")]),
             one("object.spec.versions.all(v, v.schema.openAPIV3Schema.type == 'object')"),

@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
+//! Validation of ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,10 @@ use crate::webhook;
 
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
-/// Versions of AdmissionReview that the server before this one spoke.
+/// The AdmissionReview versions that the previous API server release supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// What is asked of every webhook, unless the stored ones do without it.
+/// Requirements on every webhook, each waived if the stored webhooks violate it.
 struct Demands {
     match_conditions: bool,
     no_side_effects: bool,
@@ -106,7 +106,7 @@ fn hook(hook: &Value, demands: &Demands, mutating: bool, path: &Path<'_>, errors
     let (config, at) = (&hook["clientConfig"], path.child("clientConfig"));
     match (present(config, "url").and_then(Value::as_str), present(config, "service")) {
         (Some(url), None) => webhook::url(url, &at.child("url"), errors),
-        // Upstream takes the name for the namespace here and the other way round, which shows when one is missing.
+        // Upstream swaps the name and the namespace here, which shows when one is missing.
         (None, Some(service)) => {
             webhook::service(service, ["namespace", "name"], &at.child("service"), errors)
         }

@@ -1,4 +1,4 @@
-//! The schemas of a definition's versions, with what depends on them.
+//! Validates the schemas of a CRD's versions, and the fields that depend on them.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::check::{flag, items, present, text};
 use crate::meta::same;
 use crate::object_meta;
 
-/// What is asked of the schemas of a definition, given what it was.
+/// The checks that apply to a CRD's schemas, given its old version.
 pub(super) struct Schemas<'a> {
     old: Option<&'a Value>,
     strictness: Strictness,
@@ -41,13 +41,13 @@ impl<'a> Schemas<'a> {
         Schemas { old, strictness }
     }
 
-    /// Versions without a schema, and defaults where fields are preserved.
+    /// Reports versions without a schema, and defaults where unknown fields are preserved.
     pub fn missing(&self, spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let preserves = flag(spec, "preserveUnknownFields");
         let all = path.child("versions");
         let versions = items(spec, "versions");
         let had = |old: &Value| items(&old["spec"], "versions").iter().all(|version| of(version).is_some());
-        // Definitions from before schemas were asked for go on without.
+        // CRDs that predate the requirement may stay without a schema.
         let (asked, why) = match self.old.is_none_or(had) {
             true => (true, ""),
             false => (false, "because otherwise all fields are pruned"),
@@ -64,10 +64,11 @@ impl<'a> Schemas<'a> {
         }
     }
 
-    /// The schema of a version, which stands at `path` (`…schema`, or `spec.validation` if all have the same).
+    /// Validates a version's schema at `path` (`…schema`, or `spec.validation` if all versions have the
+    /// same).
     pub fn check(&self, version: &Value, has_status: bool, path: &Path<'_>, errors: &mut ErrorList) {
         let (Some(schema), Some(meta)) = (of(version), meta()) else { return };
-        // What all versions had alike counts for those too that were not there.
+        // A schema that all old versions shared also counts as the old schema of new versions.
         let shared = self.old.filter(|old| is_common(&old["spec"], "schema"));
         let shared = shared.and_then(|old| items(&old["spec"], "versions").first());
         let before = shared.or_else(|| old_version(self.old, text(version, "name")));
@@ -78,8 +79,8 @@ impl<'a> Schemas<'a> {
         definition::check(schema, has_status, strictness, meta, &check_meta, &path, errors);
     }
 
-    /// Fields that selectors may name. `apart`: the schema and the fields are not said in one place, since all versions
-    /// have only one of the two alike, which is not allowed.
+    /// Validates selectable fields. `apart` is set if the schema and the fields end up at different levels,
+    /// because only one of them is common to all versions, which is not allowed.
     pub fn selectable(&self, version: &Value, apart: Option<&str>, path: &Path<'_>, errors: &mut ErrorList) {
         let fields = items(version, "selectableFields");
         if fields.is_empty() {
@@ -108,7 +109,7 @@ impl<'a> Schemas<'a> {
     }
 }
 
-/// Of each format that nothing is held to, when it first comes into a definition.
+/// Warns about each unrecognized format when it first appears in a CRD.
 pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let before = old.map(unknown_formats).unwrap_or_default();
     unknown_formats(new)

@@ -201,8 +201,8 @@ fn the_stored_version_is_noted() {
     assert_eq!(made["status"]["storedVersions"], json!(["v1", "v2"]));
 }
 
-/// Upstream's answers about whole schemas (v1.36, of the cases of its own tests): `asked` says what a definition from
-/// before a rule was made is asked for, in the order of [`Strictness`].
+/// Compares whole schemas with upstream's recorded results (v1.36, on the cases of its own tests). `asked`
+/// lists the checks that apply to an older CRD, in the order of [`Strictness`].
 #[test]
 fn schemas() {
     let (mut wrong, mut count) = (String::new(), 0);
@@ -237,7 +237,8 @@ fn schemas() {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// Upstream's answers about whole definitions (v1.36, of the cases of its own tests), metadata aside.
+/// Compares whole CRDs, except metadata, with upstream's recorded results (v1.36, on the cases of its own
+/// tests).
 #[test]
 fn definitions() {
     let strategy = crate::strategy("apiextensions.k8s.io", "CustomResourceDefinition");
@@ -251,7 +252,7 @@ fn definitions() {
             true => (strategy.validate)(&new, &mut errors),
             false => (strategy.validate_update)(&new, &old, "", &mut errors),
         }
-        // Upstream shows a list of versions as it holds it.
+        // Upstream prints a list of versions in its internal form.
         let cut = |text: &str| match text.split_once("Invalid value: [{") {
             Some((start, rest)) => format!("{start}{}", rest.rsplit("]: ").next().unwrap_or_default()),
             None => text.to_owned(),

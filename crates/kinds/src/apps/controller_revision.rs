@@ -1,4 +1,4 @@
-//! ControllerRevision: what a DaemonSet or StatefulSet looked like.
+//! Validation of ControllerRevision, a snapshot of a DaemonSet or StatefulSet.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;

@@ -1,4 +1,4 @@
-//! DaemonSet.
+//! The strategy and validation of DaemonSet.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::Selector;
@@ -9,7 +9,7 @@ use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::{self, SPEC, TEMPLATE, amount, at_most_all, int_or_percent};
 
-/// Where the version of the template lives that a field held before `apps/v1`.
+/// The annotation for the template generation, which was a field before `apps/v1`.
 pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub const STRATEGY: Strategy = Strategy {
@@ -33,7 +33,7 @@ fn prepare_for_create(object: &mut Value) {
     object["metadata"]["annotations"][TEMPLATE_GENERATION] = generation.to_string().into();
 }
 
-/// Clients do not set it; it counts changes of the template.
+/// Clients cannot set the template generation; it counts changes of the template.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     let changed = subresource != "status" && new["spec"]["template"] != old["spec"]["template"];
     let generation = template_generation(old).saturating_add(changed.into());

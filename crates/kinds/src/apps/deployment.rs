@@ -1,4 +1,4 @@
-//! Deployment.
+//! The strategy and validation of Deployment.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
@@ -8,7 +8,8 @@ use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::{self, SPEC, amount, at_most_all, int_or_percent};
 
-/// Asks the controller for the template of an earlier revision. It was a field of the spec before `apps/v1`, and counts as one.
+/// Asks the controller to roll back to an earlier revision. It was a spec field before `apps/v1`, and is
+/// treated as one.
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
 pub const STRATEGY: Strategy = Strategy {
@@ -25,7 +26,8 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Annotations are copied to replica sets, so they count as a change. Who writes the status neither labels nor rolls back.
+/// Annotations are copied to ReplicaSets, so changing them bumps the generation. A status update cannot
+/// change labels or request a rollback.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
         meta::keep_annotations(new, old, &[ROLLBACK_TO]);
@@ -93,7 +95,8 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     workload::fixed_selector(new, old, errors);
 }
 
-/// Upstream's server cannot read a Deployment whose revision is no number. One that is stored may stay.
+/// Upstream's API server cannot decode a Deployment whose rollback revision is not a number. An already
+/// stored value may stay.
 fn rollback(new: &Value, old: &Value, errors: &mut ErrorList) {
     let revision = text(&new["metadata"]["annotations"], ROLLBACK_TO);
     if revision.is_empty() || revision == text(&old["metadata"]["annotations"], ROLLBACK_TO) {

@@ -1,4 +1,4 @@
-//! The group `apps`.
+//! Strategies for the `apps` group.
 
 mod controller_revision;
 mod daemon_set;

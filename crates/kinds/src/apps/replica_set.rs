@@ -1,4 +1,4 @@
-//! ReplicaSet.
+//! The strategy and validation of ReplicaSet.
 
 use apimachinery::field::ErrorList;
 use tree::Value;

@@ -1,4 +1,4 @@
-//! StatefulSet.
+//! The strategy and validation of StatefulSet.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::workload::{self, SPEC, TEMPLATE, amount, at_most_all, int_or_percent}
 
 pub const STRATEGY: Strategy = Strategy { gated: &[("MaxUnavailableStatefulSet", &SEVERAL)], ..ONE };
 
-/// One pod after the other.
+/// The strategy that updates one pod at a time.
 const ONE: Strategy = Strategy {
     name: label,
     generation: true,
@@ -34,8 +34,9 @@ const SEVERAL: Strategy = Strategy {
     ..ONE
 };
 
-/// `several` is the feature MaxUnavailableStatefulSet, off by default in v1.36: without it its field stays only where it
-/// already is. With it the field has a default, but in a set from before, whose next write would make a generation of that.
+/// `several` is the feature gate MaxUnavailableStatefulSet, off by default in v1.36. When it is off, the
+/// field is kept only where it already exists. When it is on, the field gets a default, except in an older
+/// StatefulSet, where that would bump the generation on the next write.
 fn prepare(new: &mut Value, old: &Value, several: bool) {
     const ROLLING: &str = "/spec/updateStrategy/rollingUpdate";
     let has =
@@ -56,7 +57,7 @@ fn prepare(new: &mut Value, old: &Value, several: bool) {
     complete(new);
 }
 
-/// Claims within a set say what they are, for which protobuf, and so the store, has no place.
+/// Restores the kind and apiVersion of claim templates, which protobuf, and so the store, cannot hold.
 fn complete(set: &mut Value) {
     let claims = set.pointer_mut("/spec/volumeClaimTemplates").and_then(Value::as_array_mut);
     for claim in claims.into_iter().flatten().filter_map(Value::as_object_mut) {
@@ -65,7 +66,7 @@ fn complete(set: &mut Value) {
     }
 }
 
-/// What is not asked of an object that exists already.
+/// The checks that are waived for an existing object.
 #[derive(Clone, Copy)]
 struct Rules {
     service_name: bool,
@@ -151,7 +152,7 @@ fn update_strategy(strategy: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The template as pods get it: named by the controller, with a volume for each claim.
+/// The template as pods receive it: named by the controller, with a volume for each claim.
 fn as_of_pods(spec: &Value) -> Cow<'_, Value> {
     let pod = &spec["template"]["spec"];
     let claims = items(spec, "volumeClaimTemplates");
@@ -188,7 +189,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         status(&new["status"], errors);
         return workload::collisions(new, old, errors);
     }
-    // What was stored in spite of faults may stay so.
+    // A template that was already invalid may stay invalid.
     let mut before = ErrorList::new();
     validate(&old["spec"], &old["spec"], Rules::OLD, &Path::NIL, &mut before);
     let rules = Rules { template: before.is_empty(), ..Rules::OLD };
@@ -229,7 +230,7 @@ fn warnings(new: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> 
     let list = SPEC.child("volumeClaimTemplates");
     for (index, claim) in items(&new["spec"], "volumeClaimTemplates").iter().enumerate() {
         let at = list.index(index);
-        // Upstream names one part more on updates.
+        // On updates, upstream's path has one more segment.
         let at = if old.is_some() { at.child("Spec") } else { at };
         claim::spec_warnings(&claim["spec"], &at, &mut warnings);
     }
@@ -276,7 +277,7 @@ mod tests {
             json!({"updateStrategy": {"rollingUpdate": {"partition": -1}}}),
             &["spec.updateStrategy.rollingUpdate.partition: Invalid"],
         );
-        // The field is not taken while its gate is off.
+        // The field is dropped while its gate is off.
         check(json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "x"}}}), &[]);
         check(
             json!({"replicas": -1, "minReadySeconds": -1}),
@@ -341,7 +342,7 @@ mod tests {
             json!({"template": {"spec": {"containers": []}}}),
             &["spec.template.spec.containers: Required"],
         );
-        // Claims may say what they are, or not.
+        // Claim templates may or may not have a kind and apiVersion.
         let claims = |claim: Value| json!({"spec": {"volumeClaimTemplates": [claim]}});
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         let bare = json!({"metadata": {"name": "data"}, "spec": spec});

@@ -1,5 +1,8 @@
-//! `autoscaling/v1` knows one metric, the use of CPU. All else is in annotations: metrics in a form of their own,
-//! the behaviour under the names of upstream's internal type (upstream: `pkg/apis/autoscaling/v1/conversion.go`).
+//! Converts HorizontalPodAutoscaler between `v1` and `v2` (upstream's
+//! `pkg/apis/autoscaling/v1/conversion.go`).
+//!
+//! `v1` has only one metric, CPU utilization. Everything else goes into annotations: metrics in a format of
+//! their own, and the behaviour under the field names of upstream's internal type.
 
 use tree::{List, Map, Value, json};
 
@@ -13,7 +16,7 @@ const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 pub(super) const OF_SPEC: [&str; 2] = [METRICS, BEHAVIOR];
 pub(super) const OF_STATUS: [&str; 2] = [CURRENT, CONDITIONS];
 
-/// Of a field in `v1`: its name, where it is in `v2`, and whether it is always written.
+/// A `v1` field: its name, its path in `v2`, and whether it is always written.
 type Field = (&'static str, &'static [&'static str], bool);
 /// The fields of each type of metric.
 type Fields = &'static [(&'static str, &'static [Field])];
@@ -158,7 +161,7 @@ pub fn to_v2(object: &mut Value) {
         let all = list(metrics).iter().map(|metric| metric_to_v2(metric, SOURCES)).collect();
         let mut all = list(fitting("spec", "metrics", all));
         let percent = spec.remove("targetCPUUtilizationPercentage").filter(Value::is_number);
-        // Upstream puts the default here too, since only here all metrics are known.
+        // Upstream also applies the default here, because only here are all metrics known.
         if let Some(percent) = percent.or_else(|| all.is_empty().then(|| json!(80))) {
             let target = json!({"type": "Utilization", "averageUtilization": percent});
             all.push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
@@ -189,7 +192,8 @@ pub fn to_v2(object: &mut Value) {
     }
 }
 
-/// What an annotation says of a field of `v2`, in normal form. One that does not fit its type says nothing, as upstream.
+/// The normal form of a `v2` field taken from an annotation. As upstream, a value of the wrong type is
+/// ignored.
 fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
     if value.as_array().is_some_and(List::is_empty) {
         return None;
@@ -200,7 +204,7 @@ fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
     object[part].get_mut(field).map(Value::take)
 }
 
-/// Takes the annotations away in which `v1` says what it has no fields for.
+/// Removes the annotations that hold the fields that `v1` lacks.
 pub fn drop_annotations(object: &mut Value) {
     crate::meta::drop_annotations(object, &[METRICS, CURRENT, CONDITIONS, BEHAVIOR]);
 }
@@ -224,7 +228,7 @@ fn metric_to_v1(metric: &Value, fields: Fields) -> Value {
         for (name, path, always) in *fields {
             let value = path.iter().fold(from, |at, key| &at[*key]);
             match value {
-                // What is always there are texts and quantities.
+                // The fields that are always written are strings and quantities.
                 Value::Null if *always => {
                     out[source][name] = if name.ends_with("Value") { "0".into() } else { "".into() };
                 }
@@ -254,7 +258,7 @@ fn metric_to_v2(metric: &Value, fields: Fields) -> Value {
     out
 }
 
-/// The type of a target follows from what it sets.
+/// A target's type follows from the fields that it sets.
 fn target_type(source: &str, to: &mut Value) {
     let target = &mut to["target"];
     let has = |field: &str| present(target, field).is_some();
@@ -265,7 +269,7 @@ fn target_type(source: &str, to: &mut Value) {
         "resource" | "containerResource" if has("averageUtilization") => "Utilization",
         _ => "AverageValue",
     };
-    // A value of zero beside an average stands for none.
+    // A zero value next to an average means unset.
     if source == "object" && average && target["value"] == "0" {
         target.as_object_mut().map(|target| target.remove("value"));
     }

@@ -1,4 +1,4 @@
-//! What a HorizontalPodAutoscaler goes by.
+//! Validates the metrics of a HorizontalPodAutoscaler.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -16,7 +16,7 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// The order in which the fields are looked at.
+/// The order in which the fields are checked.
 const ORDER: [&str; 5] = ["object", "external", "pods", "resource", "containerResource"];
 
 pub fn metrics(spec: &Value, objects: Reference, path: &Path<'_>, errors: &mut ErrorList) {

@@ -1,5 +1,5 @@
-//! The group `autoscaling`: HorizontalPodAutoscaler in both its versions. Objects of `v1` are looked at as what
-//! they say in `v2`, and their faults told with its names, as upstream does.
+//! The strategy and validation of HorizontalPodAutoscaler, in both versions. As upstream, a `v1` object is
+//! validated as its `v2` equivalent, and errors use `v2`'s field names.
 
 pub mod conversion;
 mod metrics;
@@ -18,7 +18,7 @@ use crate::workload::{self, SPEC};
 const MAX_PERIOD: i64 = 1800;
 const MAX_WINDOW: i64 = 3600;
 
-/// The policies of a direction that names none: type, value and period in seconds.
+/// The default policies of a scaling direction: type, value and period in seconds.
 pub fn default_policies(up: bool) -> &'static [(&'static str, i32, i32)] {
     if up { &[("Pods", 4, 15), ("Percent", 100, 15)] } else { &[("Percent", 100, 15)] }
 }
@@ -57,8 +57,9 @@ pub(crate) fn as_v2(object: &Value) -> Cow<'_, Value> {
     Cow::Owned(object)
 }
 
-/// What `v1` says in annotations, `v2` says in fields, and takes no annotations for it. In `v1` they are part of spec or
-/// status, and the half that a path does not write stays as it was: nothing validates it there.
+/// `v2` has fields for what `v1` keeps in annotations, and drops those annotations. In `v1` they are part of
+/// the spec or status, so the half that this endpoint does not write is kept unchanged; nothing would
+/// validate it here.
 fn prepare(new: &mut Value, old: &Value, subresource: &str) {
     if !is_v1(new) {
         return conversion::drop_annotations(new);
@@ -67,16 +68,16 @@ fn prepare(new: &mut Value, old: &Value, subresource: &str) {
     crate::meta::keep_annotations(new, old, &kept);
 }
 
-/// What depends on the object's past.
+/// The validation options that depend on the old object.
 #[derive(Clone, Copy)]
 struct Rules {
     min_replicas: i64,
-    /// The version of what is scaled may be malformed, or without a group.
+    /// Whether the scale target's API version may be malformed, or lack a group.
     target: Reference,
     object: Reference,
 }
 
-/// What the API version in a reference may be.
+/// The allowed forms of the API version in a reference.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reference {
     WithGroup,

@@ -172,7 +172,7 @@ fn update() {
     assert_eq!(new["metadata"]["annotations"], json!({"a": "b"}));
 }
 
-/// An object of `v1` has the faults of what it stands for.
+/// A `v1` object has the errors of its `v2` equivalent.
 #[test]
 fn of_v1() {
     let good = json!({

@@ -1,4 +1,4 @@
-//! CronJob.
+//! The strategy and validation of CronJob.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -67,7 +67,7 @@ fn spec(spec: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     not_negative(spec, "failedJobsHistoryLimit", &SPEC, errors);
 }
 
-/// A zone within the schedule was never meant to work; where one stands already it may stay.
+/// A time zone inside the schedule was never supported, but an existing one may stay.
 fn schedule(schedule: &str, old: bool, zone: bool, errors: &mut ErrorList) {
     let at = SPEC.child("schedule");
     if let Err(error) = cron::parse(schedule) {
@@ -213,7 +213,7 @@ mod tests {
         subject().updated(json!({}), tz(), "", &["spec.schedule: Invalid"]);
         subject().updated(tz(), zone("CRON_TZ=UTC 0 * * * *"), "", &[]);
         subject().updated(tz(), json!({"spec": {"timeZone": "UTC"}}), "", &["spec.schedule: Invalid"]);
-        // A zone that is not known any more may stay.
+        // A time zone that is no longer known may stay.
         subject().updated(
             json!({"spec": {"timeZone": "broken"}}),
             json!({"spec": {"suspend": true}}),

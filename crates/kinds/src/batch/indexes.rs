@@ -1,8 +1,8 @@
-//! Sets of completion indexes as text: `1,3-5,7`.
+//! Parses sets of completion indexes: `1,3-5,7`.
 
 use apimachinery::field::quote;
 
-/// An index, or the first and the last of several, of `completions` in all.
+/// Parses an index or a range of indexes, all below `completions`.
 fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     let limits: Vec<&str> = text.split('-').collect();
     let index = |text: &str| {
@@ -48,7 +48,7 @@ pub fn count(text: &str, completions: i64) -> Result<i64, String> {
     Ok(total)
 }
 
-/// The first index in both texts, where both can be read.
+/// The first index that is in both sets, if both parse.
 pub fn overlap(a: &str, b: &str, completions: i64) -> Option<i64> {
     let read = |text: &str| -> Vec<(i64, i64)> {
         text.split(',').filter_map(|part| interval(part, completions).ok()).collect()

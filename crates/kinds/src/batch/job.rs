@@ -1,4 +1,4 @@
-//! Job: what it may ask for, what may change, and the selector that it gets.
+//! The strategy and validation of Job, and the generation of its selector.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::Selector;
@@ -44,11 +44,11 @@ pub const STRATEGY: Strategy = Strategy {
 /// Unless the client does so itself, a Job selects its pods by its uid, and labels them with uid and name.
 fn prepare_for_create(job: &mut Value) {
     let (uid, name) = (job["metadata"]["uid"].clone(), Value::from(text(&job["metadata"], "name")));
-    // Before the object has a uid there is nothing to select by.
+    // The selector cannot be generated until the object has a uid.
     if flag(&job["spec"], "manualSelector") || uid.as_str().is_none_or(str::is_empty) {
         return;
     }
-    // Not merely equal: defaults have given it the very labels of its pods.
+    // Identical, not just equal: defaulting has shared the pod template's labels with the Job.
     let borrowed = job["metadata"]["labels"].is(&job["spec"]["template"]["metadata"]["labels"]);
     for (label, value) in [(LEGACY_NAME, &name), (NAME, &name), (LEGACY_UID, &uid), (UID, &uid)] {
         let labels = &mut job["spec"]["template"]["metadata"]["labels"];
@@ -60,18 +60,18 @@ fn prepare_for_create(job: &mut Value) {
     if selected.get(UID).is_none() {
         selected[UID] = uid;
     }
-    // A Job without labels of its own has all of its pods'.
+    // A Job without labels of its own gets all of its pod template's.
     if borrowed || job["metadata"]["labels"].as_object().is_none_or(Map::is_empty) {
         job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }
 }
 
-/// What an older object is let have, and what of it may change.
+/// The validation options for an existing Job: what is tolerated, and what may change.
 #[derive(Clone, Copy)]
 struct Rules {
     lenient_selector: bool,
     prefixed_labels: bool,
-    /// A suspended Job without pods takes another place and other resources for them (KEP-2926).
+    /// A suspended Job without pods may change their scheduling directives and resources (KEP-2926).
     mutable_pods: bool,
 }
 
@@ -149,7 +149,7 @@ fn selected_spec(spec: &Value, old: &Value, rules: Rules, errors: &mut ErrorList
     }
 }
 
-/// The spec of a Job, or of the jobs of a CronJob, the selector aside.
+/// Validates the spec of a Job or of a CronJob's job template, except for the selector.
 pub fn job_spec(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     for field in [
         "parallelism",
@@ -274,7 +274,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
     let rules = Rules::of(old);
     validate(new, &old["spec"], rules, errors);
-    // Upstream looks at the spec twice, so that its faults come twice.
+    // Upstream validates the spec twice, so its errors appear twice.
     let (spec, before) = (&new["spec"], &old["spec"]);
     selected_spec(spec, before, rules, errors);
     completions(spec, before, errors);
@@ -305,7 +305,7 @@ fn completions(spec: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// The template never changes, but for where pods go and what they ask for, before there are any.
+/// The template is immutable, except for scheduling directives and resources while there are no pods.
 fn template_update(spec: &Value, old: &Value, mutable: bool, errors: &mut ErrorList) {
     let template = &spec["template"];
     if !mutable {
@@ -346,7 +346,7 @@ fn template_update(spec: &Value, old: &Value, mutable: bool, errors: &mut ErrorL
     immutable(wanted, &allowed, &SPEC.child("template.spec"), errors);
 }
 
-/// Sets a field to what another object has there, or to nothing.
+/// Copies a field from another object, or removes it if that has none.
 fn take(object: &mut Value, other: &Value, field: &str) {
     match other.get(field) {
         Some(value) => object[field] = value.clone(),
@@ -362,8 +362,8 @@ fn warnings(new: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> 
     warnings
 }
 
-/// What is warned of in the spec of a Job, or of the jobs of a CronJob, at a JSON pointer and the same in words: of
-/// new objects, and where a change raised the generation.
+/// The warnings for the spec of a Job or of a CronJob's job template, located by a JSON pointer and the
+/// matching field path. They are returned for new objects, and for updates that bump the generation.
 pub fn spec_warnings(new: &Value, old: Option<&Value>, pointer: &str, path: &str) -> Vec<String> {
     let same = old.is_some_and(|old| old["metadata"]["generation"] == new["metadata"]["generation"]);
     let spec = new.pointer(pointer).filter(|_| !same);

@@ -1,5 +1,5 @@
-//! What a Job's status may say. Rules that came with `spec.managedBy` (KEP-4368) only look at what changes, so that
-//! older objects can still be written.
+//! Validates a Job's status. The rules introduced with `spec.managedBy` (KEP-4368) check only what changes,
+//! so that older objects can still be written.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ fn is_finished(status: &Value) -> bool {
     is_true(status, "Complete") || is_true(status, "Failed")
 }
 
-/// One look at the new status beside the old one.
+/// The new status together with the old one.
 struct Change<'a> {
     spec: &'a Value,
     new: &'a Value,
@@ -231,7 +231,7 @@ fn success(change: &Change<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a status cannot take back.
+/// Checks the status changes that cannot be undone.
 fn transitions(change: &Change<'_>, errors: &mut ErrorList) {
     let (spec, new, old) = (change.spec, change.new, change.old);
     for condition in ["Failed", "Complete", "FailureTarget"] {

@@ -1,4 +1,4 @@
-//! The group `batch`.
+//! Strategies for the `batch` group.
 
 mod cron_job;
 mod indexes;

@@ -1,4 +1,4 @@
-//! A Job's pod failure policy and success policy.
+//! Validates a Job's pod failure policy and success policy.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const ACTIONS: &[&str] = &["Count", "FailIndex", "FailJob", "Ignore"];
 const OPERATORS: &[&str] = &["In", "NotIn"];
 const STATUSES: &[&str] = &["False", "True", "Unknown"];
 
-/// One of a few values; which ones is said in either case.
+/// Checks for one of the valid values, which the error lists whether the value is missing or unsupported.
 fn choice(value: &str, valid: &[&str], path: &Path<'_>, errors: &mut ErrorList) {
     if value.is_empty() {
         errors.push(Error::required(path, format!("valid values: {}", quoted_list(valid))));

@@ -1,4 +1,4 @@
-//! ClusterTrustBundle.
+//! Validation of ClusterTrustBundle.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::strategy;
 
 const MOST_BYTES: usize = 1024 * 1024;
 
-/// With `parse`, the certificates are looked at: they are not where a change leaves them alone.
+/// `parse` enables parsing the certificates, which is skipped if an update leaves them unchanged.
 pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let (name, signer) = (text(&object["metadata"], "name"), text(spec, "signerName"));
@@ -32,7 +32,8 @@ pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
     }
 }
 
-/// The name begins with the signer's, a colon in the place of its slash; without a signer it has no colon.
+/// The name starts with the signer's name, with a colon in place of its slash. Without a signer it has no
+/// colon.
 fn name_faults(name: &str, signer: &str, is_prefix: bool) -> Vec<String> {
     if signer.is_empty() {
         if name.contains(':') {

@@ -1,5 +1,5 @@
-//! Public keys, and what their owners have signed. `ring` does what it can; it has no P-521, and of RSA's PSS only salts
-//! as long as the hash.
+//! Public keys and signature verification. `ring` is used where possible; it lacks P-521, and supports
+//! RSA-PSS only with a salt as long as the hash.
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use ring::digest;
@@ -26,7 +26,7 @@ pub enum Key {
 }
 
 impl Key {
-    /// Of a `SubjectPublicKeyInfo` in DER; `None` if that is not all there is.
+    /// Parses a DER `SubjectPublicKeyInfo`; `None` if it is invalid or has trailing data.
     pub fn from_der(der: &[u8]) -> Option<Key> {
         let Ok(([], info)) = SubjectPublicKeyInfo::from_der(der) else { return None };
         Some(Key::of(&info))
@@ -52,7 +52,7 @@ impl Key {
         }
     }
 
-    /// Whether this is the key's signature of a message: over its SHA-256, for RSA by PSS with any salt.
+    /// Verifies the key's signature over the SHA-256 of a message. RSA uses PSS with any salt length.
     pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let by = |algorithm: &'static dyn VerificationAlgorithm, key: &[u8]| {
             UnparsedPublicKey::new(algorithm, key).verify(message, signature).is_ok()
@@ -68,9 +68,9 @@ impl Key {
     }
 }
 
-/// Whether a request was signed by the key that it is for.
+/// Whether a CSR is signed by its own key.
 ///
-/// SHA-1 is good enough for it, as it is to Go. ECDSA with that hash is refused, and with SHA-512 over the smaller curves.
+/// SHA-1 is accepted, as in Go. ECDSA is rejected with SHA-1, and with SHA-512 on the smaller curves.
 pub fn is_self_signed(request: &X509CertificationRequest<'_>) -> bool {
     let info = &request.certification_request_info;
     let Key::Ecdsa(521, point) = Key::of(&info.subject_pki) else {

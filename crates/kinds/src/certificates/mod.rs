@@ -1,4 +1,4 @@
-//! Certificate signing requests, bundles of trust anchors, and requests of pods.
+//! Strategies for CertificateSigningRequest, ClusterTrustBundle and PodCertificateRequest.
 
 mod bundle;
 mod key;
@@ -15,7 +15,7 @@ pub use self::subject::{Subject, attribute_text, request_der};
 use crate::meta::{keep_for_status, unchanged};
 use crate::strategy::{GENERIC, Strategy};
 
-/// Who asked for a certificate is written by the server, who knows it.
+/// The API server fills in the requester's identity, which only it knows.
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const REQUEST: Strategy = Strategy {
         name: crate::strategy::path_segment,
@@ -42,7 +42,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
             }
         },
         validate: pod_request::request,
-        // The status is judged by the time too: the server calls `pod_request::status_update`.
+        // Status validation also needs the time, so the API server calls `pod_request::status_update`.
         validate_update: |new, old, subresource, errors| {
             if subresource.is_empty() {
                 unchanged(&new["spec"], &old["spec"], &Path::new("spec"), errors);

@@ -1,15 +1,15 @@
-//! PEM (RFC 7468) as Go's `encoding/pem` takes it: text around blocks does not matter, nor do blocks that are broken.
+//! PEM (RFC 7468), parsed like Go's `encoding/pem`: text between blocks and malformed blocks are ignored.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// One block.
 pub struct Block {
-    /// What stands in the lines around it: `CERTIFICATE`.
+    /// The type in the BEGIN and END lines: `CERTIFICATE`.
     pub label: String,
     /// It has lines of `Key: value` before the content.
     pub has_headers: bool,
-    /// What its base64 says.
+    /// The decoded content.
     pub content: Vec<u8>,
 }
 

@@ -1,5 +1,5 @@
-//! PodCertificateRequest (KEP-4317, upstream `apis/certificates/validation`): a kubelet asks for the certificate of a
-//! pod's key, and a signer answers once.
+//! Validation of PodCertificateRequest (KEP-4317, upstream's `apis/certificates/validation`). A kubelet
+//! requests a certificate for a pod's key, and a signer responds once.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
@@ -28,14 +28,14 @@ const LONGEST_UID: usize = 128;
 const LONGEST_KEY: usize = 10 << 10;
 const LONGEST_CHAIN: usize = 100 << 10;
 
-/// The shortest and the longest life, in seconds, that may be asked of a signer.
+/// The minimum and maximum lifetime, in seconds, that may be requested from a signer.
 pub fn lifetimes(signer: &str) -> (i64, i64) {
     let domain = signer.split('/').next().unwrap_or_default();
     let own = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
     (HOUR, if own { 24 * HOUR } else { 91 * 24 * HOUR })
 }
 
-/// What a pod's author tells the signer, in a field of `owner`.
+/// Validates the annotations that a pod's author passes to the signer, in a field of `owner`.
 pub fn user_annotations(owner: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let (at, mut size) = (path.child(field), 0);
     for (key, value) in entries(owner, field) {
@@ -80,7 +80,7 @@ fn bytes(spec: &Value, field: &str) -> Vec<u8> {
     STANDARD.decode(text(spec, field)).unwrap_or_default()
 }
 
-/// The key is of a kind that pods may have, and whoever asks has its private half.
+/// Checks that the key type is allowed for pods, and that the requester holds the private key.
 fn possession(spec: &Value) -> Result<(), Error> {
     let fields = ["stubPKCS10Request", "pkixPublicKey", "proofOfPossession"];
     let given = fields.map(|field| bytes(spec, field));
@@ -123,7 +123,7 @@ fn supported(key: &Key, path: &Path<'_>) -> Result<(), Error> {
     }
 }
 
-/// The faults of a write to the status at the time `now`.
+/// Validates a status update at the time `now`.
 pub fn status_update(new: &Value, old: &Value, now: Timestamp) -> ErrorList {
     let mut errors = ErrorList::new();
     let (status, before) = (&new["status"], &old["status"]);
@@ -146,7 +146,7 @@ pub fn status_update(new: &Value, old: &Value, now: Timestamp) -> ErrorList {
     errors
 }
 
-/// At most one, which is an answer, and true.
+/// There may be at most one condition, which must be a decision with status True.
 fn conditions(list: &[Value], errors: &mut ErrorList) {
     let (path, mut answered) = (STATUS.child("conditions"), false);
     for (index, condition) in list.iter().enumerate() {
@@ -167,7 +167,7 @@ fn conditions(list: &[Value], errors: &mut ErrorList) {
     meta::conditions(list, &path, errors);
 }
 
-/// The chain begins with a certificate of the key, and the times are that certificate's.
+/// Checks that the chain starts with a certificate for the key, and that the times are that certificate's.
 fn issued(spec: &Value, status: &Value, now: Timestamp) -> Result<(), ErrorList> {
     let (chain, at) = (text(status, "certificateChain"), STATUS.child("certificateChain"));
     if chain.len() > LONGEST_CHAIN {
@@ -208,7 +208,7 @@ fn requested_key(spec: &Value) -> Option<Key> {
     }
 }
 
-/// Names that some clients of TLS would refuse, and others take.
+/// Rejects names that only some TLS clients would accept.
 fn names(leaf: &X509Certificate<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let Ok(names) = leaf.subject_alternative_name() else {
         return errors.push(invalid(path, "begins with a certificate whose names cannot be read"));

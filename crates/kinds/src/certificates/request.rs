@@ -1,4 +1,4 @@
-//! CertificateSigningRequest (upstream `apis/certificates/validation`).
+//! The strategy and validation of CertificateSigningRequest (upstream's `apis/certificates/validation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{pem, signers::LEGACY};
 use crate::check::{int, items, text};
 use crate::meta::{STATUSES, signer_name, texts};
 
-/// Which conditions may not be taken back, and are true if they are there.
+/// The conditions that cannot be removed, and must be True if present.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
@@ -43,7 +43,7 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// The spec stays as it was made. Through `status` the decision stays, through `approval` the certificate.
+/// The spec is immutable. `status` cannot change the approval, and `approval` cannot change the certificate.
 pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     match subresource {
         "" => new["spec"] = old["spec"].clone(),
@@ -63,7 +63,8 @@ pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     }
 }
 
-/// Conditions of one type are as they were, unless some have come or gone: then validation has to say so.
+/// Restores the old conditions of one type, unless some were added or removed, which validation must then
+/// report.
 fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
     let before = of_type(old, kind);
     let now = new
@@ -79,7 +80,7 @@ fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
     }
 }
 
-/// Conditions that do not say when they were made or turned did so now.
+/// Sets missing update and transition times of conditions to `now`.
 pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     if !["status", "approval"].contains(&subresource) {
         return;
@@ -99,7 +100,7 @@ pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     }
 }
 
-/// What is forgiven because the stored object has it already.
+/// Violations that are tolerated because the stored object already has them.
 #[derive(Default)]
 struct Leniency {
     both_decisions: bool,
@@ -221,7 +222,7 @@ pub fn request_update(new: &Value, old: &Value, subresource: &str, errors: &mut 
             ));
         }
     }
-    // That they are not changed but for their number has been seen to before.
+    // Changes other than to their number have already been reverted.
     if subresource != "approval" {
         for kind in DECISIONS {
             if of_type(new, kind).len() > of_type(old, kind).len() {
@@ -243,7 +244,7 @@ pub fn request_update(new: &Value, old: &Value, subresource: &str, errors: &mut 
     }
 }
 
-/// What is wrong with a PKCS #10 request in PEM in base64; its signature must be good.
+/// The error in a base64-encoded PEM PKCS #10 request, if any. Its signature must be valid.
 fn request_fault(encoded: &str) -> Option<String> {
     let der = match super::request_der(&STANDARD.decode(encoded).unwrap_or_default()) {
         Ok(der) => der,
@@ -258,7 +259,7 @@ fn request_fault(encoded: &str) -> Option<String> {
         .then(|| "x509: certificate request signature verification failure".to_owned())
 }
 
-/// What is wrong with certificates in PEM in base64; none at all are fine.
+/// The error in base64-encoded PEM certificates, if any. Empty input is valid.
 fn certificate_fault(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
@@ -377,7 +378,7 @@ mod tests {
         check(approved.clone(), none.clone(), "approval", &["status.conditions: Forbidden"]);
         check(approved.clone(), none.clone(), "status", &["status.conditions: Forbidden"]);
         check(none.clone(), certificate(CERTIFICATE), "status", &[]);
-        // Not written through this path at all.
+        // This subresource ignores the certificate.
         check(none.clone(), certificate(CERTIFICATE), "approval", &[]);
         check(none.clone(), certificate(&format!("{CERTIFICATE}{CERTIFICATE}")), "status", &[]);
         check(certificate(CERTIFICATE), none.clone(), "status", &["status.certificate: Forbidden"]);
@@ -386,7 +387,7 @@ mod tests {
         let headers = CERTIFICATE.replacen("-----\n", "-----\nk: v\n\n", 1);
         check(none.clone(), certificate(&headers), "status", &["status.certificate: Invalid"]);
         check(certificate("x"), certificate("x"), "status", &[]);
-        // The spec does not change whatever is sent; what was bad stays.
+        // The spec never changes, whatever is sent, and invalid values stay.
         check(none, json!({"spec": {"signerName": "other.com/x"}}), "", &[]);
         let legacy = json!({"spec": {"signerName": LEGACY, "usages": ["odd", "odd"]}});
         check(legacy.clone(), legacy, "", &[]);

@@ -1,4 +1,4 @@
-//! What a certificate request asks for, and which requests the signers of `kubernetes.io` take (upstream
+//! Parses a CSR, and checks it against the rules of the `kubernetes.io` signers (upstream's
 //! `pkg/apis/certificates/helpers.go`).
 
 use std::collections::BTreeSet;
@@ -22,10 +22,10 @@ const ORGANIZATION: u8 = 10;
 const COMMON_NAME: u8 = 3;
 const SERIAL_NUMBER: u8 = 5;
 
-/// A PKCS #10 request as far as a certificate takes it over.
+/// The parts of a PKCS #10 request that are copied into a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// By attribute; of common name and serial number there is one at most.
+    /// By attribute. There is at most one common name and one serial number.
     pub subject: Vec<(u8, String)>,
     pub dns_names: Vec<String>,
     pub emails: Vec<String>,
@@ -36,10 +36,10 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Reads the first block of PEM, whose signature must be good.
+    /// Parses the first PEM block, and verifies its signature.
     ///
     /// # Errors
-    /// When it is no such request.
+    /// It is not a valid PKCS #10 request.
     pub fn parse(text: &[u8]) -> Result<Asked, String> {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
@@ -83,7 +83,7 @@ impl Asked {
 fn subject(name: &X509Name<'_>) -> Vec<(u8, String)> {
     let mut found: Vec<(u8, String)> = Vec::new();
     for attribute in name.iter_attributes() {
-        // By its bytes, as admission has read it: there are longer ways to write the same numbers.
+        // Compare by bytes, as admission does: the same OID also has longer encodings.
         let (&[0x55, 0x04, kind], Some(text)) = (attribute.attr_type().as_bytes(), attribute_text(attribute))
         else {
             continue;
@@ -111,13 +111,13 @@ fn usages_fault(usages: &[String], all: [&str; 3]) -> Option<String> {
     (!fine).then(|| format!("usages did not match [{}]", all.join(" ")))
 }
 
-/// Why a signer does not sign this; `None` if it does.
+/// Why a signer rejects this request; `None` if it signs it.
 pub fn fault(signer: &str, asked: &Asked, usages: &[String]) -> Option<String> {
     match signer {
         SERVING => serving_fault(asked, usages),
         KUBELET_CLIENT => kubelet_client_fault(asked, usages),
         CLIENT => client_fault(usages),
-        // Whoever approved it has answered for it.
+        // The approver is responsible for it.
         LEGACY => None,
         _ => Some(format!("unrecognized signerName: {signer:?}")),
     }
@@ -253,7 +253,7 @@ mod tests {
     fn what_a_request_says() {
         let jane = Asked::parse(include_bytes!("testdata/jane.csr")).unwrap();
         let text = |kind, text: &str| (kind, text.to_owned());
-        // Her email address and her uid in the subject are not taken over.
+        // The email address and uid in the subject are not copied.
         assert_eq!(
             jane.subject,
             [text(ORGANIZATION, "dev"), text(ORGANIZATION, "ops"), text(COMMON_NAME, "jane")]

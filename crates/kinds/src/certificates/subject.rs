@@ -1,5 +1,5 @@
-//! Whom a certificate request is for. Validation, admission and the signers all read it here: what one of them has judged
-//! must be what the next one signs.
+//! Parses the subject of a CSR. Validation, admission and the signers all use this code, so that the subject
+//! that is checked is the one that is signed.
 
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::der_parser::der::Tag;
@@ -8,24 +8,24 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 use super::pem;
 
-/// Who has a certificate of this request is this user, in these groups.
+/// The user and groups that a certificate for this request authenticates as.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Subject {
-    /// The last of them, as for Go; empty without any.
+    /// The last common name, as in Go; empty if there is none.
     pub common_name: String,
     pub organizations: Vec<String>,
 }
 
-/// The request in a text of PEM, in DER: its first block that can be read.
+/// The DER of the request in PEM text, taken from the first valid block.
 ///
 /// # Errors
-/// When that is none, or something else.
+/// There is no valid block, or it has another type.
 pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
     let block = pem::blocks(text).into_iter().next().filter(|block| block.label == "CERTIFICATE REQUEST");
     block.map(|block| block.content).ok_or_else(|| "PEM block type must be CERTIFICATE REQUEST".to_owned())
 }
 
-/// The value of an attribute, in any of the types of text that Go reads.
+/// The value of an attribute, in any of the string types that Go accepts.
 pub fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = attribute.attr_value();
     match value.tag() {
@@ -40,10 +40,11 @@ pub fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
 }
 
 impl Subject {
-    /// Of a PKCS #10 request in PEM.
+    /// The subject of a PKCS #10 request in PEM.
     ///
     /// # Errors
-    /// When there is none, or a name in it is no text: another signer might read it all the same.
+    /// There is no valid request, or one of its names is not a string. Another signer might still interpret
+    /// such a name.
     pub fn of_request(text: &[u8]) -> Result<Subject, String> {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;

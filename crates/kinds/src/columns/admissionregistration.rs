@@ -1,4 +1,4 @@
-//! `admissionregistration.k8s.io`
+//! Table columns for `admissionregistration.k8s.io`.
 
 use tree::Value;
 

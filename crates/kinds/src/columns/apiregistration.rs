@@ -1,4 +1,4 @@
-//! `apiregistration.k8s.io`
+//! Table columns for `apiregistration.k8s.io`.
 
 use tree::Value;
 

@@ -1,4 +1,4 @@
-//! `apps`
+//! Table columns for `apps`.
 
 use tree::Value;
 
@@ -110,7 +110,7 @@ pub(super) static KINDS: Kinds = &[
     ),
 ];
 
-/// Of a ReplicaSet and a ReplicationController.
+/// The columns of a ReplicaSet and a ReplicationController.
 pub(super) const REPLICAS: &[Column] = &[
     NAME,
     Column::number("Desired", "Pods asked for."),

@@ -1,4 +1,4 @@
-//! `autoscaling`
+//! Table columns for `autoscaling`.
 
 use tree::Value;
 
@@ -40,7 +40,8 @@ fn metrics(o: &Value) -> String {
     let whole = as_v2(o);
     let current = list(&whole["status"]["currentMetrics"]);
     let mut wanted: Vec<&Value> = list(&whole["spec"]["metrics"]).iter().collect();
-    // Out of `v1` the cpu comes last. The status has kept the order, and says where it stood.
+    // Conversion from `v1` puts the CPU metric last. The status keeps the original order, and shows where it
+    // was.
     if o["spec"]["targetCPUUtilizationPercentage"].is_number()
         && let Some(cpu) = wanted.pop()
     {
@@ -63,7 +64,7 @@ fn percent(value: &Value, other: &str) -> String {
     value.as_i64().map_or(other.to_string(), |percent| format!("{percent}%"))
 }
 
-/// A quantity that may be absent while what holds it is there.
+/// A quantity that may be absent even though its parent is present.
 fn quantity(holder: &Value, field: &str) -> String {
     match holder {
         Value::Null => "<unknown>".to_string(),

@@ -1,4 +1,4 @@
-//! `batch`
+//! Table columns for `batch`.
 
 use tree::Value;
 

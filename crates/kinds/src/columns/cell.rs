@@ -1,15 +1,15 @@
-//! What cells are made of.
+//! Formatting functions for table cells.
 
 use jiff::Timestamp;
 use tree::{List, Map, Text, Value};
 
-/// A time span as humans read it, in two units at most: `5m10s`, `3d4h`, `2y11d`. Spans that lie more than
-/// a second in the future are `<invalid>`. The steps are those of upstream's `duration.HumanDuration`.
+/// Formats a duration in at most two units, like upstream's `duration.HumanDuration`: `5m10s`, `3d4h`,
+/// `2y11d`. A time more than a second in the future is `<invalid>`.
 pub fn human_duration(seconds: i64) -> String {
-    // Go's spans are nanoseconds in 64 bits, and end at 292 years.
+    // Go's durations are 64-bit nanoseconds, and end at 292 years.
     let seconds = seconds.min(i64::MAX / 1_000_000_000);
     let (minutes, hours) = (seconds / 60, seconds / 3600);
-    // Not by `format!`: a table has thousands of these, and little else to work out.
+    // Avoids `format!`: a table has thousands of these, and little other work.
     let one = |count: i64, unit: &str| String::with_capacity(8) + itoa::Buffer::new().format(count) + unit;
     let two = |large: i64, unit: &str, small: i64, sub: &str| match small {
         0 => one(large, unit),
@@ -57,17 +57,17 @@ pub(super) fn string(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// A text, empty if absent.
+/// A string, empty if absent.
 pub(super) fn text(value: &Value) -> Value {
     string(value).into()
 }
 
-/// A text, or another if it is absent or empty.
+/// A string, or the fallback if it is absent or empty.
 pub(super) fn text_or(value: &Value, other: &str) -> Value {
     Some(string(value)).filter(|t| !t.is_empty()).unwrap_or(other).into()
 }
 
-/// A text, or another if it is absent. An empty text stays.
+/// A string, or the fallback if it is absent. An empty string is kept.
 pub(super) fn given_or(value: &Value, other: &str) -> Value {
     value.as_str().unwrap_or(other).into()
 }
@@ -107,7 +107,7 @@ pub(super) fn containers(template: &Value) -> [Value; 2] {
     [join(containers, "name").into(), join(containers, "image").into()]
 }
 
-/// The wide cells of what makes pods from a template: containers, images, and which pods are its own.
+/// The wide cells of a workload: containers, images and selector.
 pub(super) fn workload(spec: &Value) -> [Value; 3] {
     let [names, images] = containers(&spec["template"]);
     [names, images, selector(&spec["selector"])]
@@ -143,7 +143,7 @@ pub(super) fn with_more(all: &[String], max: usize) -> String {
     and_more(all.get(..max).unwrap_or(all), all.len())
 }
 
-/// The same, given the first of so many.
+/// Like [`with_more`], given the first strings and the total count.
 pub(super) fn and_more(first: &[String], count: usize) -> String {
     match count - first.len() {
         0 => first.join(","),

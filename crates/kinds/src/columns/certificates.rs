@@ -1,4 +1,4 @@
-//! `certificates.k8s.io`
+//! Table columns for `certificates.k8s.io`.
 
 use tree::Value;
 

@@ -1,4 +1,4 @@
-//! `coordination.k8s.io`
+//! Table columns for `coordination.k8s.io`.
 
 use super::cell::{created, name, text};
 use super::{AGE, Column, Columns, Kinds, NAME};

@@ -1,4 +1,4 @@
-//! The core group, and events of either group. Pods are in [`super::pod`].
+//! Table columns for the core group, and for events of both groups. Pods are in [`super::pod`].
 
 use std::collections::BTreeSet;
 
@@ -348,7 +348,7 @@ fn endpoints(o: &Value) -> String {
     if subsets.is_empty() {
         return "<none>".to_string();
     }
-    // Each address with each port: they are counted, not written.
+    // There is one entry per address and port, so the rest are counted without being formatted.
     const SHOWN: usize = 3;
     let (mut first, mut count) = (Vec::new(), 0);
     for subset in subsets {
@@ -368,7 +368,7 @@ fn endpoints(o: &Value) -> String {
 
 fn node(o: &Value, now: Timestamp) -> Vec<Value> {
     let info = &o["status"]["nodeInfo"];
-    // Nothing keeps a node from having it twice; the last counts.
+    // A node can have the condition twice; the last one counts.
     let status = match list(&o["status"]["conditions"]).iter().rfind(|c| c["type"] == "Ready") {
         None => "Unknown",
         ready if is_true(ready) => "Ready",
@@ -414,7 +414,7 @@ fn phase(o: &Value) -> Value {
     }
 }
 
-/// Of a volume or claim; the annotation of old still counts first.
+/// The storage class of a volume or claim. The legacy annotation still takes precedence.
 fn storage_class(o: &Value) -> Value {
     let annotation = &o["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"];
     if annotation.is_null() { text(&o["spec"]["storageClassName"]) } else { text(annotation) }

@@ -1,4 +1,4 @@
-//! `discovery.k8s.io`
+//! Table columns for `discovery.k8s.io`.
 
 use tree::Value;
 

@@ -1,4 +1,4 @@
-//! `flowcontrol.apiserver.k8s.io`
+//! Table columns for `flowcontrol.apiserver.k8s.io`.
 
 use std::cmp::Ordering;
 

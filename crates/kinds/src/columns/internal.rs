@@ -1,4 +1,4 @@
-//! `internal.apiserver.k8s.io` and `storagemigration.k8s.io`
+//! Table columns for `internal.apiserver.k8s.io` and `storagemigration.k8s.io`.
 
 use super::cell::{created, given_or, list, name, qualified, string, text_or, with_more};
 use super::{AGE, Column, Columns, Kinds, NAME};

@@ -1,9 +1,9 @@
-//! What is shown of any object, of a Status and of a Scale.
+//! The generic table columns, and those of Status and Scale.
 
 use super::cell::{created, name, number, string, text};
 use super::{AGE, Column, Columns, Kinds, NAME};
 
-/// Of kinds without columns of their own.
+/// The columns of kinds that have none of their own.
 pub(super) static GENERIC: Columns = Columns::new(
     &[NAME, Column::new("Created At", "date", "Time at which the object was created.")],
     |o, _| {
@@ -34,7 +34,7 @@ const AVAILABLE: Column = Column::number("Available", "Replicas there are.");
 /// The Scale of a custom resource, whose name and age are declared as those of its objects.
 pub static CUSTOM_SCALE: Columns =
     Columns::new(&[NAME, DESIRED, AVAILABLE, Column { kind: "date", ..AGE }], |o, now| {
-        // Upstream finds the cells by paths, and a Scale that wants none does not have the field.
+        // Upstream finds the cells by JSONPath, and a Scale with zero replicas omits the field.
         vec![name(o), o["spec"]["replicas"].clone(), number(&o["status"]["replicas"]).into(), created(o, now)]
     });
 

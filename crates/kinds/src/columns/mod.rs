@@ -1,8 +1,8 @@
-//! What `kubectl get` shows of each kind: the columns of a Table and the cells of a row.
+//! The Table columns and row cells that `kubectl get` shows for each kind.
 //!
-//! Start at [`columns()`]. One file per API group; cells are those of upstream's
-//! `pkg/printers/internalversion`, wide ones (priority 1) always among them. Putting a `meta.k8s.io/v1.Table`
-//! together, with its rows' objects, is the API server's matter.
+//! Start at [`columns()`]. There is one file per API group. The cells are those of upstream's
+//! `pkg/printers/internalversion`, and always include the wide ones (priority 1). The API server assembles
+//! the `meta.k8s.io/v1.Table` with its row objects.
 
 mod admissionregistration;
 mod apiregistration;
@@ -94,7 +94,8 @@ pub struct Columns {
     pub conditions: fn(&Value) -> Vec<Value>,
     /// The order of rows where it is not that of the list.
     pub order: Option<fn(&Value, &Value) -> Ordering>,
-    /// JSON pointers to all that cells and conditions look at, where that is little of a large object. A list on the way keeps its length.
+    /// JSON pointers to all fields that cells and conditions read, if that is a small part of a large object.
+    /// Lists along a pointer keep their length.
     pub reads: Option<&'static [&'static str]>,
 }
 

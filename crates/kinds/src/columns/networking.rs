@@ -1,4 +1,4 @@
-//! `networking.k8s.io`
+//! Table columns for `networking.k8s.io`.
 
 use tree::Value;
 
@@ -68,14 +68,14 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "IPAddress",
-        // upstream's rows have one cell more than there are columns
+        // Upstream's rows have one more cell than there are columns.
         Columns::new(&[NAME, Column::text("ParentRef", "What the address belongs to.")], |o, now| {
             vec![name(o), parent(&o["spec"]["parentRef"]).into(), created(o, now)]
         }),
     ),
 ];
 
-/// The hosts of the first three rules that have one. Rules without a host count in what is left over.
+/// The hosts of the first three rules that have one. Rules without a host count towards the remainder.
 fn hosts(rules: &[Value]) -> String {
     let (mut shown, mut more) = (Vec::new(), false);
     for rule in rules {

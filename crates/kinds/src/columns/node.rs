@@ -1,4 +1,4 @@
-//! `node.k8s.io`
+//! Table columns for `node.k8s.io`.
 
 use super::cell::{created, name, text};
 use super::{AGE, Column, Columns, Kinds, NAME};

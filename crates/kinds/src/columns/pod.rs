@@ -1,4 +1,4 @@
-//! Pods: what became of their containers, in a few words.
+//! Table columns for Pods, including the status summary of their containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ fn conditions(pod: &Value) -> Vec<Value> {
     }
 }
 
-/// Restarts of some containers and when the last of them ended.
+/// The restart count of some containers, and when the last of them terminated.
 #[derive(Clone, Copy, Default)]
 struct Restarts {
     count: i64,
@@ -60,7 +60,7 @@ impl Restarts {
     }
 }
 
-/// What the loop over containers found.
+/// The result of the loop over containers.
 struct Summary {
     reason: String,
     ready: usize,
@@ -68,7 +68,7 @@ struct Summary {
     restarts: Restarts,
 }
 
-/// Why a container ended: a reason, a signal or an exit code.
+/// Why a container terminated: a reason, a signal or an exit code.
 fn ended(terminated: &Value) -> String {
     match (string(&terminated["reason"]), number(&terminated["signal"])) {
         ("", 0) => format!("ExitCode:{}", number(&terminated["exitCode"])),
@@ -121,7 +121,7 @@ fn summary(pod: &Value) -> Summary {
 
     let mut restarts = of_sidecars;
     let (mut running, mut failure) = (false, None);
-    // from the last to the first, so that the first container's reason stays
+    // Iterate backwards, so that the first container's reason wins.
     for container in list(&status["containerStatuses"]).iter().rev() {
         restarts.add(container);
         let state = &container["state"];

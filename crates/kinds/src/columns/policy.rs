@@ -1,4 +1,4 @@
-//! `policy`
+//! Table columns for `policy`.
 
 use tree::Value;
 

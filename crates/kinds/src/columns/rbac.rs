@@ -1,4 +1,4 @@
-//! `rbac.authorization.k8s.io`
+//! Table columns for `rbac.authorization.k8s.io`.
 
 use tree::Value;
 

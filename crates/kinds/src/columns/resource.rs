@@ -1,4 +1,4 @@
-//! `resource.k8s.io`
+//! Table columns for `resource.k8s.io`.
 
 use jiff::Timestamp;
 use tree::Value;

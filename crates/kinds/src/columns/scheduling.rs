@@ -1,4 +1,4 @@
-//! `scheduling.k8s.io`
+//! Table columns for `scheduling.k8s.io`.
 
 use tree::Value;
 

@@ -1,4 +1,4 @@
-//! `storage.k8s.io`
+//! Table columns for `storage.k8s.io`.
 
 use super::cell::{count, created, given_or, join, joined, name, text, text_or};
 use super::core::class_name;

@@ -137,7 +137,7 @@ fn pods() {
         "Signal:9",
         "0",
     );
-    // one container has ended and another still runs
+    // One container has terminated, and another is still running.
     let mixed = [end("c", 0, "Completed"), run("d")];
     pod(two(), json!({"phase": "Running", "containerStatuses": mixed}), "1/2", "NotReady", "0");
     pod(
@@ -554,7 +554,7 @@ fn autoscalers() {
         object["apiVersion"] = json!("autoscaling/v1");
         assert_eq!(targets(&object), expect, "{object}");
     }
-    // The status is still that of another sort of target.
+    // The status still refers to another target type.
     let (wanted, current) = metric("cpu", json!({"averageValue": "1"}), json!({"averageUtilization": 50}));
     let stale = json!({"spec": {"metrics": [wanted]}, "status": {"currentMetrics": [current]}});
     assert_eq!(targets(&stale), "cpu: <nil>/1");

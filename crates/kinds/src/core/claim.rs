@@ -1,4 +1,4 @@
-//! PersistentVolumeClaim, and the templates of claims in pods and StatefulSets.
+//! The strategy and validation of PersistentVolumeClaim, and of claim templates in pods and StatefulSets.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::quantity::Quantity;
@@ -36,15 +36,15 @@ pub const STRATEGY: Strategy = Strategy {
 /// The annotation that named the class before `storageClassName` did.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// What an update may keep that a new claim may not have.
+/// Invalid values that an update may keep, but a new claim may not have.
 #[derive(Clone, Copy, Default)]
 struct Lenient {
     label_values: bool,
     api_groups: bool,
 }
 
-/// Drops what is not enabled, and lets `dataSource` and `dataSourceRef` agree (KEP-1495). References into other
-/// namespaces are off in v1.36 (KEP-3294).
+/// Drops disabled fields, and synchronizes `dataSource` with `dataSourceRef` (KEP-1495). Cross-namespace
+/// references are disabled in v1.36 (KEP-3294).
 fn prepare(claim: &mut Value, old: Option<&Value>) {
     let before = old.map(|old| &old["spec"]);
     let Some(spec) = claim.get_mut("spec").filter(|spec| spec.is_object()) else { return };
@@ -72,9 +72,9 @@ fn remove(spec: &mut Value, field: &str) {
     }
 }
 
-/// The one data source is the other, unless it is in another namespace.
+/// Copies each data source field to the other, unless the source is in another namespace.
 fn agree(spec: &mut Value) {
-    // Without a group it says `null`, as the other does.
+    // A missing group is `null`, as in the other field.
     let local =
         |of: &Value| json!({"apiGroup": of["apiGroup"], "kind": text(of, "kind"), "name": text(of, "name")});
     match (present(spec, "dataSource"), present(spec, "dataSourceRef")) {
@@ -86,9 +86,9 @@ fn agree(spec: &mut Value) {
     }
 }
 
-/// A claim's template, in a pod's ephemeral volume: metadata and spec of the claim to make.
+/// Validates the claim template of a pod's ephemeral volume: the metadata and spec of the claim to create.
 pub fn template(template: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    /// What else metadata has, and how upstream spells it in errors.
+    /// The other metadata fields, and upstream's spelling of them in errors.
     const OTHERS: &[(&str, &str)] = &[
         ("name", "name"),
         ("generateName", "generateName"),
@@ -132,7 +132,7 @@ fn reference(reference: &Value, lenient: Lenient, path: &Path<'_>, errors: &mut 
     }
 }
 
-/// Every fault of a claim's spec, or of that in a template of claims.
+/// Validates the spec of a claim or claim template.
 pub fn claim_spec(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     spec(value, Lenient::default(), path, errors);
 }
@@ -254,7 +254,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         errors.push(Error::forbidden(&Path::new("spec"), why));
     }
     let asked = |spec: &Value| storage(spec.pointer("/resources/requests/storage"));
-    // KEP-1790: an expansion that failed may be taken back, though not below what is there.
+    // KEP-1790: a failed expansion may be reverted, but not below the current capacity.
     if asked(after) < asked(before) && asked(after) <= storage(old.pointer("/status/capacity/storage")) {
         let path = Path::new("spec.resources.requests.storage");
         errors.push(Error::forbidden(&path, "field can not be less than status.capacity"));
@@ -323,7 +323,7 @@ fn warnings(claim: &Value, _old: Option<&Value>, subresource: &str) -> Vec<Strin
     warnings
 }
 
-/// Parts of bytes in a claim's spec, also in templates.
+/// Warns about fractional byte quantities in the spec of a claim or claim template.
 pub fn spec_warnings(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     let resources = path.child("resources");
     for list in ["requests", "limits"] {
@@ -462,7 +462,7 @@ mod tests {
         let both = json!({"dataSource": own, "dataSourceRef": own});
         check(json!({"dataSource": own}), None, both.clone());
         check(json!({"dataSourceRef": own}), None, both);
-        // Only claims and snapshots fill a volume by way of the old field.
+        // The old field accepts only claims and snapshots as a source.
         let custom = json!({"kind": "X", "name": "x", "apiGroup": "a.b"});
         check(json!({"dataSource": custom}), None, json!({}));
         check(json!({"dataSourceRef": custom}), None, json!({"dataSource": custom, "dataSourceRef": custom}));

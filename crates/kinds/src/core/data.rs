@@ -1,4 +1,4 @@
-//! ConfigMap and Secret.
+//! The strategies and validation of ConfigMap and Secret.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -7,7 +7,7 @@ use tree::Value;
 use crate::check::{entries, flag, immutable, messages, text};
 use crate::strategy::{GENERIC, Strategy};
 
-/// All values of one object together.
+/// The maximum total size of an object's values.
 const MOST_BYTES: usize = 1024 * 1024;
 
 pub const CONFIG_MAP: Strategy =
@@ -21,7 +21,7 @@ pub const SECRET: Strategy = Strategy {
     ..GENERIC
 };
 
-/// How many bytes a base64 text stands for.
+/// The decoded length of a base64 string.
 fn decoded_length(text: &str) -> usize {
     text.len() / 4 * 3 - text.bytes().rev().take_while(|byte| *byte == b'=').count().min(2)
 }
@@ -50,7 +50,7 @@ fn config_map_update(new: &Value, old: &Value, _subresource: &str, errors: &mut 
     config_map(new, errors);
 }
 
-/// With `immutable` set neither that nor the data change any more.
+/// Once `immutable` is set, neither it nor the data may change.
 fn frozen(new: &Value, old: &Value, fields: &[&str], errors: &mut ErrorList) {
     if !flag(old, "immutable") {
         return;
@@ -110,11 +110,11 @@ fn decoded(encoded: &str) -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(encoded).unwrap_or_default()
 }
 
-/// Credentials of registries are a JSON object.
+/// Registry credentials must be a JSON object.
 fn docker_config(encoded: Option<&str>, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(encoded) = encoded else { return errors.push(Error::required(path, "")) };
     let bytes = decoded(encoded);
-    // In the words of Go's decoder.
+    // Use the messages of Go's decoder.
     let why = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(other) => {
@@ -138,7 +138,7 @@ fn secret_update(new: &Value, old: &Value, _subresource: &str, errors: &mut Erro
     secret(new, errors);
 }
 
-/// A certificate or key of which not even the frame is there.
+/// Warns about a TLS certificate or key that lacks even the PEM framing.
 fn secret_warnings(secret: &Value, _old: Option<&Value>, _subresource: &str) -> Vec<String> {
     if text(secret, "type") != "kubernetes.io/tls" {
         return Vec::new();

@@ -1,11 +1,11 @@
-//! How two values differ, for people: the text that stands behind "spec is immutable".
+//! A human-readable diff of two values, as appended to "spec is immutable" errors.
 
 use tree::Value;
 
-/// Lines around a change that are shown with it.
+/// The number of context lines around a change.
 const CONTEXT: usize = 3;
-/// Above this many pairs of lines the whole middle counts as changed: the search for what is common takes time
-/// and memory in proportion.
+/// Above this many pairs of lines the whole middle counts as changed, because the search for common lines
+/// takes time and memory in proportion.
 const MOST_PAIRS: usize = 4_000_000;
 
 #[derive(Clone, Copy, PartialEq)]

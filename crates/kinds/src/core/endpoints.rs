@@ -1,4 +1,4 @@
-//! Endpoints.
+//! The strategy and validation of Endpoints.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -72,7 +72,7 @@ fn port(port: &Value, named: bool, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The controller's own are not commented on: it copies what pods have.
+/// Endpoints managed by the controller get no warnings, because it only copies from pods.
 fn warnings(endpoints: &Value, _old: Option<&Value>, _subresource: &str) -> Vec<String> {
     let keeper = &endpoints["metadata"]["labels"]["endpoints.kubernetes.io/managed-by"];
     let mut warnings = Vec::new();

@@ -1,5 +1,5 @@
-//! Event. Both groups that serve it store `core/v1`; which rules hold follows from the group of the request
-//! (upstream's `apis/core/validation/events.go`).
+//! Validation of Event (upstream's `apis/core/validation/events.go`). Both groups that serve it store
+//! `core/v1`, and the request's group decides which rules apply.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -10,7 +10,7 @@ use crate::meta;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy, path_segment};
 
 pub const STRATEGY: Strategy = Strategy {
-    // It is named after what it tells of, whatever names that kind has.
+    // An event is named after its involved object, whose kind may allow any name.
     name: path_segment,
     qualified_finalizers: false,
     allow_create_on_update: true,
@@ -36,7 +36,7 @@ pub const STRATEGY: Strategy = Strategy {
 const NOTE_BYTES: usize = 1024;
 const WORD_BYTES: usize = 128;
 
-/// A new event in the form of `core/v1`, asked for through `group`: `""` or `events.k8s.io`.
+/// Validates a new event in `core/v1` form, created through `group`: `""` or `events.k8s.io`.
 pub fn validate(event: &Value, group: &str, errors: &mut ErrorList) {
     common(event, group, errors);
     if group.is_empty() {
@@ -63,7 +63,7 @@ pub fn validate(event: &Value, group: &str, errors: &mut ErrorList) {
     }
 }
 
-/// A changed event. Through `events.k8s.io` only its series changes.
+/// Validates an update. Through `events.k8s.io`, only the series may change.
 pub fn validate_update(new: &Value, old: &Value, group: &str, errors: &mut ErrorList) {
     common(new, group, errors);
     if group.is_empty() {
@@ -105,7 +105,7 @@ fn series(event: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Events with a time of their own are of the new kind and say more about who reports what.
+/// Events with an `eventTime` are new-style events, and need more reporting fields.
 fn common(event: &Value, group: &str, errors: &mut ErrorList) {
     let namespace = text(&event["metadata"], "namespace");
     let involved = text(&event["involvedObject"], "namespace");

@@ -1,4 +1,4 @@
-//! LimitRange.
+//! The strategy and validation of LimitRange.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::strategy::{GENERIC, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {
     allow_create_on_update: true,
-    // One that comes without a name gets a random one.
+    // A LimitRange without a name gets a random one.
     prepare_for_create: |range| {
         let metadata = &range["metadata"];
         if text(metadata, "name").is_empty() && !text(metadata, "uid").is_empty() {
@@ -93,7 +93,7 @@ fn item(limit: &Value, kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// How the amounts of one resource stand to each other.
+/// Validates the relations between the limits of one resource.
 fn related(key: &str, all: [Option<Quantity>; 5], path: &Path<'_>, errors: &mut ErrorList) {
     let [min, max, default, request, ratio] = &all;
     let mut above =

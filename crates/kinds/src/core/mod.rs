@@ -1,4 +1,4 @@
-//! The core group.
+//! Strategies for the core group.
 
 pub mod claim;
 mod data;
@@ -21,7 +21,7 @@ use tree::Value;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy};
 use crate::workload;
 
-/// The rules of a core kind.
+/// The strategy of a core kind.
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     Some(match kind {
         "ConfigMap" => &data::CONFIG_MAP,
@@ -71,7 +71,7 @@ const REPLICATION_CONTROLLER: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Selectors of ReplicaSets that no controller of this kind can have were noted in annotations once.
+/// A legacy annotation held ReplicaSet selectors that a ReplicationController cannot express.
 fn controller_update(new: &Value, old: &Value, subresource: &str, errors: &mut ErrorList) {
     use apimachinery::field::{Error, ErrorType};
     workload::replication_controller_update(new, old, subresource, errors);
@@ -92,7 +92,7 @@ fn controller_update(new: &Value, old: &Value, subresource: &str, errors: &mut E
     }
 }
 
-/// Upstream warns of the old template when the new one differs.
+/// When the template changes, upstream warns about the old one.
 fn controller_warnings(new: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> {
     let path = Path::new("spec.template");
     let mut warnings = Vec::new();

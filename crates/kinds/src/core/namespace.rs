@@ -1,4 +1,4 @@
-//! Namespace: it holds itself by a finalizer in its spec until it is empty.
+//! The strategy and validation of Namespace. A finalizer in its spec keeps it until it is empty.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -18,7 +18,7 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Every namespace starts active, holds itself until it is empty, and is labelled with its name.
+/// Every namespace starts Active, with its finalizer and a label with its name.
 fn prepare_for_create(object: &mut Value) {
     object["status"] = json!({"phase": "Active"});
     let mut finalizers = items(&object["spec"], "finalizers").to_vec();

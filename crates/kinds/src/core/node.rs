@@ -1,4 +1,4 @@
-//! Node: its kubelet writes spec and status, also when it creates it.
+//! The strategy and validation of Node. The kubelet writes both spec and status, even on create.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -23,7 +23,7 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Configuration through the API was taken away in v1.24: who has it keeps it, nobody gets it.
+/// Dynamic kubelet configuration was removed in v1.24. Existing nodes keep the field, but it cannot be added.
 fn prepare_for_create(node: &mut Value) {
     remove(node, "spec", "configSource");
     remove(node, "status", "config");
@@ -74,7 +74,7 @@ fn validate(node: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Taints had their place in annotations once; what stands there must still be good.
+/// Taints were once stored in annotations, which must still be valid.
 fn annotations(node: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let all = &node["metadata"]["annotations"];
     let key = "scheduler.alpha.kubernetes.io/taints";
@@ -235,7 +235,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
 }
 
-/// In a status the source is known by its version, in the spec it must not be.
+/// In the status, a source must have its version; in the spec, it must not.
 fn config_source(source: &Value, in_status: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(map) = present(source, "configMap") else {
         errors.push(Error::invalid(path, source.clone(), "exactly one reference subfield must be non-nil"));
@@ -285,7 +285,7 @@ fn warnings(node: &Value, _old: Option<&Value>, subresource: &str) -> Vec<String
     warnings
 }
 
-/// Of a pod's conditions and others: the number of a field is not negative.
+/// Checks that the observed generation of a pod condition, or a similar field, is not negative.
 pub(super) fn observed(object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(observed) = int(object, "observedGeneration").filter(|observed| *observed < 0) {
         let why = "must be a non-negative integer";
@@ -358,7 +358,7 @@ mod tests {
         table.change(&none, &json!({"spec": {"externalID": "x"}}), "", &["spec.externalID: Forbidden"]);
         let source = |map: Value| json!({"spec": {"configSource": {"configMap": map}}});
         let good = source(json!({"name": "n", "namespace": "ns", "kubeletConfigKey": "k"}));
-        // Nobody gets one who has none.
+        // The field cannot be added to a node that lacks it.
         table.change(&none, &source(json!({})), "", &[]);
         table.change(&good, &good, "", &[]);
         table.change(

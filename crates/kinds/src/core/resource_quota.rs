@@ -1,4 +1,4 @@
-//! ResourceQuota.
+//! The strategy and validation of ResourceQuota.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,7 @@ fn spec(spec: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// As faults show them.
+/// The scopes as errors show them.
 fn scopes(spec: &Value) -> Value {
     spec.get("scopes").cloned().unwrap_or_else(|| Value::Array(tree::List::new()))
 }
@@ -76,7 +76,7 @@ fn is_scope(scope: &str) -> bool {
     )
 }
 
-/// How many limited resources the scope says nothing about.
+/// How many of the quota's resources the scope does not support.
 fn unfit(spec: &Value, scope: &str) -> usize {
     if !is_scope(scope) {
         return 0;
@@ -163,7 +163,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
 }
 
-/// Less limited than requested is likely a mistake.
+/// A quota on limits that is below the quota on requests is probably a mistake.
 fn warnings(quota: &Value, old: Option<&Value>, _subresource: &str) -> Vec<String> {
     let hard = &quota["spec"]["hard"];
     let amount = |name: &str| hard.get(name).and_then(|amount| Quantity::from_value(amount).ok());

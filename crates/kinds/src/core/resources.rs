@@ -1,5 +1,5 @@
-//! Names and amounts of resources: which names stand for what, and what amounts they take (upstream's
-//! `apis/core/helper` and the resource part of `apis/core/validation`).
+//! Classifies and validates resource names and quantities (upstream's `apis/core/helper` and the resource
+//! part of `apis/core/validation`).
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -8,7 +8,7 @@ use tree::Value;
 
 use crate::check::{messages, qualified, quantity};
 
-/// What a quota can count, besides huge pages and names with a domain.
+/// The standard quota resources, other than huge pages and names with a domain.
 const QUOTA: &[&str] = &[
     "configmaps",
     "cpu",
@@ -31,7 +31,7 @@ const QUOTA: &[&str] = &[
     "services.nodeports",
 ];
 
-/// Objects that are counted one by one.
+/// The resources that count objects, and so must be integers.
 const COUNTED: &[&str] = &[
     "configmaps",
     "persistentvolumeclaims",
@@ -53,14 +53,14 @@ pub fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// A name that a device plugin or somebody else gives.
+/// Whether this is an extended resource, such as one from a device plugin.
 pub fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")
         && names::is_qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// More may be allowed than is asked for.
+/// Whether the limit may exceed the request.
 pub fn is_overcommit_allowed(name: &str) -> bool {
     is_native(name) && !is_huge_page(name)
 }
@@ -74,7 +74,7 @@ pub fn is_standard_quota(name: &str) -> bool {
     QUOTA.contains(&name) || is_huge_page(name) || name.starts_with("requests.hugepages-")
 }
 
-/// What pods as a whole can ask for.
+/// Whether the resource can be set at pod level.
 pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || is_huge_page(name)
 }
@@ -87,7 +87,7 @@ fn name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a container can ask for.
+/// Validates the name of a container resource.
 pub fn container_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     name(resource, path, errors);
     if !resource.contains('/') {
@@ -100,7 +100,7 @@ pub fn container_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a pod as a whole can ask for.
+/// Validates the name of a pod-level resource.
 pub fn pod_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let before = errors.found();
     name(resource, path, errors);
@@ -109,7 +109,7 @@ pub fn pod_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a quota can limit.
+/// Validates the name of a quota resource.
 pub fn quota_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     name(resource, path, errors);
     if !resource.contains('/') && !is_standard_quota(resource) {
@@ -117,7 +117,8 @@ pub fn quota_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What a limit range can limit: of containers and pods what containers ask for, else any resource.
+/// Validates a resource name in a LimitRange: a container resource for the types Container and Pod, else any
+/// resource.
 pub fn limit_name(limit: &str, resource: &str, path: &Path<'_>, errors: &mut ErrorList) {
     match limit {
         "Pod" | "Container" => container_name(resource, path, errors),
@@ -125,7 +126,8 @@ pub fn limit_name(limit: &str, resource: &str, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// An amount that is not negative, and whole where parts make no sense (`ValidateResourceQuantityValue`).
+/// Checks that a quantity is not negative, and is an integer where fractions make no sense
+/// (`ValidateResourceQuantityValue`).
 pub fn amount(resource: &str, value: &Value, path: &Path<'_>, errors: &mut ErrorList) -> Option<Quantity> {
     let amount = quantity(value, path, errors)?;
     if is_integer(resource) && amount.has_fraction() {
@@ -134,7 +136,7 @@ pub fn amount(resource: &str, value: &Value, path: &Path<'_>, errors: &mut Error
     Some(amount)
 }
 
-/// An amount above nothing.
+/// Checks that a quantity is above zero.
 pub fn positive(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if let Ok(amount) = Quantity::from_value(value)
         && amount.sign() <= 0
@@ -158,7 +160,7 @@ pub fn is_divisible(name: &str, amount: &Quantity) -> bool {
     size.is_some_and(|size| size.sign() > 0 && !size.has_fraction() && amount.value() % size.value() == 0)
 }
 
-/// The name that a claim's status can use: of Kubernetes' own only storage.
+/// Validates a resource name in a claim's status. The only native resource allowed is storage.
 pub fn claim_name(resource: &str, path: &Path<'_>, errors: &mut ErrorList) -> bool {
     let before = errors.found();
     messages(names::is_qualified_name(resource), resource, path, errors);

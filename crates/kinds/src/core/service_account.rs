@@ -1,4 +1,4 @@
-//! ServiceAccount: its secrets are known by name alone.
+//! The strategy of ServiceAccount, which keeps only the names of its secret references.
 
 use tree::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The next time of a schedule.
+//! Computes the next time of a schedule.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -6,8 +6,8 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 
 use super::{Fields, STAR, Schedule};
 
-/// How far ahead a time is looked for, in years: the 29th of February on a Monday comes within 28, but upstream
-/// gives up sooner.
+/// How many years ahead to search. A Monday the 29th of February comes within 28, but upstream gives up
+/// sooner.
 const YEARS: i16 = 5;
 
 impl Schedule {
@@ -31,16 +31,16 @@ fn later(at: &Zoned, seconds: i64) -> Option<Zoned> {
     at.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// When the next day begins: at one o'clock, where the clock goes forward at midnight.
+/// The start of the next day, which is one o'clock if the clock goes forward at midnight.
 fn day_after(day: Date, zone: &TimeZone) -> Option<Zoned> {
     day.tomorrow().ok()?.to_zoned(zone.clone()).ok()
 }
 
 impl Fields {
-    /// The first matching time that is not before `at`: each field in turn is counted up until it matches, the
-    /// finer ones starting anew; where a field wraps around, the coarser ones are looked at again.
+    /// The first matching time at or after `at`. Each field in turn is advanced until it matches, which
+    /// resets the finer ones. When a field wraps around, the coarser ones are checked again.
     fn from(&self, mut at: Zoned) -> Option<Zoned> {
-        // A field may be a comma alone: every minute of five years would be tried.
+        // A field that is only a comma matches nothing, so every minute of five years would be tried.
         if self.minute == 0 || self.hour == 0 {
             return None;
         }
@@ -90,7 +90,7 @@ impl Fields {
         }
     }
 
-    /// Where both fields restrict, one of them is enough.
+    /// If both day fields are restricted, matching one is enough.
     fn day_matches(&self, at: &Zoned) -> bool {
         let day = self.day_of_month & 1 << at.day() != 0;
         let weekday = self.day_of_week & 1 << at.weekday().to_sunday_zero_offset() != 0;

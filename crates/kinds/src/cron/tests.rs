@@ -88,10 +88,10 @@ fn next() {
     york("2012-03-11T05:00:00Z", "0 3 * * ?", "2012-03-11T07:00:00Z");
     york("2012-11-04T04:00:00Z", "30 2 4 11 ?", "2012-11-04T07:30:00Z");
     york("2012-11-04T05:45:00Z", "30 1 4 11 ?", "2012-11-04T06:30:00Z");
-    // There, at midnight.
+    // In São Paulo, clocks change at midnight.
     utc("2018-10-17T09:00:00Z", "TZ=America/Sao_Paulo 0 9 10 * ?", "2018-11-10T11:00:00Z");
     utc("2018-02-14T10:00:00Z", "TZ=America/Sao_Paulo 0 9 22 * ?", "2018-02-22T12:00:00Z");
-    // A day without a midnight is a day all the same, and the months after it begin at theirs.
+    // A day without a midnight still counts, and later months start at their own midnight.
     check("2026-09-01T12:00:00Z", "0 12 * * sun", "America/Santiago", "2026-09-06T15:00:00Z");
     check("2017-09-10T12:00:00Z", "0 0 1 11 *", "America/Asuncion", "2017-11-01T03:00:00Z");
 }

@@ -1,5 +1,5 @@
-//! Defaults of the groups that run the cluster: admission, API services, custom resources, flow control, devices,
-//! priorities, storage (upstream's `pkg/apis/*/*/defaults.go`).
+//! Defaults of the cluster infrastructure groups: admission, API services, CRDs, flow control, devices,
+//! priorities and storage (upstream's `pkg/apis/*/*/defaults.go`).
 
 use tree::{Map, Value, json};
 
@@ -102,7 +102,7 @@ fn device_request(map: &mut Map) {
     }
 }
 
-/// A device's capacity counts once for a node's resource, unless it says otherwise.
+/// By default, a device's capacity maps to a node resource with multiplier one.
 fn device(map: &mut Map) {
     for (_, mapping) in there(map, "nodeAllocatableResourceMappings").into_iter().flatten() {
         if let Some(mapping) = mapping.as_object_mut() {
@@ -111,7 +111,8 @@ fn device(map: &mut Map) {
     }
 }
 
-/// Names that follow from the kind, no conversion, and that what is stored now is all that has been.
+/// Defaults the names from the kind, the conversion to none, and the stored versions to the current storage
+/// version.
 fn custom_resource_definition(map: &mut Map) {
     let Some(spec) = there(map, "spec") else { return };
     if let Some(names) = there(spec, "names") {
@@ -135,14 +136,14 @@ fn custom_resource_definition(map: &mut Map) {
     }
 }
 
-/// A number that is absent or zero.
+/// Sets a number that is absent or zero.
 fn number(map: &mut Map, name: &str, value: i64) {
     if map.get(name).is_none_or(|present| present.is_null() || *present == 0) {
         map.insert(name.into(), value.into());
     }
 }
 
-/// A request with a class; one of alternatives has neither mode nor count.
+/// Defaults a request that has a class. A request with alternatives has neither mode nor count.
 fn flat_device_request(map: &mut Map) {
     if !text(map, "deviceClassName").is_empty() {
         device_request(map);

@@ -87,7 +87,7 @@ fn container(map: &mut Map) {
 
 /// Amounts finer than a thousandth are rounded up.
 fn round_up(map: &mut Map, name: &str) {
-    // Asked first, so that what is shared stays so: it takes a fraction or a small unit to be that fine.
+    // Check first, so that shared values are not copied. Only a fraction or a small unit can be that fine.
     let may_be_finer =
         |amount: &Value| amount.as_str().is_none_or(|text| text.contains(['.', 'e', 'E', 'n', 'u']));
     if !map.get(name).and_then(Value::as_object).is_some_and(|amounts| amounts.values().any(may_be_finer)) {
@@ -98,7 +98,8 @@ fn round_up(map: &mut Map, name: &str) {
     }
 }
 
-/// Rounds each amount of a resource list up to whole thousandths, as the defaults do. What is no quantity stays.
+/// Rounds each quantity of a resource list up to whole thousandths, as defaulting does. Invalid quantities
+/// are left unchanged.
 pub fn round_up_amounts(amounts: &mut Map) {
     for amount in amounts.values_mut() {
         if let Ok(mut quantity) = Quantity::from_value(amount)
@@ -165,7 +166,7 @@ fn service_port(map: &mut Map) {
 /// Rules that hold for pods but not for pod templates.
 fn pod(map: &mut Map) {
     let Some(spec) = there(map, "spec") else { return };
-    // Of pods, not of templates.
+    // This applies to pods, but not to templates.
     if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds")
         && seconds.as_i64().is_some_and(|seconds| seconds < 0)
     {
@@ -234,7 +235,7 @@ fn http_get(map: &mut Map) {
     set(map, "scheme", "HTTP");
 }
 
-/// The service is a pointer that always shows, even when empty.
+/// The service is a pointer that is always serialized, even when empty.
 fn grpc(map: &mut Map) {
     if !has(map, "service") {
         map.insert("service".into(), "".into());
@@ -300,7 +301,7 @@ fn limit_range_item(map: &mut Map) {
     }
 }
 
-/// A pointer that always shows, even when false.
+/// A pointer that is always serialized, even when false.
 fn azure_disk(map: &mut Map) {
     if !has(map, "readOnly") {
         map.insert("readOnly".into(), false.into());

@@ -1,4 +1,4 @@
-//! Defaults of the groups beside core (upstream's `pkg/apis/*/v1/defaults.go`).
+//! Defaults of the groups other than core (upstream's `pkg/apis/*/v1/defaults.go`).
 
 use tree::{Map, Value, json};
 
@@ -154,7 +154,7 @@ fn endpoint_port(map: &mut Map) {
 mod tests {
     use super::*;
 
-    /// What an object has beside what it was given, at a JSON pointer.
+    /// Checks the fields that defaulting adds at a JSON pointer.
     fn check(at: (&str, &str, &str), pointer: &str, given: tree::Value, expect: tree::Value) {
         let (group, version, kind) = at;
         let id = api::object_type(group, version, kind).expect("a built-in kind");

@@ -1,14 +1,15 @@
-//! Names of images, as far as a default depends on them.
+//! Parses image names, as far as the default pull policy needs.
 
-/// `Always` for the tag `latest` and for no tag at all, else `IfNotPresent`; so too for what is no image's name
-/// (upstream's `parsers.ParseImageName`, whose errors its defaults ignore).
+/// `Always` for the tag `latest` or no tag, else `IfNotPresent`. An invalid name also gives `IfNotPresent`,
+/// because upstream's defaulting ignores the errors of `parsers.ParseImageName`.
 pub fn pull_policy(image: &str) -> &'static str {
     if tag(image) == Some("latest") { "Always" } else { "IfNotPresent" }
 }
 
-/// The tag, `latest` if neither tag nor digest is given. `None`: a digest alone, or no name of an image.
+/// The tag, or `latest` if there is neither tag nor digest. `None` for a digest alone, or an invalid name.
 ///
-/// The grammar is that of `distribution/reference`: `[host[:port]/]path[:tag][@digest]`, the path in lower case.
+/// The grammar is that of `distribution/reference`: `[host[:port]/]path[:tag][@digest]`, with the path in
+/// lower case.
 fn tag(image: &str) -> Option<&str> {
     let hex = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
     if image.len() == 64 && hex(image) {
@@ -81,7 +82,7 @@ fn tags() {
         ("Host/a", Some("latest")),
         ("[::1]:5000/a", Some("latest")),
         ("host.example/a:b_c.D-1", Some("b_c.D-1")),
-        // no names
+        // Invalid names.
         ("", None),
         ("Nginx", None),
         ("a/B", None),

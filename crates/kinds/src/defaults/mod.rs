@@ -1,8 +1,8 @@
-//! Defaults: what a field means when the client leaves it out.
+//! Defaulting of the fields that a client omits.
 //!
-//! As upstream's, they belong to types and not to kinds: a probe is defaulted wherever a probe occurs. [`apply`]
-//! walks an object along the field plan and calls the rule of every type that it meets, the outer before the
-//! inner; fields with a default in the schema get that. Types below which no rule applies are not walked.
+//! As upstream, defaults belong to types and not to kinds: a probe is defaulted wherever it occurs. [`apply`]
+//! walks an object along the field plan, and calls the rule of each type that it meets, outer types first.
+//! Fields with a default in the schema get that default. Types with no rule at or below them are skipped.
 
 mod cluster;
 mod core;
@@ -20,23 +20,23 @@ pub use self::core::round_up_amounts;
 /// Fills in what is missing in one object of a type.
 type Rule = fn(&mut Map);
 
-/// The types in or below which anything is to do.
+/// The types that have defaults, or contain types that do.
 #[derive(Default)]
 struct Plan(BTreeMap<TypeId, Work>);
 
-/// What is to do in an object of one type.
+/// The defaulting work for one type.
 #[derive(Default)]
 struct Work {
     rule: Option<Rule>,
     is_pod_spec: bool,
     /// Defaults that the schema gives: (field, whether it is a pointer, value).
     fields: Vec<(String, bool, Value)>,
-    /// The fields that lead to more work.
+    /// The fields whose types need defaulting too.
     ways: Vec<(Text, TypeId)>,
 }
 
 impl Work {
-    /// Whether there is surely nothing to do in this object, as in most variables of a container.
+    /// Whether this object certainly needs no defaulting, like most environment variables.
     fn passes(&self, value: &Value) -> bool {
         self.rule.is_none()
             && self.fields.is_empty()
@@ -60,7 +60,7 @@ impl Plan {
         for (id, ty) in schema.types() {
             let given = ty.fields.iter().filter_map(|field| {
                 let value: Value = serde_json::from_str(field.default.as_deref()?).ok()?;
-                // The zero value of a type is no default: that is what absence reads as anyway.
+                // A zero value is not a real default, because an absent field reads as zero anyway.
                 let zero = value == ""
                     || value == 0
                     || value == false
@@ -131,27 +131,27 @@ pub fn apply(object: TypeId, value: &mut Value) {
     apply_after(object, value, &Value::Null);
 }
 
-/// [`apply`] for less, if the object has the very pod spec that an earlier call has left, `done`.
+/// A faster [`apply`] for an object whose pod spec is identical to `done`, which an earlier call defaulted.
 pub fn apply_after(object: TypeId, value: &mut Value, done: &Value) {
     PLAN.walk_type(object, value, done);
 }
 
-/// Sets a field that is absent or `null`. An empty text is absent in normal form unless it is behind a pointer,
-/// and then the client said so; for the others there is [`set_text`].
+/// Sets a field that is absent or `null`. In normal form an empty string is absent, unless it is behind a
+/// pointer and so was set by the client. For strings that are always written, use [`set_text`].
 fn set(map: &mut Map, name: &str, value: impl Into<Value>) {
     if !has(map, name) {
         map.insert(name.into(), value.into());
     }
 }
 
-/// Sets a text that is written even when it is empty, if it is.
+/// Sets an empty string field that is serialized even when empty.
 fn set_text(map: &mut Map, name: &str, value: &str) {
     if text(map, name).is_empty() {
         map.insert(name.into(), value.into());
     }
 }
 
-/// An object inside, made when it is absent.
+/// A nested object, created if it is absent.
 fn sub<'a>(map: &'a mut Map, name: &str) -> Option<&'a mut Map> {
     let value = map.entry(name).or_insert_with(|| Value::Object(Map::new()));
     if value.is_null() {
@@ -160,7 +160,7 @@ fn sub<'a>(map: &'a mut Map, name: &str) -> Option<&'a mut Map> {
     value.as_object_mut()
 }
 
-/// An object inside, if it is there.
+/// A nested object, if present.
 fn there<'a>(map: &'a mut Map, name: &str) -> Option<&'a mut Map> {
     map.get_mut(name)?.as_object_mut()
 }

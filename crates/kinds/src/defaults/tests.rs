@@ -186,11 +186,11 @@ fn cluster() {
             "versions": [{"name": "v1", "storage": true}], "conversion": {"strategy": "None"}},
             "status": {"storedVersions": ["v1"]}}),
     );
-    // A request needs a signer: there is none for all.
+    // A request's signer has no default.
     check("certificates.k8s.io", "CertificateSigningRequest", json!({"spec": {}}), json!({"spec": {}}));
 }
 
-/// What normal form has for a message of which one field is given, some way down.
+/// The normal form of a message in which one nested field is set.
 fn nested(path: &[&str], value: Value) -> Value {
     path.iter().rev().fold(value, |value, name| match name.strip_suffix("[]") {
         Some(name) => json!({name: [value]}),
@@ -205,7 +205,7 @@ fn at<'a>(object: &'a Value, path: &[&str]) -> &'a Value {
     })
 }
 
-/// Every text of a type and of what it holds: where it is and whether it is a pointer.
+/// Collects the path of every string field in a type, and whether it is a pointer.
 fn texts(ty: apimachinery::schema::TypeId, path: &mut Vec<String>, found: &mut Vec<(Vec<String>, bool)>) {
     use apimachinery::schema::{Omit, Shape};
     for field in &api::schema()[ty].fields {
@@ -223,7 +223,7 @@ fn texts(ty: apimachinery::schema::TypeId, path: &mut Vec<String>, found: &mut V
     }
 }
 
-/// Go's defaults go by nil: an empty text behind a pointer has been given, one that is no pointer has not.
+/// Go's defaults test for nil: an empty string counts as set behind a pointer, and as unset otherwise.
 #[test]
 fn empty_texts() {
     for (id, ty) in
@@ -248,7 +248,8 @@ fn empty_texts() {
     }
 }
 
-/// What upstream's own program puts into objects that nobody would write: `docs/dev/testing.md` says how it was asked.
+/// Compares with upstream's recorded defaults for unusual objects. `docs/dev/testing.md` describes how they
+/// were recorded.
 #[test]
 fn upstreams_own_program_agrees() {
     use apimachinery::codec::json;

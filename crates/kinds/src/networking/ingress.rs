@@ -1,4 +1,4 @@
-//! Ingress.
+//! The strategy and validation of Ingress.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -10,12 +10,12 @@ use crate::ip;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 
-/// The class as it was named before `spec.ingressClassName`.
+/// The annotation that preceded `spec.ingressClassName`.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
 pub const STRATEGY: Strategy = Strategy { generation: true, validate, validate_update, warnings, ..GENERIC };
 
-/// What an older object is let have.
+/// The violations that are tolerated in an existing object.
 #[derive(Clone, Copy)]
 struct Rules {
     secret_names: bool,
@@ -204,7 +204,7 @@ fn status(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Where traffic enters, as the status says.
+/// The load balancer ingress points in the status.
 fn ingress(object: &Value) -> &[Value] {
     items(&object["status"]["loadBalancer"], "ingress")
 }

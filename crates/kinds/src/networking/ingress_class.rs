@@ -1,4 +1,4 @@
-//! IngressClass.
+//! Validation of IngressClass.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;

@@ -1,4 +1,4 @@
-//! IPAddress: an address in use, named by itself.
+//! Validation of IPAddress, which records an address in use and has that address as its name.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
@@ -11,7 +11,7 @@ use crate::workload::SPEC;
 
 pub const STRATEGY: Strategy = Strategy { name, validate, validate_update, ..GENERIC };
 
-/// Only the proper form of the address, so that each has one name.
+/// The name must be the canonical form, so that each address has only one name.
 fn name(name: &str, _prefix: bool) -> Vec<String> {
     let mut errors = ErrorList::new();
     ip::strict(name, &Path::NIL, &mut errors);

@@ -1,4 +1,4 @@
-//! The group `networking.k8s.io`.
+//! Strategies for the `networking.k8s.io` group.
 
 mod ingress;
 mod ingress_class;
@@ -24,7 +24,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     })
 }
 
-/// A part of a path that must be there.
+/// Validates a required field that must be a path segment.
 fn required_segment(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     match text(object, field) {
         "" => errors.push(Error::required(&path.child(field), "")),
@@ -36,7 +36,7 @@ fn segment(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
     messages(names::is_path_segment_name(value), value, path, errors);
 }
 
-/// Group, kind and name of an object somewhere else.
+/// Validates the group, kind and name of a reference.
 fn typed_reference(reference: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(group) = present(reference, "apiGroup").and_then(Value::as_str) {
         subdomain(group, &path.child("apiGroup"), errors);

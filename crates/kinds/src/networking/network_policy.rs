@@ -1,4 +1,4 @@
-//! NetworkPolicy.
+//! Validation of NetworkPolicy.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
@@ -17,10 +17,10 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// Both directions: the rules' field, and where their peers stand.
+/// For each direction, the field of the rules and the field of their peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
-/// What an older policy is let have.
+/// The violations that are tolerated in an existing policy.
 #[derive(Default)]
 struct Rules<'a> {
     lenient_selectors: bool,

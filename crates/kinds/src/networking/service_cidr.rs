@@ -1,4 +1,4 @@
-//! ServiceCIDR: where the addresses of services come from.
+//! The strategy and validation of ServiceCIDR, a range from which Service IPs are allocated.
 
 use apimachinery::field::{Error, ErrorList};
 use tree::{Value, json};
@@ -11,7 +11,7 @@ use crate::workload::SPEC;
 
 pub const STRATEGY: Strategy = Strategy { prepare_for_update, validate, validate_update, ..GENERIC };
 
-/// Who writes the status changes nothing of the metadata.
+/// A status update cannot change the metadata.
 fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
         meta::keep_for_status(new, old);

@@ -5,18 +5,18 @@ use api::dynamic_resources::v1::ResourceClaim;
 
 use super::AnyPod;
 
-/// What stands behind an entry of `spec.resourceClaims`.
+/// The claim that an entry of `spec.resourceClaims` resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Name<'a> {
-    /// A claim that somebody made, perhaps for several pods.
+    /// An existing claim, which several pods may share.
     Shared(&'a str),
-    /// A claim that is made from a template for this pod alone; whether it is this pod's says [`is_for`].
+    /// A claim created from a template for this pod alone. Check its ownership with [`is_for`].
     Own(&'a str),
-    /// It has turned out that none is needed.
+    /// The status says that no claim is needed.
     Unneeded,
-    /// It is still to be made from its template.
+    /// The claim has not yet been created from its template.
     Absent,
-    /// Neither of the ways that are known.
+    /// The entry names neither a claim nor a template.
     Unsupported,
 }
 
@@ -39,8 +39,8 @@ pub fn entries(pod: &impl AnyPod) -> &[PodResourceClaim] {
     pod.claim_entries().unwrap_or_default()
 }
 
-/// The names of all claims that the pod uses and that are known, those that the scheduler made for its extended
-/// resources among them.
+/// The known names of all claims that the pod uses, including the one that the scheduler created for its
+/// extended resources.
 pub fn names(pod: &impl AnyPod) -> Vec<String> {
     let mut names: Vec<String> = entries(pod)
         .iter()
@@ -53,7 +53,7 @@ pub fn names(pod: &impl AnyPod) -> Vec<String> {
     names
 }
 
-/// The claim was made for this pod.
+/// Whether the claim was created for this pod.
 pub fn is_for(pod: &impl AnyPod, claim: &ResourceClaim) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     let mut controllers = owners.filter(|owner| owner.controller == Some(true));

@@ -1,4 +1,5 @@
-//! What several components work out from a Pod: its resources, which nodes it accepts, and what it refers to.
+//! Pod logic that several components share: its resources, the nodes that it can run on, and the objects that
+//! it references.
 
 pub mod claims;
 pub mod references;
@@ -8,15 +9,15 @@ pub mod scheduling;
 use api::core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus};
 use api::meta::v1::ObjectMeta;
 
-/// A pod, whichever way its parts are kept.
+/// A pod in any in-memory representation.
 pub trait AnyPod {
     /// Its metadata.
     fn meta(&self) -> &ObjectMeta;
     /// `spec.resourceClaims`.
     fn claim_entries(&self) -> Option<&[PodResourceClaim]>;
-    /// `status.resourceClaimStatuses`: the claims that were made for it alone.
+    /// `status.resourceClaimStatuses`: the claims that were created for this pod alone.
     fn own_claims(&self) -> &[PodResourceClaimStatus];
-    /// The claim that the scheduler made for its extended resources.
+    /// The claim that the scheduler created for its extended resources.
     fn extended_claim(&self) -> Option<&str>;
 }
 

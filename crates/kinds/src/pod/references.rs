@@ -1,10 +1,10 @@
-//! What a pod refers to by name: all of it is in the pod's namespace.
+//! The objects that a pod references by name, all of them in its namespace.
 
 use std::collections::BTreeSet;
 
 use tree::Value;
 
-/// A kind of object that is reached through pods.
+/// A kind of object that pods reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
     /// Secret

@@ -1,5 +1,5 @@
-//! What a pod asks for (upstream's `component-helpers/resource`, KEP-753 for sidecars, KEP-2837 for pod-level
-//! resources).
+//! Computes a pod's resource requests and limits (upstream's `component-helpers/resource`; KEP-753 for
+//! sidecars, KEP-2837 for pod-level resources).
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use apimachinery::quantity::Quantity;
 /// Resource name → amount.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// What the scheduler must find room for: the sum of the containers, or the largest init container with the
-/// sidecars that run beside it, whichever is more; pod-level requests replace that for cpu and memory; plus the
-/// overhead.
+/// The requests that the scheduler must fit: the sum over the containers, or the largest init container plus
+/// the sidecars that run alongside it, whichever is higher. Pod-level requests replace that for CPU and
+/// memory, and the overhead is added.
 pub fn requests(spec: &PodSpec) -> Amounts {
     let mut amounts = requests_of_containers(spec);
     add(&mut amounts, &spec.overhead.as_ref().map(parsed).unwrap_or_default());
@@ -41,8 +41,8 @@ pub fn limits_of_containers(spec: &PodSpec) -> Amounts {
     amounts
 }
 
-/// [`requests`] and [`limits`] while containers are being resized (KEP-1287): a container counts with the most of
-/// what it wants, was promised and has; when the node has refused for good, what it wants does not count.
+/// [`requests`] and [`limits`] during a resize (KEP-1287). Each container counts with the maximum of its
+/// desired, allocated and actual resources. The desired resources are ignored if the resize is infeasible.
 pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
     let Some(spec) = &pod.spec else { return Default::default() };
     let (resized, is_infeasible) = (resized(pod, spec), is_infeasible(pod));
@@ -73,8 +73,8 @@ pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
     (requests, limits)
 }
 
-/// The requests of [`with_status`], where those of the pod as a whole count in the same way (KEP-5419). Upstream's
-/// scheduler does that, and its quotas do not.
+/// The requests of [`with_status`], with pod-level requests treated the same way (KEP-5419). Upstream's
+/// scheduler does this, but its quota does not.
 pub fn requests_with_status(pod: &Pod) -> Amounts {
     let mut requests = with_status(pod).0;
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return requests };
@@ -91,7 +91,7 @@ pub fn requests_with_status(pod: &Pod) -> Amounts {
     requests
 }
 
-/// By name, the statuses of containers that go on running, where they tell what the container has.
+/// The statuses of long-running containers that report their actual resources, by name.
 fn resized<'a>(
     pod: &'a Pod,
     spec: &PodSpec,
@@ -114,12 +114,12 @@ fn is_infeasible(pod: &Pod) -> bool {
     pending.is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible"))
 }
 
-/// Which resources a pod as a whole may ask for (KEP-2837).
+/// Whether the resource can be set at pod level (KEP-2837).
 pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// The pod as a whole asks for something, or limits it.
+/// Whether the pod has pod-level requests or limits.
 pub fn has_pod_level(spec: &PodSpec) -> bool {
     let level = spec.resources.iter().flat_map(|level| [&level.requests, &level.limits]);
     level.flatten().flat_map(BTreeMap::keys).any(|name| is_pod_level(name))
@@ -141,7 +141,7 @@ fn given(
     container.resources.as_ref().and_then(of).map(parsed).unwrap_or_default()
 }
 
-/// What has no limit gets none from the overhead.
+/// Adds the overhead, but only to resources that have a limit.
 fn raise_by_overhead(limits: &mut Amounts, spec: &PodSpec) {
     for (name, amount) in spec.overhead.as_ref().map(parsed).unwrap_or_default() {
         if let Some(limit) = limits.get_mut(&name).filter(|limit| !limit.is_zero()) {
@@ -155,8 +155,8 @@ fn effective(spec: &PodSpec, amounts_of: impl Fn(&Container) -> Amounts) -> Amou
     together(spec.containers.iter().map(&amounts_of), first)
 }
 
-/// The sum of the containers and sidecars, or what an init container needs at its time if that is more (KEP-753). `first` are
-/// the init containers in their order, and whether each is a sidecar.
+/// The sum of the containers and sidecars, or the peak during init containers if that is higher (KEP-753).
+/// `first` lists the init containers in order, and whether each is a sidecar.
 pub(crate) fn together(
     containers: impl Iterator<Item = Amounts>,
     first: impl Iterator<Item = (Amounts, bool)>,
@@ -165,7 +165,7 @@ pub(crate) fn together(
     containers.for_each(|own| add(&mut sum, &own));
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for (own, is_sidecar) in first {
-        // Of what it does not name, the sidecars need no more than before.
+        // For resources that this container does not name, the sidecars need no more than before.
         let mut now: Amounts =
             own.keys().filter_map(|name| Some((name.clone(), sidecars.get(name)?.clone()))).collect();
         add(&mut now, &own);
@@ -179,12 +179,12 @@ pub(crate) fn together(
     sum
 }
 
-/// An init container that goes on running (restartPolicy Always).
+/// Whether an init container keeps running (restartPolicy Always).
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Amounts that do not parse are left out: validation has refused them before.
+/// Parses a resource list. Invalid quantities, which validation has already rejected, are skipped.
 pub fn parsed(list: &BTreeMap<String, Text>) -> Amounts {
     list.iter().filter_map(|(name, text)| Some((name.clone(), Quantity::parse(&text.0).ok()?))).collect()
 }
@@ -245,7 +245,7 @@ mod tests {
             json!({"containers": [container("100m")], "initContainers": [init("2", None)]}),
             &[("cpu", "2")],
         );
-        // A sidecar runs beside what starts after it.
+        // A sidecar runs alongside the containers that start after it.
         check(
             json!({"containers": [container("1")],
                    "initContainers": [init("1", Some("Always")), init("3", None)]}),

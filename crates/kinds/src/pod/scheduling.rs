@@ -1,5 +1,5 @@
-//! Which nodes a pod accepts and which accept it: tolerations and node affinity (upstream's
-//! `component-helpers/scheduling/corev1`). Shared by the scheduler, the controllers and the kubelet.
+//! Matches pods to nodes by tolerations and node affinity (upstream's `component-helpers/scheduling/corev1`).
+//! Shared by the scheduler, the controllers and the kubelet.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The single checks and from which release on each holds (upstream `policy/check_*.go`).
+//! The individual Pod Security checks, and the releases from which they apply (upstream's
+//! `policy/check_*.go`).
 
 use std::collections::BTreeSet;
 
@@ -7,15 +8,15 @@ use tree::Value;
 use super::{Level, Standard, Version, Violation};
 use crate::check::{flag, items, present, text};
 
-/// Judges `metadata` and `spec` of a pod.
+/// Checks the `metadata` and `spec` of a pod.
 type Judge = fn(&Value, &Value) -> Option<Violation>;
 
 struct Check {
     id: &'static str,
     level: Level,
-    /// From which minor release on which rule holds, rising.
+    /// Each rule with the first minor release that it applies to, in ascending order.
     versions: &'static [(u32, Judge)],
-    /// The baseline check that is not asked where this one is.
+    /// The baseline check that this one overrides.
     instead_of: &'static str,
 }
 
@@ -30,7 +31,7 @@ const fn restricted(id: &'static str, instead_of: &'static str, versions: &'stat
 /// The release after which no check changed: newer versions and `latest` mean this one.
 const NEWEST: u32 = 35;
 
-/// In the order in which faults are told: by level, then by name.
+/// In the order in which violations are reported: by level, then by name.
 const CHECKS: &[Check] = &[
     baseline("appArmorProfile", &[(0, app_armor)]),
     baseline("capabilities_baseline", &[(0, capabilities)]),
@@ -97,7 +98,7 @@ fn unless_windows(judge: Judge, metadata: &Value, spec: &Value) -> Option<Violat
     if text(&spec["os"], "name") == "windows" { None } else { judge(metadata, spec) }
 }
 
-/// Root in a user namespace is nobody outside (KEP-127).
+/// Root in a user namespace is unprivileged outside it (KEP-127).
 fn unless_user_namespace(judge: Judge, metadata: &Value, spec: &Value) -> Option<Violation> {
     if spec["hostUsers"] == false { None } else { judge(metadata, spec) }
 }
@@ -106,7 +107,7 @@ fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|list| items(spec, list))
 }
 
-/// The names of the containers that are bad.
+/// The names of the violating containers.
 fn bad<'a>(spec: &'a Value, mut is_bad: impl FnMut(&'a Value) -> bool) -> Vec<&'a str> {
     containers(spec).filter(|container| is_bad(container)).map(|container| text(container, "name")).collect()
 }
@@ -291,7 +292,7 @@ fn proc_mount(_: &Value, spec: &Value) -> Option<Violation> {
 const SELINUX_TYPES: [&str; 5] =
     ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
-/// `allowed`: how many of the types above.
+/// `allowed` is how many of the types above are allowed.
 fn selinux(spec: &Value, allowed: usize) -> Option<Violation> {
     let (mut types, mut user, mut role) = (BTreeSet::new(), false, false);
     let mut sets_bad = |of| {
@@ -318,7 +319,7 @@ fn selinux(spec: &Value, allowed: usize) -> Option<Violation> {
     violation("seLinuxOptions", detail)
 }
 
-/// Before 1.19 annotations said it.
+/// Before 1.19, annotations set the seccomp profile.
 fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
     let keys = containers(spec)
         .map(|c| format!("container.seccomp.security.alpha.kubernetes.io/{}", text(c, "name")))
@@ -339,7 +340,7 @@ fn seccomp_annotations(metadata: &Value, spec: &Value) -> Option<Violation> {
     violation("seccompProfile", format!("forbidden {annotations} {}", forbidden.join(", ")))
 }
 
-/// `required`: leaving it out is a fault, too.
+/// With `required`, a missing profile is a violation too.
 fn seccomp(spec: &Value, required: bool) -> Option<Violation> {
     let mut values = BTreeSet::new();
     let mut sets_bad = |of| {
@@ -369,7 +370,8 @@ fn seccomp(spec: &Value, required: bool) -> Option<Violation> {
     violation("seccompProfile", detail)
 }
 
-/// The sysctls that touch no other pod, in the order in which they were allowed. The kubelet goes by them too.
+/// The safe sysctls, which affect no other pod, in the order in which they were allowed. The kubelet uses
+/// this list too.
 pub const SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -385,7 +387,7 @@ pub const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// `allowed`: how many of the names above.
+/// `allowed` is how many of the names above are allowed.
 fn sysctls(spec: &Value, allowed: usize) -> Option<Violation> {
     let names = items(context(spec), "sysctls").iter().map(|sysctl| text(sysctl, "name"));
     let names: Vec<&str> =
@@ -417,7 +419,7 @@ fn volumes(_: &Value, spec: &Value) -> Option<Violation> {
         "projected",
         "secret",
     ];
-    // What is asked first names the volume, should it have several sources.
+    // If a volume has several sources, the first one listed here names it.
     const RESTRICTED: [&str; 21] = [
         "hostPath",
         "gcePersistentDisk",

@@ -1,8 +1,8 @@
-//! The Pod Security Standards: what a pod must not do at the levels `baseline` and `restricted`, and which level
-//! a namespace's labels ask for (upstream `k8s.io/pod-security-admission/policy` and `api`, KEP-2579).
+//! The Pod Security Standards: what the `baseline` and `restricted` levels forbid, and which level a
+//! namespace's labels select (upstream's `k8s.io/pod-security-admission/policy` and `api`, KEP-2579).
 //!
-//! [`Policy::of_labels`] reads a namespace, [`evaluate`] judges a pod or a pod template. The levels themselves are
-//! the one table in [`checks`].
+//! [`Policy::of_labels`] reads a namespace's labels, and [`evaluate`] checks a pod or pod template. The
+//! levels are defined by the table in [`checks`].
 
 mod checks;
 
@@ -13,7 +13,7 @@ use std::fmt;
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-/// What all labels and audit annotations of Pod Security begin with.
+/// The prefix of all Pod Security labels and audit annotations.
 pub const PREFIX: &str = "pod-security.kubernetes.io/";
 /// The labels of a namespace, in the order in which they are read.
 pub const LABELS: [&str; 6] = [
@@ -25,7 +25,7 @@ pub const LABELS: [&str; 6] = [
     "pod-security.kubernetes.io/warn-version",
 ];
 
-/// How strict, the laxest first.
+/// A Pod Security level, from least to most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Privileged,
@@ -34,10 +34,10 @@ pub enum Level {
 }
 
 impl Level {
-    /// The level of that name; the text for whoever wrote another.
+    /// Parses a level name.
     ///
     /// # Errors
-    /// Upstream's words.
+    /// Upstream's message for an unknown level.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         match text {
             "privileged" => Ok(Self::Privileged),
@@ -58,7 +58,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// Of which Kubernetes release the standard is: 1.x, or the newest. Older ones come first.
+/// The Kubernetes release of a standard: 1.x, or the latest. Older ones sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     Minor(u32),
@@ -102,7 +102,7 @@ pub struct Standard {
 impl Standard {
     pub const PRIVILEGED: Self = Self { level: Level::Privileged, version: Version::Latest };
 
-    /// The same in effect: the version of `privileged` says nothing.
+    /// Whether both have the same effect. The version of `privileged` is irrelevant.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self == other || self.level == Level::Privileged && other.level == Level::Privileged
     }
@@ -114,7 +114,8 @@ impl fmt::Display for Standard {
     }
 }
 
-/// What a namespace asks for: refused below `enforce`, noted below `audit`, warned of below `warn`.
+/// A namespace's policy. Pods that violate `enforce` are rejected, those that violate `audit` are annotated,
+/// and those that violate `warn` get a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub enforce: Standard,
@@ -136,8 +137,8 @@ impl Policy {
             && self.warn.is_equivalent(&other.warn)
     }
 
-    /// The policy of a namespace with these labels, and every fault in them. A level that cannot be read is
-    /// enforced as `restricted` and neither audited nor warned of; a version that cannot be read is the latest.
+    /// The policy of a namespace with these labels, and the errors in them. An invalid level means
+    /// `restricted` for enforcement, and no audit or warning. An invalid version means the latest.
     pub fn of_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, defaults: &Self) -> (Self, ErrorList) {
         let (mut policy, mut errors) = (*defaults, ErrorList::new());
         let mut fault = |label: &str, value: &str, why: &str| {
@@ -166,7 +167,7 @@ impl Policy {
                 });
             }
         }
-        // Who enforces more than is warned of by default wants to be warned of it, too.
+        // If the enforced level is stricter than the default warn level, warn at the enforced level too.
         if enforces && label(LABELS[4]).is_none() && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if label(LABELS[5]).is_none() {
@@ -177,7 +178,7 @@ impl Policy {
     }
 }
 
-/// What a pod does that a standard forbids: in few words, and in detail (which may be empty).
+/// A violation of a standard, with a short reason and a detail (which may be empty).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub reason: &'static str,

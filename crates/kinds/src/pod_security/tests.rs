@@ -1,5 +1,5 @@
-//! Upstream's own pods for every check and release (`k8s.io/pod-security-admission/test/testdata`), gathered in
-//! `fixtures.jsonl`: one pod a line, with the check it is about, level, verdict, first and last release.
+//! Runs upstream's test pods for every check and release (`k8s.io/pod-security-admission/test/testdata`).
+//! `fixtures.jsonl` has one pod per line, with its check, level, verdict, and first and last release.
 
 use tree::{Value, json};
 

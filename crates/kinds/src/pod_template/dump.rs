@@ -78,7 +78,7 @@ impl Dump<'_> {
             Shape::List(list) => format!("[]{}", self.type_name(&list.element, field)),
             Shape::Map(map) if map.value == Shape::Quantity => "v1.ResourceList".into(),
             Shape::Map(map) => format!("map[string]{}", self.type_name(&map.value, field)),
-            // no pod template has any of these
+            // No pod template has any of these.
             _ => String::new(),
         }
     }
@@ -130,7 +130,7 @@ impl Dump<'_> {
     }
 }
 
-/// What Go calls the field of a JSON name.
+/// The Go name of the field with this JSON name.
 fn go_field(ty: &str, json: &str) -> String {
     const SHORT: &[&str] = &[
         "api", "aws", "csi", "dns", "fc", "fs", "gce", "gmsa", "grpc", "http", "ip", "iqn", "iscsi", "nfs",
@@ -161,7 +161,7 @@ fn go_field(ty: &str, json: &str) -> String {
     json[..capitals].to_ascii_uppercase() + &json[capitals..]
 }
 
-/// The inside of a Quantity that was read from its canonical text.
+/// The Go struct of a Quantity that was parsed from its canonical string.
 fn quantity(text: &str) -> String {
     let digits = text.trim_start_matches('-');
     let end = digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len());
@@ -178,7 +178,7 @@ fn quantity(text: &str) -> String {
     if let Some(power) = binary {
         let exponent = 10 * (power + 1);
         let value = number << exponent;
-        // Go keeps a machine integer where it is sure that one is enough.
+        // Go uses an int64 if it is sure that the value fits.
         if digits.len() + exponent * 3 / 10 < 15 {
             let kept = if number & 7 == 0 { "" } else { text };
             return print(value * sign, 0, "<nil>", kept, "BinarySI");

@@ -1,5 +1,5 @@
-//! Pod templates as identities: the hash that a Deployment puts into names and labels, and when two templates
-//! are the same.
+//! The identity of pod templates: the hash that a Deployment puts into names and labels, and template
+//! equality.
 
 mod dump;
 
@@ -14,13 +14,13 @@ pub const TEMPLATE_HASH: &str = "pod-template-hash";
 
 const TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
-/// A short hash of a template, safe in names and labels: upstream's, so that a workload has the same names
-/// whoever runs it. With a collision count another one results.
+/// A short hash of a template that is safe in names and labels. It matches upstream's, so a workload has the
+/// same names under either implementation. A collision count changes the hash.
 pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String {
     let mut value = tree::to_value(template).unwrap_or_default();
     let schema = api::schema();
     let text = schema.find(TEMPLATE).map(|ty| {
-        // What is typed fits.
+        // A typed template always matches its schema.
         let _ = normal::normalize(schema, ty, &mut value);
         dump::dump(schema, ty, &value)
     });
@@ -34,12 +34,12 @@ pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String 
     safe_encode(&hash.to_string())
 }
 
-/// Whether two templates, in JSON, are the same but for [`TEMPLATE_HASH`], in what they mean.
+/// Whether two templates in JSON are semantically equal, ignoring [`TEMPLATE_HASH`].
 pub fn equal_ignoring_hash(a: Value, b: Value) -> bool {
     api::schema().find(TEMPLATE).is_some_and(|ty| same(&Shape::Message(ty), &plain(a), &plain(b)))
 }
 
-/// Spells text with letters and digits that make no words and are not mistaken for each other (Go's
+/// Encodes a string in letters and digits that form no words and have no lookalikes (Go's
 /// `rand.SafeEncodeString`).
 pub fn safe_encode(text: &str) -> String {
     const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -53,7 +53,7 @@ fn plain(mut value: Value) -> Value {
     value
 }
 
-/// Quantities are compared by their amounts. Absent and empty are the same, but for what is a pointer in Go: an empty
+/// Semantic equality. Quantities are compared by value. Absent equals empty, except for Go pointers: an empty
 /// selector selects everything, and an absent one does not.
 fn same(shape: &Shape, a: &Value, b: &Value) -> bool {
     if a == b {
@@ -138,7 +138,7 @@ mod tests {
         assert!(!check(json!({"cpu": "1", "memory": "1Gi"})));
     }
 
-    /// What upstream's `ComputeHash` answers, without and with a collision.
+    /// The results of upstream's `ComputeHash`, without and with a collision.
     #[test]
     fn hashes() {
         let check = |value: Value, expect: &str, collided: &str| {

@@ -1,4 +1,5 @@
-//! Claims of storage, in all and by storage class, and of devices, by device class.
+//! Quota usage of PersistentVolumeClaims, in total and by storage class, and of ResourceClaims, by device
+//! class.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
 pub const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 const DEVICE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
-/// Devices that a claim for all of them counts as.
+/// The number of devices charged for a request of all devices.
 const ALL_DEVICES: i64 = 32;
 
 pub fn is_counted(name: &str) -> bool {
@@ -60,7 +61,7 @@ pub fn usage(claim: &PersistentVolumeClaim) -> Amounts {
     usage
 }
 
-/// What is asked for, or more if more was given already; whole bytes.
+/// The requested storage, or the allocated storage if that is larger, in whole bytes.
 fn storage(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let asked = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     let mut storage = parsed(asked).remove("storage")?;
@@ -78,7 +79,7 @@ pub fn is_counted_device(name: &str) -> bool {
     name == DEVICE_CLAIMS || name.ends_with(DEVICE_CLASS)
 }
 
-/// The most that the claim can come to get, of each class of devices.
+/// The maximum number of devices of each class that the claim can be allocated.
 pub fn device_usage(claim: &ResourceClaim) -> Amounts {
     let mut usage = Amounts::from([(DEVICE_CLAIMS.to_owned(), whole(1))]);
     let devices = |mode: Option<&str>, count: Option<i64>| match mode {
@@ -91,7 +92,7 @@ pub fn device_usage(claim: &ResourceClaim) -> Amounts {
     };
     let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
     for request in requests {
-        // One of these will do, so of each class the largest counts.
+        // Only one alternative is allocated, so the largest count per class is charged.
         let mut most = Amounts::new();
         for one in request.first_available.iter().flatten() {
             let (name, count) =

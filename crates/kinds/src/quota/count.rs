@@ -1,7 +1,7 @@
-//! Kinds of which only the number counts.
+//! Object count quotas.
 
-/// The names under which objects of a resource are counted: `count/deployments.apps`, and for four kinds an older
-/// one.
+/// The quota names that count objects of a resource: `count/deployments.apps`, plus a legacy name for four
+/// kinds.
 pub fn names(group: &str, resource: &str) -> impl Iterator<Item = String> {
     let older = match (group, resource) {
         ("", "configmaps" | "resourcequotas" | "replicationcontrollers" | "secrets") => {

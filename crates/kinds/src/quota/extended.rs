@@ -1,5 +1,6 @@
-//! Devices of a class that gives an extended resource count as that resource, whether a pod asks for them by number or a claim
-//! does. Else a claim would be a way round `requests.example.com/gpu` (KEP-5004, "Resource Quota").
+//! Charges devices of a class that provides an extended resource as that resource, whether a pod requests
+//! them by count or through a claim. Otherwise a claim could bypass `requests.example.com/gpu` (KEP-5004,
+//! "Resource Quota").
 
 use api::dynamic_resources::v1::ResourceClaim;
 use jiff::Timestamp;
@@ -7,10 +8,10 @@ use tree::Value;
 
 use super::{Amounts, Object, claims, pods, subtract};
 
-/// On the claim that the scheduler makes of what a pod asks for by number.
+/// The annotation on the claim that the scheduler creates for a pod's extended resource requests.
 const FOR_A_POD: &str = "resource.kubernetes.io/extended-resource-claim";
 
-/// Name and uid of the pod that a claim says it was made for.
+/// The name and uid of the pod that a claim says it was created for.
 pub fn paying_pod(claim: &ResourceClaim) -> Option<(&str, &str)> {
     claim.metadata.annotations.as_ref()?.get(FOR_A_POD).filter(|said| *said == "true")?;
     let owner =
@@ -18,8 +19,9 @@ pub fn paying_pod(claim: &ResourceClaim) -> Option<(&str, &str)> {
     (owner.kind == "Pod" && owner.api_version == "v1").then_some((&owner.name, &owner.uid))
 }
 
-/// Lets the claims among `objects`, which are of one namespace, use the extended resources of these DeviceClasses. What a
-/// [`paying_pod`] among them is charged for already is not counted again, for one of its claims.
+/// Charges the claims among `objects`, which are of one namespace, for the extended resources of these
+/// DeviceClasses. Usage that is already charged to a [`paying_pod`] among them is not counted again, for one
+/// of its claims.
 pub fn charge_extended<'c>(
     objects: &mut [Object<'_>],
     classes: impl Iterator<Item = &'c Value> + Clone,
@@ -53,7 +55,8 @@ fn asked<'c>(claim: &ResourceClaim, classes: impl Iterator<Item = &'c Value>) ->
     all
 }
 
-/// What the claim's pod uses, if this is the one claim that it pays for: the one that its status names, or else its oldest.
+/// The usage of the claim's pod, if this is the one claim that the pod pays for: the one in its status, or
+/// else its oldest.
 fn paid(claim: &ResourceClaim, objects: &[Object<'_>], now: Timestamp) -> Option<Amounts> {
     let owner = paying_pod(claim)?;
     let pod = objects.iter().find_map(|object| match object {

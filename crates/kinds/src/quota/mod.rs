@@ -1,9 +1,10 @@
-//! ResourceQuota: what an object uses, and whether the quotas of its namespace have room for it (upstream
-//! `apiserver/pkg/quota/v1`, `pkg/quota/v1/evaluator/core`, `apiserver/pkg/admission/plugin/resourcequota`).
+//! Resource quota: computes an object's usage, and whether it fits the quotas of its namespace (upstream's
+//! `apiserver/pkg/quota/v1`, `pkg/quota/v1/evaluator/core` and
+//! `apiserver/pkg/admission/plugin/resourcequota`).
 //!
-//! [`Object`] is what is counted; its functions are upstream's evaluators. [`Quota`] is the part of a ResourceQuota
-//! that counts. [`charge`] is the decision at admission; whoever recounts a namespace adds up [`Object::usage`] of
-//! what [`Quota::covers`].
+//! [`Object`] is a counted object, and its methods are upstream's evaluators. [`Quota`] is the relevant part
+//! of a ResourceQuota. [`charge`] makes the admission decision. To recount a namespace, add up
+//! [`Object::usage`] for the objects that [`Quota::covers`].
 
 mod claims;
 mod count;
@@ -28,7 +29,8 @@ pub use self::extended::{charge_extended, paying_pod};
 pub use crate::pod::resources::Amounts;
 use crate::pod::resources::{add, parsed};
 
-/// Resources that have no quota: what is never stored, and events (upstream's `DefaultIgnoredResources`).
+/// Whether a resource is exempt from quota: events, and resources that are never stored (upstream's
+/// `DefaultIgnoredResources`).
 pub fn is_ignored(group: &str, resource: &str) -> bool {
     match group {
         "" => matches!(resource, "bindings" | "componentstatuses" | "events"),
@@ -51,13 +53,13 @@ pub enum Object<'a> {
     Pod(Box<Pod>),
     Service(Box<Service>),
     PersistentVolumeClaim(Box<PersistentVolumeClaim>),
-    /// With what [`charge_extended`] has found.
+    /// With the extended resource usage from [`charge_extended`].
     ResourceClaim(Box<ResourceClaim>, Amounts),
-    /// Only their number counts: group and resource.
+    /// An object that is only counted, with its group and resource.
     Other(Cow<'a, str>, Cow<'a, str>),
 }
 
-/// What is done to the object.
+/// The type of write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write {
     Create,
@@ -65,15 +67,15 @@ pub enum Write {
 }
 
 impl<'a> Object<'a> {
-    /// Reads what quotas count from a value in normal form.
+    /// Reads the fields that quotas count from a value in normal form.
     ///
     /// # Errors
-    /// When the value is not of its kind.
+    /// The value does not match its kind.
     pub fn read(group: &'a str, resource: &'a str, value: &Value) -> Result<Self, serde_json::Error> {
         Ok(match (group, resource) {
             ("", "pods") => Self::Pod(typed(value)?),
             ("", "services") => {
-                // The status counts for nothing, and nobody has checked its conditions.
+                // The status is not counted, and its conditions have not been validated.
                 let mut counted = value.clone();
                 if let Some(fields) = counted.as_object_mut() {
                     fields.remove("status");
@@ -99,7 +101,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Whether a write of this object is looked at (upstream's `Handles`).
+    /// Whether quota applies to a write of this object (upstream's `Handles`).
     pub fn is_charged(&self, write: Write, subresource: &str, old: Option<&Object<'_>>) -> bool {
         match (self, subresource, write) {
             (Self::Pod(_), "", Write::Create) | (Self::Pod(_), "resize", Write::Update) => true,
@@ -114,7 +116,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Which of the names are about objects of this kind.
+    /// The resource names that apply to objects of this kind.
     pub fn matching<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> BTreeSet<&'n str> {
         let is_ours: &dyn Fn(&str) -> bool = match self {
             Self::Pod(_) => &pods::is_counted,
@@ -137,10 +139,10 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// What a quota on these resources demands of the object.
+    /// Checks the constraints that a quota on these resources puts on the object.
     ///
     /// # Errors
-    /// Upstream's words: `must specify limits.cpu for: a,b; …`.
+    /// Upstream's message: `must specify limits.cpu for: a,b; …`.
     pub fn constraints(&self, resources: &BTreeSet<&str>) -> Result<(), String> {
         match self {
             Self::Pod(pod) => pods::constraints(pod, resources),
@@ -148,7 +150,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// What the object uses. Pods stop counting some time after their end; `now` tells.
+    /// The object's usage at the time `now`. Pods stop counting some time after they should have terminated.
     pub fn usage(&self, now: Timestamp) -> Amounts {
         match self {
             Self::Pod(pod) => pods::usage(pod, now),
@@ -164,7 +166,8 @@ impl<'a> Object<'a> {
     }
 }
 
-/// With [`api::Read::read`] for what the struct has no value for: an odd time must not free an object from its quota.
+/// Falls back to [`api::Read::read`] for values that the struct cannot represent, so that an odd time cannot
+/// exempt an object from quota.
 fn typed<K: api::Read + DeserializeOwned>(value: &Value) -> Result<Box<K>, serde_json::Error> {
     K::deserialize(value).or_else(|_| K::read(&value.to_string())).map(Box::new)
 }
@@ -202,11 +205,11 @@ impl std::fmt::Display for Scope {
     }
 }
 
-/// What of a ResourceQuota counts.
+/// The parts of a ResourceQuota that are used for accounting.
 #[derive(Clone, Debug)]
 pub struct Quota {
     pub name: String,
-    /// From the status: what the quota controller has taken note of.
+    /// The limits from the status, which the quota controller has observed.
     pub hard: Amounts,
     pub used: Amounts,
     pub scopes: Vec<Scope>,
@@ -248,13 +251,13 @@ impl Quota {
     }
 }
 
-/// A resource that nobody may use without a quota (`ResourceQuotaConfiguration.limitedResources`).
+/// A resource that cannot be used without a quota (`ResourceQuotaConfiguration.limitedResources`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Limited {
     pub api_group: String,
     pub resource: String,
-    /// Parts of names of what is limited.
+    /// Substrings of the limited resource names.
     pub match_contains: Vec<String>,
     pub match_scopes: Vec<Scope>,
 }
@@ -263,29 +266,29 @@ pub struct Limited {
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub object: &'a Object<'a>,
-    /// On update, what is stored.
+    /// The stored object, on update.
     pub old: Option<&'a Object<'a>>,
-    /// A write of `status` is counted, but never refused.
+    /// A write of `status` is counted, but never rejected.
     pub is_status: bool,
     pub group: &'a str,
     pub resource: &'a str,
     pub now: Timestamp,
 }
 
-/// Why a write does not go on.
+/// Why a write is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A 403 with these words.
+    /// A 403 with this message.
     Forbidden(String),
-    /// Upstream answers 500 with these words.
+    /// A 500 with this message, as upstream.
     Plain(String),
 }
 
-/// Charges the quotas with what a write will use: `used` grows, in memory only. `true` if anything changed. On
-/// refusal nothing has changed.
+/// Charges a write's usage to the quotas by increasing `used`, in memory only. Returns whether anything
+/// changed. After a rejection nothing has changed.
 ///
 /// # Errors
-/// [`Refusal`], in upstream's words.
+/// [`Refusal`], with upstream's message.
 pub fn charge(quotas: &mut [Quota], limited: &[Limited], request: &Request<'_>) -> Result<bool, Refusal> {
     let Request { object, now, .. } = *request;
     let usage = object.usage(now);
@@ -404,7 +407,7 @@ fn without_zeros(amounts: &Amounts) -> Amounts {
     amounts.iter().filter(|(_, q)| !q.is_zero()).map(|(name, q)| (name.clone(), q.clone())).collect()
 }
 
-/// What `new` has more than `old`, never less than nothing.
+/// `new` minus `old`, never below zero.
 fn subtract(new: &Amounts, old: &Amounts) -> Amounts {
     let mut rest = new.clone();
     for (name, amount) in old {

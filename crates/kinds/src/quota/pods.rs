@@ -1,4 +1,4 @@
-//! Pods: their number, and what they ask for and are limited to.
+//! Quota usage of pods: their count, requests and limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,8 +68,7 @@ fn looks_into_other_namespaces(pod: &Pod) -> bool {
     })
 }
 
-/// Whoever limits cpu or memory wants every container to say how much it takes. A pod that says it as a whole has
-/// said it.
+/// A quota on CPU or memory requires every container to specify it, unless the pod does so at pod level.
 pub fn constraints(pod: &Pod, required: &BTreeSet<&str>) -> Result<(), String> {
     const ENFORCED: [&str; 6] =
         ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
@@ -124,7 +123,8 @@ pub fn usage(pod: &Pod, now: Timestamp) -> Amounts {
     usage
 }
 
-/// Not ended, and not long past the time by which it should have (its node may be gone).
+/// Whether the pod has not terminated, and is not long past the time when it should have (its node may be
+/// gone).
 fn is_live(pod: &Pod, now: Timestamp) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     if matches!(phase, Some("Failed" | "Succeeded")) {

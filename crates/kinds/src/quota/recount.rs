@@ -1,4 +1,4 @@
-//! A quota's status from all that there is: what the quota controller writes (upstream's
+//! Recomputes a quota's status from all objects, for the quota controller (upstream's
 //! `quota/v1.CalculateUsage`).
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use tree::{Map, Value, json};
 
 use super::{Amounts, Object, Quota, Scope, add};
 
-/// Which of a quota's limits are about objects of this resource.
+/// The limits of a quota that apply to objects of this resource.
 pub fn limits<'n>(quota: &'n Value, group: &str, resource: &str) -> BTreeSet<&'n str> {
     let names = quota["spec"]["hard"].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     match Object::read(group, resource, &json!({})) {
@@ -18,8 +18,8 @@ pub fn limits<'n>(quota: &'n Value, group: &str, resource: &str) -> BTreeSet<&'n
     }
 }
 
-/// The status as it should be; `None` if it is so already. `counted` are the resources (group and name) that
-/// `objects` are all objects of, in the quota's namespace.
+/// The desired status, or `None` if it is up to date. `counted` lists the resources (group and name) for
+/// which `objects` has every object in the quota's namespace.
 pub fn status<'a>(
     quota: &Value,
     counted: &[(&str, &str)],
@@ -42,7 +42,7 @@ pub fn status<'a>(
             add(&mut used, &usage);
         }
     }
-    // What cannot be counted now stays as it was.
+    // Usage that cannot be counted now keeps its old value.
     wanted.used.retain(|name, _| wanted.hard.contains_key(name) && !known.contains(name.as_str()));
     wanted.used.extend(used);
     let mut status = Map::new();
@@ -77,7 +77,7 @@ mod tests {
         let used = json!({"cpu": "1300m", "pods": "2", "count/secrets": "1"});
         check(&quota, &all, &objects, Some(used.clone()));
         check(&quota, &all, &[], Some(json!({"cpu": "0", "pods": "0", "count/secrets": "0"})));
-        // As it stands; with another limit; with a resource that is not counted now.
+        // Unchanged, then with another limit, then with a resource that is not counted now.
         let mut kept = quota.clone();
         kept["status"] = json!({"hard": hard, "used": used});
         check(&kept, &all, &objects, None);

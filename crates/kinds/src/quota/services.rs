@@ -1,4 +1,4 @@
-//! Services and the ports that they take on nodes.
+//! Quota usage of Services and their node ports.
 
 use api::core::v1::Service;
 

@@ -91,7 +91,7 @@ fn usages() {
         let object = object(resource, &value);
         let usage = object.usage(now());
         assert_eq!(print(&usage), expect, "{resource} {value}");
-        // Whatever is used can be limited.
+        // Every resource in the usage can be limited.
         let names: BTreeSet<&str> = usage.keys().map(String::as_str).collect();
         assert_eq!(object.matching(names.iter().copied()), names, "{resource}");
     }
@@ -154,7 +154,7 @@ fn quota(name: &str, hard: Value, used: Value, spec: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec, "status": {"hard": hard, "used": used}})
 }
 
-/// The quotas' `used` after the charge, or why not.
+/// The quotas' `used` after the charge, or the rejection.
 fn run(quotas: &[Value], limited: Value, resource: &str, new: &Value, old: Option<&Value>) -> String {
     let mut quotas: Vec<Quota> = quotas.iter().map(Quota::of).collect();
     let limited: Vec<Limited> = tree::from_value(limited).unwrap();
@@ -214,7 +214,7 @@ fn charges() {
         None,
         "failed quota: q: must specify cpu for: b; memory for: a,b",
     );
-    // What is over its limit hinders only those who want more of it.
+    // An exceeded limit blocks only writes that need more of that resource.
     check(
         &[quota(
             "q",
@@ -253,7 +253,7 @@ fn charges() {
     );
     let before = best.clone();
     best["spec"]["activeDeadlineSeconds"] = 5.into();
-    // Into the scope: the whole costs, since the quota did not count it before.
+    // Moving into the scope costs the full usage, because the quota did not count it before.
     check(
         &[scoped("a", "Terminating"), scoped("b", "NotTerminating")],
         none(),
@@ -315,7 +315,7 @@ fn charges() {
         "quota usage is negative for resource(s): requests.storage",
     );
 
-    // What needs a quota to be used at all.
+    // Resources that cannot be used without a quota.
     let limited = || json!([{"resource": "pods", "matchContains": ["cpu"]}]);
     let counted = quota("q", json!({"pods": "5"}), json!({"pods": "1"}), json!({}));
     check(&[], limited(), "pods", &full(), None, "insufficient quota to consume: cpu,requests.cpu");

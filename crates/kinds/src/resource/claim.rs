@@ -1,4 +1,4 @@
-//! ResourceClaim's spec and ResourceClaimTemplate.
+//! Validation of ResourceClaim specs and ResourceClaimTemplate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +18,10 @@ const MOST_REQUESTS: usize = 32;
 const MOST_CONSTRAINTS: usize = 32;
 const MOST_ALTERNATIVES: usize = 8;
 pub const MOST_CONFIG: usize = 32;
-/// All keys and values of annotations.
+/// The maximum total size of annotation keys and values.
 const MOST_ANNOTATIONS: usize = 256 * 1024;
 
-/// What requests and alternatives of a claim are called.
+/// The names of a claim's requests and their alternatives.
 pub struct RequestNames<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl RequestNames<'_> {
@@ -52,7 +52,7 @@ impl RequestNames<'_> {
         errors.push(Error::invalid(path, name, why));
     }
 
-    /// The requests that a constraint or configuration is about.
+    /// Validates the requests that a constraint or configuration refers to.
     pub fn check_list(&self, object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let requests = items(object, "requests");
         set(requests, MOST_REQUESTS, by_itself, &path.child("requests"), errors, &mut |name, at, errors| {
@@ -97,7 +97,7 @@ fn template_metadata(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     }
     errors.extend(validate_labels(metadata["labels"].as_object(), &path.child("labels")));
     for (field, _) in metadata.as_object().into_iter().flatten() {
-        // Upstream names the fields as its program has them, with a small first letter.
+        // Upstream uses the Go field names, with a lower-case first letter.
         let told = match field.as_str() {
             "labels" | "annotations" => continue,
             "uid" => "uID",

@@ -1,4 +1,4 @@
-//! DeviceClass.
+//! The strategy and validation of DeviceClass.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;

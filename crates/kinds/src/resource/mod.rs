@@ -1,7 +1,7 @@
-//! Dynamic resource allocation: claims for devices, and the devices that drivers offer.
+//! Strategies for dynamic resource allocation (DRA): device claims, and the devices that drivers offer.
 //!
-//! Selectors are expressions in CEL: [`selector`] compiles them. What depends on the namespace or on rights is asked
-//! by the server.
+//! Selectors are CEL expressions, which [`selector`] compiles. The API server does the checks that depend on
+//! the namespace or on permissions.
 
 mod claim;
 mod class;

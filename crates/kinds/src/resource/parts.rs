@@ -1,5 +1,5 @@
-//! What claims, classes and slices have in common: lists with a limit, names of pools and attributes, selectors,
-//! configuration, taints.
+//! Validation shared by claims, classes and slices: bounded lists, pool and attribute names, selectors,
+//! configuration and taints.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -12,10 +12,10 @@ use super::selector::{self, Fault};
 use crate::check::{entries, items, label, messages, present, subdomain, text};
 use crate::meta::csi_driver_name;
 
-/// Bytes of a selector's expression, and of a configuration's parameters.
+/// The maximum size in bytes of a selector's expression, and of a configuration's parameters.
 const MOST_EXPRESSION: usize = 10 * 1024;
 pub const MOST_PARAMETERS: usize = 10 * 1024;
-/// Selectors of a request or class; entries of a configuration.
+/// The maximum number of selectors in a request or class, and of configuration entries.
 const MOST_SELECTORS: usize = 32;
 /// The longest domain and the longest identifier of an attribute's or capacity's name.
 const DOMAIN_MAX: usize = 63;
@@ -23,7 +23,7 @@ const IDENTIFIER_MAX: usize = 32;
 
 pub type Check<'c> = &'c mut dyn FnMut(&Value, &Path<'_>, &mut ErrorList);
 
-/// Every fault of the items, unless there are too many of them: then only that.
+/// Validates the items. If there are too many, only that is reported.
 pub fn list(list: &[Value], most: usize, path: &Path<'_>, errors: &mut ErrorList, check: Check<'_>) {
     if list.len() > most {
         errors.push(Error::too_many(path, list.len(), most));
@@ -34,7 +34,7 @@ pub fn list(list: &[Value], most: usize, path: &Path<'_>, errors: &mut ErrorList
     }
 }
 
-/// As [`list`], and that keys are told apart.
+/// Like [`list`], but also checks that the keys are unique.
 pub fn set(
     all: &[Value],
     most: usize,
@@ -66,7 +66,7 @@ pub fn by_itself(item: &Value) -> String {
     item.as_str().unwrap_or_default().to_owned()
 }
 
-/// Every fault of a map's keys (told at the map) and values (told at the key).
+/// Validates a map's keys (reported on the map) and values (reported on the key).
 pub fn map(
     object: &Value,
     field: &str,
@@ -83,7 +83,7 @@ pub fn map(
     }
 }
 
-/// A text of at most so many bytes, dots in the middle standing for the rest.
+/// Shortens a string to `most` bytes by replacing its middle with dots.
 fn shortened(text: &str, most: usize) -> String {
     if text.len() <= most {
         return text.to_owned();
@@ -108,7 +108,7 @@ pub fn pool_name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// `name` or `domain/name`, as attributes and capacities are called.
+/// Validates an attribute or capacity name: `name` or `domain/name`.
 pub fn qualified_name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     match name.split('/').collect::<Vec<_>>().as_slice() {
         [name] => identifier(name, path, errors),
@@ -122,7 +122,7 @@ pub fn qualified_name(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
                 name => identifier(name, path, errors),
             }
         }
-        // More than one slash: upstream lets that pass.
+        // Upstream accepts more than one slash.
         _ => {}
     }
 }
@@ -206,7 +206,7 @@ pub fn selectors(object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     );
 }
 
-/// Configuration that only a driver understands. What is `stored` may be longer than is allowed today.
+/// Validates opaque driver configuration. A `stored` value may exceed the current size limit.
 pub fn configuration(config: &Value, stored: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let path = path.child("opaque");
     let Some(opaque) = present(config, "opaque") else {
@@ -217,7 +217,7 @@ pub fn configuration(config: &Value, stored: bool, path: &Path<'_>, errors: &mut
     raw(opaque, "parameters", stored, &path, errors);
 }
 
-/// An object of unknown shape.
+/// Validates a raw JSON object.
 pub fn raw(object: &Value, field: &str, stored: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let path = path.child(field);
     match present(object, field) {
@@ -232,10 +232,10 @@ pub fn raw(object: &Value, field: &str, stored: bool, path: &Path<'_>, errors: &
     }
 }
 
-/// What a taint or a toleration does to claims, as upstream lists it.
+/// The valid effects of a device taint or toleration, in upstream's order.
 pub const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-/// A taint of a device; the effect of one that had it before is not looked at.
+/// Validates a device taint. An unchanged effect is not checked.
 pub fn taint(taint: &Value, old: Option<&Value>, path: &Path<'_>, errors: &mut ErrorList) {
     errors.extend(validate_label_name(text(taint, "key"), &path.child("key")));
     label_value(text(taint, "value"), &path.child("value"), errors);
@@ -249,7 +249,7 @@ pub fn label_value(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
     messages(names::is_label_value(value), value, path, errors);
 }
 
-/// Conditions of a device that have to be met, or must not come up, before a pod is bound.
+/// Validates the conditions that a device must meet, or must not have, before a pod is bound.
 pub fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const MOST: usize = 4;
     let fields = ["bindingConditions", "bindingFailureConditions"];
@@ -286,7 +286,7 @@ pub fn name(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList
     label(text(object, field), &path.child(field), errors);
 }
 
-/// The texts of a list, as set keys and in answers.
+/// Formats a list of field names for error messages.
 pub fn quoted_fields(fields: &[&str]) -> String {
     let quoted: Vec<String> = fields.iter().map(|field| format!("`{field}`")).collect();
     format!("{{{}}}", quoted.join(", "))

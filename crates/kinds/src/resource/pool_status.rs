@@ -1,4 +1,5 @@
-//! ResourcePoolStatusRequest (KEP-5677): somebody asks how many devices of a driver are free, and is answered once.
+//! Validation of ResourcePoolStatusRequest (KEP-5677), a one-shot query for how many of a driver's devices
+//! are free.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;

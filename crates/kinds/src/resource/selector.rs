@@ -1,4 +1,4 @@
-//! Expressions that select devices: what they may name, what is wrong with one, and what it selects (KEP-4381; upstream's
+//! CEL device selectors: their environment, validation and evaluation (KEP-4381; upstream's
 //! `dynamic-resource-allocation/cel`).
 
 use std::collections::BTreeMap;
@@ -8,23 +8,23 @@ use api::dynamic_resources::v1::{Device, DeviceAttribute};
 use apimachinery::quantity::Quantity;
 use cel::{DeclType, Environment, Lookup, Map, Program, Text, Type, Value};
 
-/// The most that an evaluation may cost by the estimate, in units of cost.
+/// The maximum estimated cost of one evaluation.
 const MOST_COST: u64 = 1_000_000;
-/// Attributes, and capacities, of one device.
+/// The maximum number of attributes, and of capacities, of one device.
 const MOST_ATTRIBUTES: u64 = 32;
-/// Characters of a driver's name and of the longest text in an attribute.
+/// The maximum lengths of a driver name and of a string attribute.
 const DRIVER: u64 = 63;
 const TEXT: u64 = 64;
 
-/// Why an expression is refused.
+/// Why an expression is rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It does not compile, or gives something else than yes or no.
+    /// It does not compile, or its result is not a boolean.
     Invalid(String),
     TooComplex,
 }
 
-/// `device`: its driver, and what it has by domain and name.
+/// Declares `device`, with its driver, and its attributes and capacities by domain and name.
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     let by_name =
         |value: DeclType| DeclType::map(DeclType::map(value, Some(MOST_ATTRIBUTES)), Some(MOST_ATTRIBUTES));
@@ -39,7 +39,7 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     Environment::new().with_bindings().with_variable("device", device.into())
 });
 
-/// What is wrong with an expression; none if nothing is.
+/// Why an expression is invalid; `None` if it is valid.
 pub fn fault(source: &str) -> Option<Fault> {
     let invalid = |why: String| Some(Fault::Invalid(why));
     let compiled = match cel::compile(source, &ENVIRONMENT) {
@@ -56,12 +56,12 @@ pub fn fault(source: &str) -> Option<Fault> {
     (compiled.estimate(&ENVIRONMENT).max > MOST_COST).then_some(Fault::TooComplex)
 }
 
-/// A selector, ready to be asked.
+/// A compiled selector.
 pub struct Selector {
     program: Program,
 }
 
-/// Maps of attributes and capacities by domain. A domain that a device has nothing of is empty, not absent.
+/// Attributes or capacities by domain. A domain that the device does not use is empty, not absent.
 struct Domains<'a>(BTreeMap<&'a str, Value<'a>>);
 
 impl Lookup for Domains<'_> {
@@ -98,7 +98,7 @@ fn attribute(attribute: &DeviceAttribute) -> Result<Value<'_>, String> {
 
 impl Selector {
     /// # Errors
-    /// As [`fault`] says it, but for what it may cost.
+    /// Those of [`fault`], except for the cost limit.
     pub fn compile(source: &str) -> Result<Selector, String> {
         let compiled =
             cel::compile(source, &ENVIRONMENT).map_err(|issues| format!("compilation failed: {issues}"))?;
@@ -109,7 +109,7 @@ impl Selector {
     /// Whether it selects a device of this driver.
     ///
     /// # Errors
-    /// What went wrong, such as an attribute that the device does not have.
+    /// Evaluation failed, for example on an attribute that the device lacks.
     pub fn matches(&self, driver: &str, device: &Device) -> Result<bool, String> {
         let mut attributes = Vec::new();
         for (name, value) in device.attributes.iter().flatten() {
@@ -179,7 +179,7 @@ mod tests {
         }
     }
 
-    /// Rows of the same: `attributes` and `capacity` of a device of the driver `dra.example.com`.
+    /// More rows of that file: `attributes` and `capacity` of a device of the driver `dra.example.com`.
     #[test]
     fn devices() {
         let check = |attributes: tree::Value, capacity: &str, source: &str, expect: Result<bool, &str>| {

@@ -1,4 +1,4 @@
-//! ResourceSlice: the devices that a driver offers.
+//! The strategy and validation of ResourceSlice, which lists the devices that a driver offers.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -14,7 +14,7 @@ use crate::core::pod::affinity::node_selector;
 use crate::meta::{csi_driver_name, same};
 
 const MOST_DEVICES: usize = 128;
-/// With taints, counters or attributes of several values.
+/// The device limit for slices with taints, counters or list attributes.
 const MOST_ADVANCED_DEVICES: usize = 64;
 const MOST_COUNTER_SETS: usize = 8;
 const MOST_COUNTERS: usize = 32;
@@ -25,7 +25,7 @@ const MOST_TAINTS: usize = 16;
 const MOST_VALID_VALUES: usize = 10;
 const VALUE_MAX: usize = 64;
 
-/// Attributes of several values, and the fields of them.
+/// The fields of list attributes.
 const LISTS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 
 fn devices(object: &Value) -> &[Value] {
@@ -37,7 +37,7 @@ fn has_lists(object: &Value) -> bool {
     attributes.any(|(_, attribute)| LISTS.iter().any(|field| present(attribute, field).is_some()))
 }
 
-/// Fields behind features that are off stay out, unless they were in before.
+/// Drops the fields of disabled features, unless the old object has them.
 pub fn prepare(new: &mut Value, old: &Value) {
     let lists = has_lists(old);
     let mapped = "nodeAllocatableResourceMappings";
@@ -55,7 +55,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
     }
 }
 
-/// A taint that does not say when it was added was so now.
+/// Sets a taint's missing `timeAdded` to `now`.
 pub fn stamp(new: &mut Value, _old: &Value, _subresource: &str, now: &str) {
     for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
         let taints = device.get_mut("taints").and_then(Value::as_array_mut);
@@ -145,7 +145,7 @@ fn pool(pool: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Which of a node's name and a selector of nodes are given, both checked.
+/// Validates the node name and the node selector, and returns which of them are set.
 fn where_to(object: &Value, empty: &str, path: &Path<'_>, errors: &mut ErrorList) -> Vec<&'static str> {
     let mut given = Vec::new();
     match present(object, "nodeName").and_then(Value::as_str) {
@@ -179,7 +179,7 @@ fn only_true(
     }
 }
 
-/// A set of counters: of a pool, or what a device takes of one.
+/// Validates a set of counters: those of a pool, or a device's consumption of them.
 fn counters(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     match text(object, field) {
         "" => errors.push(Error::required(&path.child(field), "")),
@@ -249,7 +249,7 @@ fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>
     mappings(device, &path.child("nodeAllocatableResourceMappings"), errors);
 }
 
-/// How a device's capacity counts as a node's resource.
+/// Validates the mappings from a device's capacity to node resources.
 fn mappings(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     for (resource, mapping) in entries(device, "nodeAllocatableResourceMappings") {
         let at = path.key(resource);
@@ -317,7 +317,7 @@ fn attribute_value(value: &Value, version: bool, path: &Path<'_>, errors: &mut E
     }
 }
 
-/// `1.2.3-alpha.1+build.5`: numbers without zeros in front.
+/// Whether this is a semantic version such as `1.2.3-alpha.1+build.5`, without leading zeros.
 fn is_semantic_version(text: &str) -> bool {
     let part = |text: &str| {
         !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -336,7 +336,7 @@ fn is_semantic_version(text: &str) -> bool {
         && build.is_none_or(|all| all.split('.').all(part))
 }
 
-/// How much of a shared capacity a request takes: one of some values, or a range with steps.
+/// Validates the request policy of a shared capacity: a list of values, or a range with a step.
 fn request_policy(capacity: &Value, policy: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let values = items(policy, "validValues");
     let range = present(policy, "validRange");
@@ -395,7 +395,7 @@ fn valid_values(
             }
         }
     }
-    // Too many values are not looked at, so the default is not among them.
+    // A list that is too long is not searched, so the default counts as missing from it.
     if values.len() > MOST_VALID_VALUES || !values.contains(default) {
         let why = "default value is not valid according to the requestPolicy";
         errors.push(Error::invalid(path, default.canonical(), why));
@@ -441,7 +441,7 @@ fn valid_range(range: &Value, most: &Quantity, default: &Quantity, path: &Path<'
         );
     }
     for value in [Some(default), max.as_ref()].into_iter().flatten() {
-        // A step of nothing would divide by zero; whoever gives one has no steps.
+        // A zero step would divide by zero, so it counts as no step.
         let off = value.value().wrapping_sub(min.value()).checked_rem(step.value());
         if off.is_some_and(|off| off != 0) {
             let why =

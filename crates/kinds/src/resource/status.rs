@@ -1,4 +1,5 @@
-//! ResourceClaim's status: what has been allocated, for whom, and what drivers say of it.
+//! Validates the status of a ResourceClaim: its allocation, its consumers, and the device status from
+//! drivers.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -17,7 +18,7 @@ const MOST_RESULTS: usize = 32;
 const MOST_CONDITIONS: usize = 8;
 const MOST_ADDRESSES: usize = 16;
 
-/// What tells devices apart: `driver/pool/device`, and the share where a device is shared.
+/// A device's identity: `driver/pool/device`, plus the share ID of a shared device.
 fn device_id(device: &Value) -> String {
     let id = ["driver", "pool", "device"].map(|field| text(device, field)).join("/");
     match text(device, "shareID") {
@@ -26,7 +27,7 @@ fn device_id(device: &Value) -> String {
     }
 }
 
-/// The same as upstream's errors show it. It is text, since a `Value` would sort the names.
+/// The identity as upstream's errors show it. It is a string, because a `Value` would sort the field names.
 fn shown_id(device: &Value) -> String {
     let [driver, pool, name, share] =
         ["driver", "pool", "device", "shareID"].map(|field| go_json(&Value::from(text(device, field))));
@@ -38,7 +39,7 @@ fn allocated(status: &Value) -> BTreeSet<String> {
     results.into_iter().flatten().map(device_id).collect()
 }
 
-/// What drivers said of devices goes when the devices do.
+/// Drops the device status of deallocated devices.
 pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource != "status" {
         return;
@@ -134,7 +135,7 @@ fn device_names(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     name(device, "device", path, errors);
 }
 
-/// What drivers say, once for each device.
+/// Checks that each device has at most one status.
 fn distinct_devices(status: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let (all, known) = (items(status, "devices"), allocated(status));
     list(all, usize::MAX, path, errors, &mut |one, at, errors| device(one, &known, at, errors));
@@ -184,7 +185,7 @@ fn device(device: &Value, allocated: &BTreeSet<String>, path: &Path<'_>, errors:
     );
 }
 
-/// An address with the length of its network, in canonical form.
+/// Validates an address with its prefix length, in canonical form.
 fn interface_address(text: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let parsed =
         text.split_once('/').and_then(|(address, _)| Some((ip::parse(address)?, ip::Cidr::parse(text)?)));
@@ -367,7 +368,7 @@ mod tests {
                 "status.devices[0].networkData.ips[2]: Invalid",
             ],
         );
-        // Deallocated: nothing is left of what the driver said.
+        // After deallocation, no device status remains.
         let mut new = table.object(&with(json!({"status": {}}), "devices", json!([device(json!({}))])));
         let old = table.object(&said(json!([device(json!({}))])));
         super::prepare_for_update(&mut new, &old, "status");

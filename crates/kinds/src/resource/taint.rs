@@ -1,4 +1,4 @@
-//! DeviceTaintRule.
+//! The strategy and validation of DeviceTaintRule.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
@@ -15,7 +15,8 @@ pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     }
 }
 
-/// Another effect counts from now, unless the client says otherwise, and so does a taint that does not say.
+/// Sets the taint's time to `now` if it is missing, or if the effect changed and the client did not set a new
+/// time.
 pub fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     let (taint, before) = (&mut new["spec"]["taint"], &old["spec"]["taint"]);
     let turned = taint["effect"] != before["effect"] && taint["timeAdded"] == before["timeAdded"];

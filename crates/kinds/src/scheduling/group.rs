@@ -1,4 +1,5 @@
-//! Workload and PodGroup (KEP-4671): pods that are scheduled together. Their rules are declared on upstream's types.
+//! Validation of Workload and PodGroup (KEP-4671), which schedule pods together. Upstream validates them
+//! declaratively.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::strategy::{GENERIC, Strategy};
 const SPEC: Path<'static> = Path::new("spec");
 const TEMPLATES: &str = "podGroupTemplates";
 const MOST_TEMPLATES: usize = 8;
-/// Of features that cannot be turned on here: topologies, claims of a group, and its preemption.
+/// The fields of features that cannot be enabled here: topologies, a group's claims, and its preemption.
 const DISABLED: [&str; 5] =
     ["schedulingConstraints", "resourceClaims", "disruptionMode", "priorityClassName", "priority"];
 
@@ -33,7 +34,7 @@ pub const WORKLOAD: Strategy = Strategy {
 pub const POD_GROUP: Strategy = Strategy {
     prepare_for_create: |new| {
         drop_disabled(&mut new["spec"], &Value::Null);
-        // Upstream drops this one too, and has its default again whenever it reads the group.
+        // Upstream drops this field too, but restores its default whenever it reads the group.
         new["spec"]["disruptionMode"] = "Pod".into();
     },
     prepare_for_update: prepare_group,
@@ -62,7 +63,7 @@ fn prepare_templates(new: &mut Value, old: &Value) {
     let templates = new["spec"].get_mut(TEMPLATES).and_then(Value::as_array_mut);
     for (index, template) in templates.into_iter().flatten().enumerate() {
         drop_disabled(template, &old["spec"][TEMPLATES][index]);
-        // Normal form: it is shown although it is absent.
+        // In normal form the field is serialized even when unset.
         template["schedulingConstraints"] = template["schedulingConstraints"].take();
     }
 }

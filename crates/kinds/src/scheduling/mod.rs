@@ -1,4 +1,4 @@
-//! Priority classes, and groups of pods.
+//! Strategies for PriorityClass and for pod groups.
 
 mod group;
 
@@ -11,7 +11,7 @@ use crate::strategy::{GENERIC, Strategy};
 
 /// The highest priority that users may define; critical system pods are above.
 const HIGHEST_OF_USERS: i64 = 1_000_000_000;
-/// The system's own classes, which nobody may define otherwise.
+/// The system's own classes, which cannot be redefined.
 const SYSTEM: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
@@ -63,7 +63,7 @@ fn not_a_system_class(name: &str, value: i64, global_default: bool) -> Option<St
     }
 }
 
-/// Upstream looks only at what may not change.
+/// Upstream checks only the immutable fields.
 fn class_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     if new["value"] != old["value"] {
         errors.push(Error::forbidden(&Path::new("value"), "may not be changed in an update."));

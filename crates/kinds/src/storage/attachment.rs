@@ -1,4 +1,4 @@
-//! VolumeAttachment.
+//! The strategy and validation of VolumeAttachment.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -7,7 +7,7 @@ use tree::{Text, Value};
 use crate::check::{entries, int, items, messages, present, subdomain, text};
 use crate::meta::{csi_driver_name, keep_for_status, secret_reference, texts, unchanged};
 
-/// What a driver may store about an attachment, in bytes.
+/// The maximum size in bytes of a driver's attachment metadata.
 const METADATA_BYTES: usize = 256 * 1024;
 
 pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
@@ -49,7 +49,7 @@ fn source(source: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// A volume within the attachment: only of CSI, and without what makes a volume claimable.
+/// Validates an inline volume, which must be CSI, and have none of the fields for binding claims.
 fn inline_volume(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const INLINE: &str = "in the context of inline volumes";
     let forbid = |field: &str, errors: &mut ErrorList| {
@@ -124,7 +124,7 @@ fn status(status: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let Some(error) = present(status, field) else { continue };
         let at = path.child(field);
         if text(error, "message").len() > 1024 {
-            // The number is the metadata's, as upstream's answer has it.
+            // Upstream's error gives the metadata limit here.
             errors.push(Error::too_long(&at.child("message"), METADATA_BYTES));
         }
         if let Some(code) = int(error, "errorCode").filter(|code| *code < 0) {

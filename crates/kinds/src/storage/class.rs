@@ -1,4 +1,4 @@
-//! StorageClass and VolumeAttributesClass.
+//! Validation of StorageClass and VolumeAttributesClass.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use tree::Value;
 use crate::check::{entries, items, qualified, text};
 use crate::meta::{deprecated_node_label, texts, unchanged};
 
-/// All parameters of a class together, in bytes, and how many there may be.
+/// The maximum total size in bytes of a class's parameters, and their maximum number.
 const PARAMETER_BYTES: usize = 256 * 1024;
 const PARAMETERS: usize = 512;
 
@@ -81,7 +81,8 @@ fn parameters(class: &Value, may_be_empty: bool, errors: &mut ErrorList) {
 }
 
 fn topologies(terms: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
-    // Upstream starts with one empty term for each there is, so that every empty term counts as repeated that often.
+    // Upstream starts with one empty term per actual term, so each empty term counts as a duplicate that many
+    // times.
     let mut seen = BTreeMap::from([(BTreeMap::new(), terms.len())]);
     for (index, term) in terms.iter().enumerate() {
         let at = path.index(index);

@@ -1,4 +1,4 @@
-//! What CSI drivers say: CSIDriver, CSINode, CSIStorageCapacity.
+//! The strategies and validation of CSIDriver, CSINode and CSIStorageCapacity.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,14 @@ use crate::meta::{
     self, csi_driver_name, deprecated_node_label, selector, selector_is_good, texts, unchanged,
 };
 
-/// Fields behind features that are off stay out, unless they were in before.
+/// Drops the fields of disabled features, unless the old object has them.
 pub fn prepare_driver(driver: &mut Value) {
     if let Some(spec) = driver["spec"].as_object_mut() {
         spec.remove("preventPodSchedulingIfMissing");
     }
 }
 
-/// Any change of the spec counts; a new driver has no generation.
+/// Any change of the spec bumps the generation. A new driver has none.
 pub fn prepare_driver_update(new: &mut Value, old: &Value, _subresource: &str) {
     if present(&old["spec"], "preventPodSchedulingIfMissing").is_none() {
         prepare_driver(new);
@@ -30,7 +30,7 @@ pub fn prepare_driver_update(new: &mut Value, old: &Value, _subresource: &str) {
 pub fn driver(driver: &Value, errors: &mut ErrorList) {
     let path = Path::new("spec");
     let spec = &driver["spec"];
-    // The first one's name in answers is not the field's: upstream's.
+    // Upstream's errors use a different name for the first field.
     for (field, told) in [
         ("attachRequired", "attachedRequired"),
         ("podInfoOnMount", "podInfoOnMount"),
@@ -149,7 +149,7 @@ pub fn node(node: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// A driver that stays on the node changes nothing but how many volumes it can take.
+/// A driver that stays on the node may change only its volume limit.
 pub fn node_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     node(new, errors);
     let spec = Path::new("spec");
@@ -178,7 +178,7 @@ pub fn capacity(capacity: &Value, lenient: bool, errors: &mut ErrorList) {
 pub fn capacity_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     capacity(new, !selector_is_good(&old["nodeTopology"]), errors);
     for field in ["nodeTopology", "storageClassName"] {
-        // An empty selector takes all nodes, an absent one none.
+        // An empty selector matches all nodes, and an absent one none.
         crate::check::immutable(&new[field], &old[field], &Path::new(field), errors);
     }
 }

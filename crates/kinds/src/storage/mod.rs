@@ -1,4 +1,4 @@
-//! Storage classes, volume attachments and what CSI drivers say of themselves.
+//! Strategies for `storage.k8s.io`: storage classes, volume attachments and CSI objects.
 
 mod attachment;
 mod class;

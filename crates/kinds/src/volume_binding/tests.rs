@@ -55,7 +55,7 @@ fn the_best_volume() {
     // Size.
     check(NOW, &plain, &["tiny 4Gi RWO", "big 9Gi RWO", "small 5Gi RWO"], "small");
     check(NOW, &plain, &["tiny 4Gi RWO"], "");
-    // Access modes: little more than what is asked for, before the size.
+    // Access modes: the closest match wins over size.
     check(NOW, &plain, &["many 5Gi RWO,ROX,RWX", "two 8Gi RWO,ROX"], "two");
     check(NOW, &claim("1Gi", &["RWO", "RWX"], json!({})), &["one 1Gi RWO", "many 5Gi RWO,ROX,RWX"], "many");
     // Class, selector, mode, attributes, phase.
@@ -70,7 +70,7 @@ fn the_best_volume() {
     let fast = claim("1Gi", &["RWO"], json!({"volumeAttributesClassName": "fast"}));
     check(NOW, &fast, &["a 1Gi RWO", "b 2Gi RWO attributes=fast"], "b");
     check(NOW, &plain, &["a 9Gi RWO phase=Released", "b 9Gi RWO gone=2024-01-01T00:00:00Z"], "");
-    // What is reserved goes first, whatever its phase and class, but it must be large enough.
+    // A reserved volume wins, whatever its phase and class, if it is large enough.
     check(NOW, &plain, &["small 5Gi RWO", "mine 9Gi RWO gold for=n/c phase=Bound"], "mine");
     check(NOW, &plain, &["small 5Gi RWO", "mine 1Gi RWO for=n/c"], "small");
     check(NOW, &plain, &["other 5Gi RWO for=n/d", "old 5Gi RWO for=n/c/0", "mine 6Gi RWO for=n/c/1"], "mine");

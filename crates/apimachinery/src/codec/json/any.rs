@@ -1,4 +1,5 @@
-//! Builds values without a plan. What reads like a value that is at hand is not built again: it is that value's.
+//! Parses untyped JSON, without a field plan. Parts that equal those of a given value are shared with it
+//! instead of being built again.
 
 use std::borrow::Cow;
 
@@ -11,7 +12,7 @@ use crate::codec::MOST_SAID;
 
 #[derive(Default)]
 pub(super) struct Any<'a> {
-    /// The way to where it is, for what is said of duplicates.
+    /// The current path, for duplicate field messages.
     path: Vec<At<'a>>,
     pub duplicates: Vec<String>,
     /// See [`MOST_SAID`].
@@ -25,9 +26,9 @@ enum At<'a> {
     Index(usize),
 }
 
-/// What was read.
+/// The result of parsing a value.
 enum Read<'l> {
-    /// Equal to what it was held against.
+    /// Equal to the value that it was compared with.
     Same(&'l Value),
     Own(Value),
 }
@@ -49,17 +50,17 @@ impl Read<'_> {
 }
 
 impl<'a> Any<'a> {
-    /// For what is at this path of a larger text.
+    /// A parser for the value at this path of a larger document.
     pub fn at(path: String) -> Any<'a> {
         Any { path: vec![At::Key(path.into())], ..Any::default() }
     }
 
-    /// For where duplicates do not matter.
+    /// A parser that does not report duplicate fields.
     pub fn quiet() -> Any<'a> {
         Any { said: MOST_SAID, ..Any::default() }
     }
 
-    /// A whole text: see [`Any::value_like`].
+    /// Parses a whole document; see [`Any::value_like`].
     pub fn document(&mut self, bytes: &'a [u8], like: Option<&Value>) -> Result<Value, Error> {
         let mut lexer = Lexer::new(bytes)?;
         let token = lexer.value()?;
@@ -87,7 +88,7 @@ impl<'a> Any<'a> {
         .map(Read::into_value)
     }
 
-    /// The next value, which is at this place in what is being read.
+    /// Parses the next value, which is at this position in its parent.
     #[inline(always)]
     fn inner<'l>(
         &mut self,
@@ -129,7 +130,7 @@ impl<'a> Any<'a> {
             (Token::Null | Token::Object | Token::Array, _) => Value::Null,
         };
         self.has_doubles |= value.is_f64();
-        // Of doubles none: -0.0 equals 0.0, and is written otherwise.
+        // Doubles are never shared: -0.0 equals 0.0, but is written differently.
         Ok(like.filter(|like| **like == value && !value.is_f64()).map_or(Read::Own(value), Read::Same))
     }
 
@@ -140,7 +141,8 @@ impl<'a> Any<'a> {
             (0..known.len()).try_for_each(|count| lexer.budget.entry(count))?;
             return Ok(Read::Same(like));
         }
-        // Nothing is made as long as all that has come is among those known: a bit for each of them says which.
+        // Nothing is allocated while every field so far matches a known one. One bit per known field records
+        // the matches.
         let (mut seen, mut own, mut count) = (0_u64, None, 0);
         while let Some(key) = lexer.key(count == 0)? {
             let at = known.iter().position(|(name, _)| same_name(name, &key));
@@ -206,7 +208,7 @@ impl<'a> Any<'a> {
     }
 }
 
-/// The fields whose bits are set, and room for `more`.
+/// The fields whose bits are set, with capacity for `more`.
 fn part(known: &[(Text, Value)], bits: u64, more: usize) -> Map {
     let mut map = Map::with_capacity(bits.count_ones() as usize + more);
     map.extend(
@@ -253,7 +255,7 @@ mod tests {
         }
     }
 
-    /// Of so few names and values that two texts have much in common, and many have a name twice.
+    /// Uses so few names and values that two documents have much in common, and many have duplicate fields.
     fn text() -> impl Strategy<Value = String> {
         let scalar = prop::sample::select(vec!["1", "1.0", "-0.0", "0.0", "\"a\"", "null", "true"]);
         scalar.prop_map(String::from).prop_recursive(3, 16, 3, |inner| {

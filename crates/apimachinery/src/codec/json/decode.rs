@@ -1,4 +1,4 @@
-//! JSON text into normal form, in one pass along the field plan.
+//! Decodes JSON into normal form, in one pass guided by the field plan.
 
 use tree::{Map, Value};
 
@@ -46,7 +46,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Whether it was there before.
+    /// Returns whether the field was already seen.
     fn insert(&mut self, at: usize) -> bool {
         if at < 128 {
             let before = self.low;
@@ -67,7 +67,7 @@ struct Decoder<'s, 'a> {
     schema: &'s Schema,
     lexer: Lexer<'a>,
     trail: Trail<'s>,
-    /// Above zero inside types that read themselves: upstream loses strictness there.
+    /// Non-zero inside types with their own Go unmarshaller, where upstream's decoding is not strict.
     quiet: usize,
     /// See [`MOST_SAID`].
     said: usize,
@@ -135,7 +135,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
             let found = self.value(&field.shape, token)?;
             self.trail.pop();
             if let Some(value) = normal::settle(self.schema, field, found) {
-                // Only now that the budget has paid for it.
+                // Allocate only after the budget has been charged.
                 if object.is_empty() {
                     object = Map::with_capacity(ty.fields.len().min(FIRST_ROOM));
                 }
@@ -155,7 +155,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
         Ok(Value::Object(object))
     }
 
-    /// `None`: null, or wrong (and noted).
+    /// `None` for null, or for an invalid value, whose error has been recorded.
     fn value(&mut self, shape: &'s Shape, token: Token<'a>) -> Result<Option<Value>, Error> {
         Ok(match (shape, token) {
             (_, Token::Null) => None,
@@ -289,7 +289,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
         Ok(value)
     }
 
-    /// What a type keeps without knowing it: duplicates count there too.
+    /// Parses a preserved unknown field. Duplicates are reported there too.
     fn preserved(&mut self, key: &str, token: Token<'a>) -> Result<Value, Error> {
         let mut any = Any::at(self.trail.strict(key));
         let value = any.value(&mut self.lexer, token)?;
@@ -299,7 +299,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
         Ok(value)
     }
 
-    /// Free JSON that upstream passes on unread.
+    /// Untyped JSON that upstream passes on without parsing it.
     fn free(&mut self, token: Token<'a>) -> Result<Value, Error> {
         Any::quiet().value(&mut self.lexer, token).map(whole::of)
     }

@@ -1,18 +1,18 @@
-//! Normal form into JSON text as Go's `encoding/json` writes it: struct fields in their order, map keys
-//! sorted, `<`, `>` and `&` escaped.
+//! Encodes normal form as JSON, like Go's `encoding/json`: struct fields in declaration order, map keys
+//! sorted, and `<`, `>` and `&` escaped.
 
 use tree::{Map, Number, Value};
 
 use crate::schema::{Schema, Shape, Type, TypeId};
 
-/// An object as JSON bytes, without a line end.
+/// Encodes an object as JSON, without a trailing newline.
 pub fn to_vec(schema: &Schema, ty: TypeId, value: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     write(schema, ty, value, &mut out);
     out
 }
 
-/// Appends an object. Keys that the type does not know follow those it knows.
+/// Appends an object. Unknown keys follow the type's own fields.
 pub fn write(schema: &Schema, ty: TypeId, value: &Value, out: &mut Vec<u8>) {
     shaped(schema, &Shape::Message(ty), value, out);
 }
@@ -35,7 +35,7 @@ fn shaped(schema: &Schema, shape: &Shape, value: &Value, out: &mut Vec<u8>) {
         (Shape::Map(map), Value::Object(object)) => {
             entries(out, object, |value, out| shaped(schema, &map.value, value, out));
         }
-        // JSON as text, never empty; what made it has looked at it
+        // Non-empty JSON text, already validated by the code that produced it.
         (Shape::FieldsV1, Value::String(text)) => out.extend_from_slice(text.as_bytes()),
         (_, value) => write_value(value, out),
     }
@@ -127,7 +127,8 @@ pub(in crate::codec) fn write_int(n: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
 }
 
-/// Go's `float64`: the shortest digits that come back, with an exponent below 1e-6 and from 1e21.
+/// Formats like Go's `float64`: the shortest digits that round-trip, with an exponent below 1e-6 and from
+/// 1e21.
 pub(in crate::codec) fn write_double(n: f64, out: &mut Vec<u8>) {
     let magnitude = n.abs();
     let text = if n == 0.0 || (1e-6..1e21).contains(&magnitude) {
@@ -144,7 +145,7 @@ pub(in crate::codec) fn write_double(n: f64, out: &mut Vec<u8>) {
 pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
     let plain = match bytes.len() {
         ..32 => bytes.iter().fold(true, |plain, byte| plain & SETTLED[*byte as usize]),
-        // Without a table, the compiler takes many in a step.
+        // Without a lookup table, the compiler can vectorize this.
         _ => bytes.iter().fold(true, |plain, byte| plain & is_settled(*byte)),
     };
     if plain {
@@ -155,12 +156,13 @@ pub(in crate::codec) fn write_plain(bytes: &[u8], out: &mut Vec<u8>) -> bool {
     plain
 }
 
-/// Whether a byte of a text is ASCII and stands for itself in what Go writes.
+/// Whether a byte is ASCII and Go writes it unescaped.
 const fn is_settled(byte: u8) -> bool {
     (byte >= b' ') & (byte != b'"') & (byte != b'\\') & !is_rewritten(byte)
 }
 
-/// Whether JSON lets a byte stand in a text, but Go escapes it or may: what HTML means something by, and all beyond ASCII.
+/// Whether JSON allows a byte in a string, but Go escapes it or might: HTML's special characters, and all
+/// non-ASCII bytes.
 pub(super) const fn is_rewritten(byte: u8) -> bool {
     (byte == b'<') | (byte == b'>') | (byte == b'&') | (byte >= 0x7f)
 }
@@ -215,7 +217,7 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Bytes that stand for themselves in a string.
+/// Bytes that need no escaping in a string.
 static PLAIN: [bool; 256] = {
     let mut plain = [true; 256];
     let mut at = 0;

@@ -1,4 +1,4 @@
-//! A pull parser for JSON with the words of Go's scanner for what is wrong.
+//! A pull parser for JSON, with the error messages of Go's scanner.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ pub(super) struct Lexer<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// For whoever builds values of what is read.
+    /// The memory budget for callers that build values from the tokens.
     pub(super) budget: Budget,
 }
 
@@ -22,7 +22,7 @@ impl From<Exhausted> for Error {
     }
 }
 
-/// What comes next.
+/// The next token.
 pub(super) enum Token<'a> {
     /// `{`: call [`Lexer::key`] until it returns `None`.
     Object,
@@ -36,7 +36,7 @@ pub(super) enum Token<'a> {
 }
 
 impl<'a> Lexer<'a> {
-    /// Invalid UTF-8 is refused. (Go replaces it silently, which loses data.)
+    /// Rejects invalid UTF-8. (Go replaces it silently, which loses data.)
     pub(super) fn new(bytes: &'a [u8]) -> Result<Lexer<'a>, Error> {
         match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Lexer { text, at: 0, depth: 0, budget: Budget::new(text.len()) }),
@@ -56,13 +56,13 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Go's complaint about the character at hand.
+    /// Go's syntax error for the current character.
     #[cold]
     fn wrong(&self, context: &str) -> Error {
         let Some(c) = self.text.get(self.at..).and_then(|rest| rest.chars().next()) else {
             return Error::Syntax("unexpected end of JSON input".into());
         };
-        // Go looks at one byte; its quoting of a byte is that of a Latin-1 character
+        // Go examines one byte, and quotes it as a Latin-1 character.
         let c = if c.is_ascii() { c } else { self.text.as_bytes()[self.at] as char };
         let quoted = match c {
             '\'' => r"'\''".to_owned(),
@@ -118,7 +118,7 @@ impl<'a> Lexer<'a> {
         self.depth -= 1;
     }
 
-    /// In an object: the next key with its colon, or `None` and the object is over.
+    /// In an object: reads the next key and its colon. `None` at the end of the object.
     #[inline(always)]
     pub(super) fn key(&mut self, first: bool) -> Result<Option<Cow<'a, str>>, Error> {
         self.space();
@@ -146,7 +146,7 @@ impl<'a> Lexer<'a> {
         Ok(Some(key))
     }
 
-    /// In a list: whether another value follows; if not, the list is over.
+    /// In a list: whether another element follows. False at the end of the list.
     pub(super) fn element(&mut self, first: bool) -> Result<bool, Error> {
         self.space();
         match (self.peek(), first) {
@@ -167,13 +167,13 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Nothing but space may follow.
+    /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Result<(), Error> {
         self.space();
         if self.peek().is_some() { Err(self.wrong("after top-level value")) } else { Ok(()) }
     }
 
-    /// Passes over the rest of a value that began with `token`.
+    /// Skips the rest of a value that began with `token`.
     pub(super) fn skip(&mut self, token: &Token) -> Result<(), Error> {
         match token {
             Token::Object => {
@@ -197,7 +197,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// The object that has just begun, if it is [`settled`]: then it is passed over.
+    /// If the object that has just begun is [`settled`], skips it and returns its text.
     pub(super) fn settled_object(&mut self) -> Option<&'a str> {
         let begin = self.at.checked_sub(1)?;
         let end = begin + settled(self.text.as_bytes().get(begin..)?)?;
@@ -205,8 +205,8 @@ impl<'a> Lexer<'a> {
         self.text.get(begin..end)
     }
 
-    /// Passes over the object that has just begun, if it has these fields in this order, all of them texts, and is written
-    /// without blanks or escapes: labels, variables, mounts.
+    /// Skips the object that has just begun if it has exactly these string fields in this order, without
+    /// whitespace or escapes. This is typical of labels, environment variables and mounts.
     pub(super) fn texts(&mut self, fields: &[(Text, Value)]) -> Option<()> {
         let mut rest = self.text.as_bytes().get(self.at..)?;
         for (at, (name, value)) in fields.iter().enumerate() {
@@ -226,7 +226,7 @@ impl<'a> Lexer<'a> {
         self.at
     }
 
-    /// Passes over the object or list that has just begun, and is known to end there.
+    /// Skips the object or list that has just begun, which is known to end at `end`.
     pub(super) fn pass_to(&mut self, end: usize) {
         (self.at, self.depth) = (end, self.depth - 1);
     }
@@ -292,7 +292,7 @@ impl<'a> Lexer<'a> {
         self.escaped_string(begin)
     }
 
-    /// The rest of a string that was plain from `begin` up to here.
+    /// Reads the rest of a string that had no escapes from `begin` to here.
     #[inline(never)]
     fn escaped_string(&mut self, begin: usize) -> Result<Cow<'a, str>, Error> {
         let mut out = String::with_capacity(self.at - begin + 16);
@@ -353,7 +353,7 @@ impl<'a> Lexer<'a> {
         Ok(unit)
     }
 
-    /// A half without its other half is U+FFFD, as in Go.
+    /// An unpaired surrogate becomes U+FFFD, as in Go.
     fn surrogate(&mut self, unit: u32) -> Result<char, Error> {
         if (0xd800..0xdc00).contains(&unit) && self.text.as_bytes()[self.at..].starts_with(b"\\u") {
             let before = self.at;
@@ -369,7 +369,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// What follows the string in front, if that is this text without escapes.
+/// The input after the leading JSON string, if that string is `text` without escapes.
 #[inline(always)]
 fn after<'a>(json: &'a [u8], text: &Text) -> Option<&'a [u8]> {
     let json = json.strip_prefix(b"\"")?;
@@ -377,13 +377,13 @@ fn after<'a>(json: &'a [u8], text: &Text) -> Option<&'a [u8]> {
     rest.strip_prefix(b"\"").filter(|_| same_bytes(word, text.as_bytes()))
 }
 
-/// How long the object is that stands in front of these bytes, if it holds nothing but objects and is written as
-/// Go writes it: no spaces, no escapes but `\"` and `\\`, nothing beyond ASCII. That is what FieldsV1 look like, and
-/// what need not be looked at twice.
+/// The length of the leading object, if it contains only objects and is written as Go writes it: no
+/// whitespace, no escapes except `\"` and `\\`, and only ASCII. FieldsV1 look like this, and need no second
+/// pass.
 pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
     let (mut at, mut depth) = (0, 0);
     loop {
-        // an object begins
+        // An object begins.
         if *bytes.get(at)? != b'{' || depth == MAX_DEPTH {
             return None;
         }
@@ -394,7 +394,7 @@ pub(super) fn settled(bytes: &[u8]) -> Option<usize> {
                 (b'}', _) => {
                     (at, depth, closed) = (at + 1, depth - 1, true);
                     if depth == 0 {
-                        // All at once, many bytes in a step.
+                        // Check everything at once, so that the loop is vectorized.
                         let odd = |byte: &u8| super::encode::is_rewritten(*byte);
                         return (!bytes[..at].iter().fold(false, |any, byte| any | odd(byte))).then_some(at);
                     }

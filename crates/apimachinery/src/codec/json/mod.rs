@@ -1,4 +1,5 @@
-//! JSON over a field plan: strict reading with the words of `sigs.k8s.io/json`, writing in Go's field order.
+//! The JSON codec: strict decoding with the messages of `sigs.k8s.io/json`, and encoding in Go's field order.
+//! Both are driven by the field plan.
 
 use tree::{Number, Value};
 
@@ -20,22 +21,23 @@ use lex::{Lexer, Token};
 use parts::Noted;
 pub use parts::Parts;
 
-/// Reads one object of this type into normal form.
+/// Decodes one object of this type into normal form.
 ///
-/// Wrong syntax goes before wrong types; of wrong types the first is reported. What is unknown or given twice
-/// is no error: it is listed, and of two values the last one counts. Names are case-sensitive.
+/// Syntax errors take precedence over type errors, of which the first is reported. Unknown and duplicate
+/// fields are not errors: they are listed in the result, and the last duplicate wins. Names are
+/// case-sensitive.
 pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
     decode::decode(schema, ty, bytes)
 }
 
-/// Reads any JSON, as upstream reads unstructured content: a number without a point that fits is an int64, any
-/// other a double. The second part lists duplicate fields (`duplicate field "spec.x"`).
+/// Parses any JSON like upstream's unstructured content: a number without a decimal point is an int64 if it
+/// fits, and any other is a double. Also returns the duplicate fields (`duplicate field "spec.x"`).
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
     let mut any = Any::default();
     Ok((any.document(bytes, None)?, any.duplicates))
 }
 
-/// [`parse`] for a long text of somebody who is not trusted: its maps and lists may take so many bytes of `memory`.
+/// [`parse`] for long, untrusted input. Its maps and lists may use at most `memory` bytes.
 pub fn parse_within(bytes: &[u8], memory: usize) -> Result<Value, Error> {
     let mut lexer = Lexer::new(bytes)?;
     lexer.budget = Budget::of(memory);
@@ -44,33 +46,34 @@ pub fn parse_within(bytes: &[u8], memory: usize) -> Result<Value, Error> {
     lexer.end().map(|()| value)
 }
 
-/// What [`parse_like`] has read.
+/// The result of [`parse_like`].
 #[derive(Debug)]
 pub struct Parsed {
     pub value: Value,
     pub duplicates: Vec<String>,
-    /// Whether a number in it is a double.
+    /// Whether the value contains a double.
     pub has_doubles: bool,
-    /// What the next text may be read after.
+    /// Pass this as `earlier` when parsing the next document.
     pub parts: Parts,
 }
 
-/// [`parse`] with the same result, of which all that equals what `like` has in its place is shared with that. Such parts
-/// take no memory, and are seen to be equal at a glance. Nothing with a double in it is shared.
+/// Like [`parse`], but parts that equal the same part of `like` are shared with it. Shared parts take no
+/// memory, and compare equal by pointer. Nothing that contains a double is shared.
 ///
-/// What was in an `earlier` text is not read again. With `None` nothing is noted for the next text either.
+/// Parts that appeared in an `earlier` document are not parsed again. With `None`, no parts are recorded for
+/// the next document either.
 pub fn parse_like(bytes: &[u8], like: Option<&Value>, earlier: Option<&Parts>) -> Result<Parsed, Error> {
     let mut any = Any::default();
     any.noted = earlier.and_then(|earlier| Noted::new(bytes, earlier));
     let value = any.document(bytes, like)?;
     let Any { duplicates, has_doubles, noted, .. } = any;
-    // Who passes over a part sees neither.
+    // Skipping a cached part would miss its duplicates and doubles.
     let parts = noted.filter(|_| duplicates.is_empty() && !has_doubles).map(Noted::finish);
     Ok(Parsed { value, duplicates, has_doubles, parts: parts.unwrap_or_default() })
 }
 
-/// Appends JSON without its spaces, escaped as Go does; its keys keep their order, and a number that no double holds
-/// becomes a text. Errors otherwise as [`parse`].
+/// Appends JSON without whitespace, escaped as Go does. Keys keep their order, and a number that overflows a
+/// double becomes a string. Otherwise the errors are those of [`parse`].
 pub fn compact(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
     if lex::settled(bytes) == Some(bytes.len()) {
         out.extend_from_slice(bytes);
@@ -82,7 +85,7 @@ pub fn compact(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
     lexer.end()
 }
 
-/// [`compact`] into a text of its own.
+/// [`compact`] into a new string.
 pub fn compacted(bytes: &[u8]) -> Result<String, Error> {
     let mut out = Vec::with_capacity(bytes.len());
     compact(bytes, &mut out)?;
@@ -134,7 +137,8 @@ fn compact_value(lexer: &mut Lexer, token: Token, out: &mut Vec<u8>) -> Result<(
             out.push(b']');
         }
         Token::String(text) => write_string(&text, out),
-        // It would fail a whole list for every client that reads without types. To refuse it would fail what is stored already.
+        // Such a number would break a whole list for every untyped client. Rejecting it would break objects
+        // that are already stored.
         Token::Number(text) if number(text).is_err() => write_string(text, out),
         Token::Number(text) => out.extend_from_slice(text.as_bytes()),
         Token::Bool(flag) => out.extend_from_slice(if flag { b"true" } else { b"false" }),
@@ -143,8 +147,8 @@ fn compact_value(lexer: &mut Lexer, token: Token, out: &mut Vec<u8>) -> Result<(
     Ok(())
 }
 
-/// `apiVersion` and `kind` of an object, empty where absent, without looking at the rest beyond its syntax.
-/// Errors are those that follow upstream's `couldn't get version/kind; json parse error: `.
+/// The `apiVersion` and `kind` of an object, empty if absent. The rest is only checked for syntax. Errors are
+/// the text that follows upstream's `couldn't get version/kind; json parse error: `.
 pub fn type_meta(bytes: &[u8]) -> Result<(String, String), Error> {
     let mut lexer = Lexer::new(bytes)?;
     let (mut api_version, mut kind) = (String::new(), String::new());
@@ -188,7 +192,7 @@ pub fn type_meta(bytes: &[u8]) -> Result<(String, String), Error> {
     problem.map_or(Ok((api_version, kind)), Err)
 }
 
-/// What Go calls a value that begins so.
+/// Go's name for the type of a value that begins with this token.
 fn name_of(token: &Token) -> &'static str {
     match token {
         Token::Object => "object",
@@ -200,7 +204,7 @@ fn name_of(token: &Token) -> &'static str {
     }
 }
 
-/// A number that nothing is known about.
+/// Parses an untyped number.
 fn number(text: &str) -> Result<Value, Error> {
     if !text.contains('.')
         && let Ok(n) = text.parse::<i64>()

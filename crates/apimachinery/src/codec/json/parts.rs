@@ -1,5 +1,5 @@
-//! What the larger objects and lists of a text were read as. In its sender's next text most are the same bytes again, and
-//! are not read twice.
+//! Caches the parsed values of a document's larger objects and lists. Most of them recur byte for byte in the
+//! client's next document, and need not be parsed again.
 
 use std::ops::Range;
 
@@ -7,10 +7,11 @@ use tree::Value;
 
 use crate::codec::parts::{Mark, Nested, SHORTEST};
 
-/// A longer text is not kept. One of this length cannot use up its budget either, so that what is passed over need not count.
+/// Longer documents are not cached. A document of this length cannot exhaust its memory budget, so skipped
+/// parts need not be charged.
 const LONGEST: usize = 64 << 10;
 
-/// A text and its parts. The default has none.
+/// A document and its parts. The default has none.
 #[derive(Debug, Default)]
 pub struct Parts {
     text: Box<[u8]>,
@@ -20,19 +21,19 @@ pub struct Parts {
 #[derive(Debug, Clone)]
 struct Part {
     at: Range<usize>,
-    /// How many objects and lists are around it. Further inside it might nest too deep.
+    /// The nesting depth of the part. At a greater depth it might exceed the limit.
     depth: usize,
     value: Value,
 }
 
-/// The parts of a text while it is read.
+/// Records the parts of a document while it is parsed.
 pub(super) struct Noted<'a> {
     text: &'a [u8],
     earlier: &'a Parts,
     parts: Nested<Part>,
 }
 
-/// An object or a list that is being read.
+/// An object or list that is being parsed.
 pub(super) struct Begun {
     at: usize,
     depth: usize,
@@ -40,19 +41,19 @@ pub(super) struct Begun {
 }
 
 impl<'a> Noted<'a> {
-    /// `None` for a text that has no parts, or is too long.
+    /// `None` if the document is too short to have parts, or too long.
     pub fn new(text: &'a [u8], earlier: &'a Parts) -> Option<Noted<'a>> {
         let noted = || Noted { text, earlier, parts: earlier.parts.room_for_next() };
         (2 * SHORTEST..=LONGEST).contains(&text.len()).then(noted)
     }
 
-    /// An object or a list begins at this byte.
+    /// Starts an object or list at this offset.
     pub fn begin(&self, at: usize, depth: usize) -> Begun {
         Begun { at, depth, mark: self.parts.begin() }
     }
 
-    /// Its value and where it ends, if it was in the earlier text. It says itself where it ends, so whatever begins with
-    /// all of its bytes is the same.
+    /// The part's value and end offset, if it was in the earlier document. Objects and lists are
+    /// self-delimiting, so input that starts with all of a part's bytes is that part.
     pub fn find(&mut self, begun: &Begun) -> Option<(&'a Value, usize)> {
         let (Parts { text, parts }, rest) = (self.earlier, &self.text[begun.at..]);
         let found =
@@ -63,7 +64,7 @@ impl<'a> Noted<'a> {
         Some((&found.part.value, begun.at + found.part.at.len()))
     }
 
-    /// It was read up to `end`.
+    /// Records a part that was parsed up to `end`.
     pub fn end(&mut self, Begun { at, depth, mark }: Begun, end: usize, value: &Value) {
         if end - at >= SHORTEST {
             self.parts.end(mark, || Part { at: at..end, depth, value: value.clone() });
@@ -106,7 +107,7 @@ mod tests {
         let (second, parts) =
             after(&json!({"a": "longer", "b": [large("x"), large("y")]}).to_string(), &parts);
         assert!(second["b"].is(&first["b"]));
-        // What was inside of what was passed over is still known.
+        // Parts nested in a skipped part stay cached.
         let mut renamed = large("x");
         renamed["name"] = "z".into();
         let (third, _) = after(&json!({"b": [large("y"), renamed]}).to_string(), &parts);
@@ -126,7 +127,7 @@ mod tests {
         }
     }
 
-    /// Of so few values that two texts have parts in common; some have more than are kept.
+    /// Uses so few values that two documents have parts in common. Some have more parts than are cached.
     fn text() -> impl Strategy<Value = String> {
         let long = |letter: &str| format!("\"{}\"", letter.repeat(SHORTEST));
         let many = format!("[{}]", vec![format!("[{}]", long("m")); MOST - 2].join(","));

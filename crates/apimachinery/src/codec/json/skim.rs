@@ -1,12 +1,13 @@
-//! Finding places in JSON without reading it. What is passed over is not checked; `None` means that it is no JSON.
+//! Finds offsets in JSON without parsing it. Skipped input is not validated; `None` means that it is not
+//! JSON.
 
-/// How many bytes come before the first quote, backslash or control character.
+/// The number of bytes before the first quote, backslash or control character.
 ///
-/// Eight at a time: most texts are too short for `memchr` to be worth its call.
+/// Scans eight bytes at a time, because most strings are too short to be worth a call to `memchr`.
 #[inline]
 pub(super) fn plain(text: &[u8]) -> usize {
     const EACH: u64 = u64::MAX / 0xff;
-    // The high bit of each byte that is below the limit; behind the first one also of others.
+    // Sets the high bit of each byte below the limit. Bytes after the first match may be false positives.
     let below = |word: u64, limit: u8| word.wrapping_sub(EACH * u64::from(limit)) & !word & (EACH * 0x80);
     let equal = |word: u64, byte: u8| below(word ^ (EACH * u64::from(byte)), 1);
     let (words, rest) = text.as_chunks::<8>();
@@ -19,7 +20,7 @@ pub(super) fn plain(text: &[u8]) -> usize {
     words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count()
 }
 
-/// Where the value of a member begins, in the object that begins at `at`. Names are compared as they are written.
+/// The offset of a member's value in the object that begins at `at`. Names are compared without unescaping.
 pub fn member(json: &[u8], at: usize, name: &str) -> Option<usize> {
     let mut at = expect(json, at, b'{')?;
     loop {
@@ -37,13 +38,13 @@ fn blank(json: &[u8], at: usize) -> usize {
     at + json.iter().skip(at).take_while(|byte| byte.is_ascii_whitespace()).count()
 }
 
-/// Behind this byte, blanks before it left out.
+/// The offset after `byte`, skipping whitespace before it.
 fn expect(json: &[u8], at: usize, byte: u8) -> Option<usize> {
     let at = blank(json, at);
     (json.get(at) == Some(&byte)).then_some(at + 1)
 }
 
-/// Behind the string that begins here.
+/// The offset after the string that begins at `at`.
 #[inline]
 pub fn string(json: &[u8], at: usize) -> Option<usize> {
     let mut at = (json.get(at) == Some(&b'"')).then_some(at + 1)?;
@@ -57,7 +58,7 @@ pub fn string(json: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// Behind the value that begins here.
+/// The offset after the value that begins at `at`.
 pub fn skip(json: &[u8], mut at: usize) -> Option<usize> {
     let mut depth = 0_usize;
     loop {

@@ -4,7 +4,7 @@ use super::super::normal;
 use super::*;
 use crate::schema::{Field, List, ListType, Member, Omit, Schema, Shape, Type};
 
-/// A Deployment in small: `spec` a struct, `spec.replicas` a pointer, `status` a struct.
+/// A miniature Deployment: `spec` and `status` are structs, and `spec.replicas` is a pointer.
 fn plan() -> (Schema, TypeId) {
     let mut schema = Schema::new();
     let field = |name: &'static str, tag, shape| Field { tag, pointer: false, ..Field::new(name, shape) };
@@ -138,7 +138,7 @@ fn what_is_wrong_is_said_as_go_says_it() {
         "json: cannot unmarshal number 1.5 into Go struct field Port.spec.ports.target of type int32",
     );
     check("[]", "json: cannot unmarshal array into Go value of type v1.Deployment");
-    // syntax goes first
+    // Syntax errors take precedence.
     check(r#"{"spec": {"replicas": "1"}"#, "unexpected end of JSON input");
     check("{", "unexpected end of JSON input");
     check("", "unexpected end of JSON input");

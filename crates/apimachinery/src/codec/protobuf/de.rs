@@ -1,8 +1,8 @@
-//! A serde `Deserializer` over protobuf bytes that walks the field plan.
+//! A serde `Deserializer` for protobuf, driven by the field plan.
 //!
-//! What a visitor sees is the object's JSON in normal form: text for times, quantities and bytes (raw bytes
-//! for those that ask for bytes), the value of every field that normal form has. Fields that the target does
-//! not know are never decoded.
+//! A visitor sees the object's JSON in normal form: strings for times, quantities and bytes (or raw bytes if
+//! it asks for them), and a value for every field that normal form has. Fields that the target type lacks are
+//! never decoded.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -49,7 +49,7 @@ pub(super) fn typed<T: DeserializeOwned>(schema: &Schema, ty: TypeId, bytes: &[u
     T::deserialize(Node { context: &context, what: What::Message(&schema[ty], bytes), depth: 0 })
 }
 
-/// The fields that JSON pointers name, and what is around them.
+/// Decodes the fields that the JSON pointers name, and their parents.
 pub(super) fn picked(schema: &Schema, ty: TypeId, bytes: &[u8], wanted: &[&str]) -> Result<Value, Error> {
     let context = Context::new(schema, true, bytes.len());
     let whole = Node { context: &context, what: What::Message(&schema[ty], bytes), depth: 0 };
@@ -58,7 +58,7 @@ pub(super) fn picked(schema: &Schema, ty: TypeId, bytes: &[u8], wanted: &[&str])
 
 struct Context<'s, 'a> {
     schema: &'s Schema,
-    /// Nil lists and maps are `null`; otherwise they are absent, which suits `Vec` and `Option` alike.
+    /// Whether nil lists and maps are `null`. Otherwise they are absent, which suits both `Vec` and `Option`.
     nulls: bool,
     /// Frames of the messages that are being read.
     stack: RefCell<Vec<Found<'a>>>,
@@ -91,12 +91,12 @@ struct Node<'c, 's, 'a> {
 #[derive(Clone, Copy)]
 enum What<'s, 'a> {
     Message(&'s Type, &'a [u8]),
-    /// One value of this shape; of lists and maps only wrapped lists.
+    /// One value of this shape. Not a list or map, except for a wrapped list.
     One(&'s Shape, Datum<'a>),
     /// A repeated field: entries of the stack.
     List(&'s Shape, usize, usize),
     Map(&'s Shape, usize, usize),
-    /// A field that is not there and has a zero.
+    /// An absent field that has a zero value.
     Zero(&'s Shape),
     Null,
 }
@@ -134,7 +134,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
         Ok(value)
     }
 
-    /// Finds a message's fields; they lie on the stack until it is truncated to where they begin.
+    /// Scans a message's fields onto the stack, where they stay until it is truncated to their start.
     fn open(self, ty: &'s Type, bytes: &'a [u8]) -> Result<Fields<'c, 's, 'a>, Error> {
         if self.depth >= MAX_DEPTH {
             return Err(Error::Depth);
@@ -146,8 +146,8 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
         Ok(Fields { node: self, ty, always, given: 0, next: start, end: stack.len(), value: None })
     }
 
-    /// The value itself. A visitor that makes values puts together the very same, but reads JSON that is carried as
-    /// text twice over and asks of every key whether it is a special one.
+    /// Builds the `Value` directly. A visitor would produce the same, but would parse embedded JSON twice and
+    /// check every key for special names.
     #[inline(always)]
     fn build(self) -> Result<Value, Error> {
         match self.what {
@@ -157,7 +157,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
         }
     }
 
-    /// All but texts and messages, which are most and are spared this call.
+    /// Builds every shape except strings and messages, which are the most common and avoid this call.
     fn build_other(self) -> Result<Value, Error> {
         match self.what {
             What::Message(ty, bytes) => self.build_message(ty, bytes),
@@ -204,7 +204,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
         Ok(Value::Object(map))
     }
 
-    /// JSON that is carried as text.
+    /// Untyped JSON that is embedded as text.
     fn free(self, datum: Datum<'a>) -> Result<Value, Error> {
         let value = match read::wrapped(datum.bytes()?)? {
             b"" => Value::Null,
@@ -233,7 +233,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             Shape::Bytes => visitor.visit_string(STANDARD.encode(datum.bytes()?)),
             Shape::Quantity => match read::wrapped(datum.bytes()?)? {
                 b"" => visitor.visit_str("0"),
-                // a client's need not be one, nor canonical
+                // A client's string may be invalid or not canonical.
                 text => {
                     let text = read::text(text);
                     let quantity = Quantity::parse(&text).map_err(|e| Error::Custom(e.to_string()))?;
@@ -299,7 +299,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
         }
     }
 
-    /// Shown as `null`: what an `Option` is empty for.
+    /// Whether the value appears as `null`, and so deserializes to `None`.
     fn is_null(&self) -> Result<bool, Error> {
         Ok(match self.what {
             What::Null => true,
@@ -400,11 +400,11 @@ impl<'de> Deserializer<'de> for Node<'_, '_, '_> {
     }
 }
 
-/// The fields of a message in the order of their names, so that each comes last in the object that is made of them.
+/// The fields of a message in name order, so that each can be appended to the object being built.
 struct Fields<'c, 's, 'a> {
     node: Node<'c, 's, 'a>,
     ty: &'s Type,
-    /// Ranks, from here on, of fields that are there even if the message has none.
+    /// The remaining ranks of fields that appear even if the message lacks them.
     always: &'s [u16],
     given: usize,
     /// The frame's entries that are left.
@@ -414,7 +414,8 @@ struct Fields<'c, 's, 'a> {
 }
 
 impl<'s, 'a> Fields<'_, 's, 'a> {
-    /// The name of the next field, whose value is kept. Here, so that not every type has a copy of [`Fields::advance`].
+    /// Returns the next field's name and saves its value. Not generic, so that types share one copy of
+    /// [`Fields::advance`].
     fn next_name(&mut self) -> Result<Option<&'s str>, Error> {
         let Some((field, what)) = self.advance()? else { return Ok(None) };
         self.value = Some(what);
@@ -445,7 +446,7 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
         }
     }
 
-    /// What normal form holds for a field whose entries are `from..to`.
+    /// The normal form of a field whose stack entries are `from..to`.
     #[inline(always)]
     fn settle(&self, field: &'s Field, from: usize, to: usize) -> Result<Option<What<'s, 'a>>, Error> {
         let nulls = self.node.context.nulls;
@@ -467,7 +468,7 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
             return Ok(None);
         }
         let what = What::One(&field.shape, datum);
-        // a pointer to the zero of a time or to JSON's null, which JSON cannot tell from none
+        // JSON cannot distinguish a nil pointer from one to a zero time or to null.
         let may_be_null = matches!(field.shape, Shape::Time | Shape::MicroTime) || field.shape.is_free();
         if may_be_null && field.omit != Omit::Never && field.pointer && self.node.inner(what).is_null()? {
             return Ok(None);

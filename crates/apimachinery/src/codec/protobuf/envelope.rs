@@ -1,5 +1,5 @@
-//! What upstream puts around every stored or sent protobuf object: four bytes, then a `runtime.Unknown` with
-//! the object's kind and its message.
+//! The envelope around every protobuf object in storage or on the wire: four magic bytes, then a
+//! `runtime.Unknown` with the object's kind and message.
 
 use super::Error;
 use super::read::Fields;
@@ -8,7 +8,7 @@ use super::ser::{put_bytes, put_key, put_varint};
 /// The first bytes of every object.
 pub const MAGIC: &[u8; 4] = b"k8s\0";
 
-/// An opened envelope; borrowed from its bytes.
+/// A decoded envelope, which borrows from its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Envelope<'a> {
     pub api_version: &'a str,
@@ -17,7 +17,7 @@ pub struct Envelope<'a> {
     pub raw: &'a [u8],
 }
 
-/// Whether these bytes begin as an envelope does.
+/// Whether the bytes start with the envelope's magic.
 pub fn is_envelope(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
@@ -42,13 +42,13 @@ pub fn begin(api_version: &str, kind: &str, length: usize, out: &mut Vec<u8>) {
     put_varint(length as u64, out);
 }
 
-/// Appends everything behind the message: empty content encoding and type.
+/// Appends everything after the message: an empty content encoding and content type.
 pub fn end(out: &mut Vec<u8>) {
     put_bytes(3, b"", out);
     put_bytes(4, b"", out);
 }
 
-/// Opens an envelope.
+/// Decodes an envelope.
 pub fn unwrap(bytes: &[u8]) -> Result<Envelope<'_>, Error> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(Error::Envelope)?;
     let mut envelope = Envelope { api_version: "", kind: "", raw: &[] };

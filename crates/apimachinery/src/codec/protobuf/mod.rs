@@ -1,8 +1,8 @@
-//! Protobuf as upstream's generated Go code writes it, byte for byte: fields in ascending order of tags, value
-//! fields always there, pointers, lists and maps only when set, maps sorted by key.
+//! The protobuf codec. Its output matches upstream's generated Go code byte for byte: fields in ascending tag
+//! order, non-pointer fields always present, pointers, lists and maps only when set, and maps sorted by key.
 //!
-//! Reading is lenient as Go's is: unknown fields are passed over, of two values the last one counts, text that
-//! is not UTF-8 gets replacement characters.
+//! Decoding is as lenient as Go's: unknown fields are skipped, the last of two values wins, and invalid UTF-8
+//! gets replacement characters.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ pub use ser::{put_bytes, put_varint};
 pub use text_path::TextPath;
 pub use transcode::{Head, Layout, to_json, to_json_after};
 
-/// Bytes that are no such message, or a value that has no place in one.
+/// Bytes that are not a valid message, or a value that cannot be encoded as one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("unexpected EOF")]
@@ -44,7 +44,8 @@ pub enum Error {
     /// JSON inside the message (RawExtension, FieldsV1) cannot be read.
     #[error("embedded JSON: {0}")]
     Json(String),
-    /// The target type of [`from_slice`] or the source of [`to_vec`] says so, or does not fit the plan.
+    /// An error from the target type of [`from_slice`] or the source of [`to_vec`], or a mismatch with the
+    /// field plan.
     #[error("{0}")]
     Custom(String),
 }
@@ -55,32 +56,32 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Value, Error>
     de::value(schema, ty, bytes)
 }
 
-/// Of a message in normal form only what the JSON pointers lead to, and the objects and lists on the way there.
+/// Decodes only the fields that the JSON pointers name, with their parent objects and lists, into normal
+/// form.
 pub fn pick(schema: &Schema, ty: TypeId, bytes: &[u8], wanted: &[&str]) -> Result<Value, Error> {
     de::picked(schema, ty, bytes, wanted)
 }
 
-/// Reads a message into any struct that serde can fill from the same object's JSON; fields that it lacks cost
-/// nothing. Nil lists and maps are absent rather than null.
+/// Decodes a message into any struct that serde can deserialize from the object's JSON. Fields that the
+/// struct lacks cost nothing. Nil lists and maps are absent rather than null.
 pub fn from_slice<T: DeserializeOwned>(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<T, Error> {
     de::typed(schema, ty, bytes)
 }
 
-/// Writes a value; fields that the type does not know are left out. An error means that a value does not fit
-/// its field.
+/// Encodes a value, omitting unknown fields. An error means that a value does not match its field's type.
 pub fn encode(schema: &Schema, ty: TypeId, value: &Value) -> Result<Vec<u8>, Error> {
     value::to_vec(schema, ty, value)
 }
 
-/// An earlier state of an object: a message, and what [`decode`] makes of it.
+/// A previous version of an object: its message, and the result of [`decode`] on it.
 #[derive(Debug, Clone, Copy)]
 pub struct Earlier<'a> {
     pub value: &'a Value,
     pub message: &'a [u8],
 }
 
-/// [`encode`] with the [`envelope`] around it, as objects are stored; the vector has no room to spare. Messages inside
-/// that are as they were `earlier` are copied from there.
+/// [`encode`] inside an [`envelope`], as objects are stored. The vector has no spare capacity. Nested
+/// messages that are unchanged since `earlier` are copied from it.
 pub fn encode_enveloped(
     schema: &Schema,
     ty: TypeId,
@@ -92,7 +93,7 @@ pub fn encode_enveloped(
     value::enveloped(schema, ty, api_version, kind, value, earlier)
 }
 
-/// Writes any struct that serde writes as the object's JSON.
+/// Encodes any struct that serializes to the object's JSON.
 pub fn to_vec<T: Serialize + ?Sized>(schema: &Schema, ty: TypeId, value: &T) -> Result<Vec<u8>, Error> {
     ser::to_vec(schema, ty, value)
 }

@@ -1,5 +1,5 @@
-//! Where the larger values of a message lie in its JSON. Of an object's next state most are the same bytes again, and
-//! their JSON is copied.
+//! Maps the larger values of a message to their ranges in its JSON. Most of them recur byte for byte in the
+//! object's next version, whose transcoding copies their JSON.
 
 use std::ops::Range;
 
@@ -18,25 +18,25 @@ struct Part {
 }
 
 impl Parts {
-    /// Bytes of memory.
+    /// The memory size in bytes.
     pub fn size(&self) -> usize {
         self.0.size()
     }
 }
 
-/// A message of the same schema that was turned into JSON before.
+/// A message of the same schema that was transcoded to JSON earlier.
 #[derive(Debug, Clone, Copy)]
 pub struct Transcoded<'a> {
     pub message: &'a [u8],
-    /// From the object's `{` on.
+    /// Starts at the object's `{`.
     pub json: &'a [u8],
     pub parts: &'a Parts,
 }
 
-/// The parts of a message while it is written.
+/// Records the parts of a message while it is transcoded.
 pub(super) struct Noted<'a> {
     message: &'a [u8],
-    /// Where the object begins in what is written.
+    /// The offset of the object in the output.
     start: usize,
     shortest: usize,
     earlier: Option<Transcoded<'a>>,
@@ -51,17 +51,17 @@ pub(super) struct Begun {
 
 impl<'a> Noted<'a> {
     pub fn new(message: &'a [u8], start: usize, earlier: Option<Transcoded<'a>>) -> Noted<'a> {
-        // So that they reach to the end of a long message.
+        // Scale the minimum, so that the parts reach the end of a long message.
         let shortest = SHORTEST.max(message.len() / (MOST / 2));
         Noted { message, start, shortest, earlier, parts: Nested::default() }
     }
 
-    /// Whether such a value is a part.
+    /// Whether this value qualifies as a part.
     pub fn counts(&self, shape: &Shape, bytes: &[u8]) -> bool {
         bytes.len() >= self.shortest && !matches!(shape, Shape::List(_) | Shape::Map(_))
     }
 
-    /// Appends the JSON that this value had before, if it was there.
+    /// Appends this value's JSON from the earlier message, if it was there.
     pub fn copy(&mut self, shape: &Shape, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let Transcoded { message, json, parts: Parts(parts) } = self.earlier?;
         let same = |part: &Part| {
@@ -91,7 +91,7 @@ impl<'a> Noted<'a> {
         self.parts.end(begun.mark, || Part { shape: shape.clone(), message: at..at + bytes.len(), json });
     }
 
-    /// Forgets what was written since, because it is taken back.
+    /// Discards the parts recorded since `begun`, because their output is rolled back.
     pub fn undo(&mut self, begun: Begun) {
         self.parts.undo(begun.mark);
     }
@@ -101,7 +101,7 @@ impl<'a> Noted<'a> {
         Parts(self.parts)
     }
 
-    /// Where in the message a slice of it begins.
+    /// The offset of a subslice in the message.
     fn offset(&self, bytes: &[u8]) -> usize {
         bytes.as_ptr().addr() - self.message.as_ptr().addr()
     }

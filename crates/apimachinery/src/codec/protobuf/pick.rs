@@ -1,4 +1,4 @@
-//! A few fields of a message, without decoding the others.
+//! Decodes selected fields of a message and skips the others.
 
 use std::fmt;
 
@@ -6,11 +6,11 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use tree::{Map, Name, Value};
 
-/// What is left of the pointers to the wanted fields, each with the slash that it begins with.
+/// The remaining suffixes of the JSON pointers, each with its leading slash.
 pub(super) struct Pick<'p>(pub(super) Vec<&'p str>);
 
 impl<'p> Pick<'p> {
-    /// What is wanted of the entry with this name; `None` if nothing is.
+    /// The selection within the entry of this name; `None` if nothing in it is selected.
     fn of(&self, name: &str) -> Option<Pick<'p>> {
         let rest = |pointer: &&'p str| pointer.strip_prefix('/')?.strip_prefix(name);
         let rest = self.0.iter().filter_map(rest).filter(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -31,7 +31,7 @@ impl<'de> DeserializeSeed<'de> for Pick<'_> {
     }
 }
 
-/// What is no map and no list has none of the fields.
+/// A value that is neither a map nor a list contains none of the fields.
 impl<'de> Visitor<'de> for Pick<'_> {
     type Value = Value;
 

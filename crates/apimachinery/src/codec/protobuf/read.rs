@@ -1,4 +1,4 @@
-//! Messages as lists of fields: the part that every reader shares.
+//! Splits protobuf messages into fields. All decoders share this code.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,7 @@ use crate::time::{self, Moment};
 pub(super) enum Datum<'a> {
     Varint(u64),
     Fixed64(u64),
-    /// No field of the API is one.
+    /// No API field has this wire type.
     Fixed32,
     Bytes(&'a [u8]),
 }
@@ -50,17 +50,17 @@ impl<'a> Datum<'a> {
     }
 }
 
-/// What Go would write of a text: bytes that are no UTF-8 are replaced. Nearly always there are none, which
-/// `from_utf8_lossy` alone takes long to find out.
+/// Decodes a string as Go would write it, replacing invalid UTF-8. Nearly all strings are valid, which
+/// `from_utf8_lossy` alone is slow to establish.
 #[inline]
 pub(super) fn text(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// Bytes: 64 bits, seven at a time.
+/// The maximum length of a varint in bytes: 64 bits, seven per byte.
 const LONGEST_VARINT: usize = 10;
 
-/// The number that `bytes` begin with, and what follows it; `None` if it does not end within them, or within ten.
+/// Splits the leading varint from the rest. `None` if it is truncated or longer than ten bytes.
 pub fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (at, byte) in bytes.iter().take(LONGEST_VARINT).enumerate() {
@@ -116,7 +116,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The next field, if it is a text or message whose tag and length take a byte each, as most do.
+    /// Fast path for the common case: a string or message whose tag and length take one byte each.
     #[inline]
     fn short(&mut self) -> Option<(u32, &'a [u8])> {
         let [key @ 0..0x80, length @ 0..0x80, rest @ ..] = self.rest else { return None };
@@ -125,7 +125,7 @@ impl<'a> Fields<'a> {
         Some((u32::from(key >> 3), bytes))
     }
 
-    /// [`Fields::next`] of whatever sort.
+    /// [`Fields::next`] for any wire type.
     fn any(&mut self) -> Result<Option<(u32, Datum<'a>)>, Error> {
         loop {
             if self.rest.is_empty() {
@@ -157,7 +157,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Groups are obsolete and never ours: everything up to the matching end is passed over.
+    /// Skips to the matching end of a group. Groups are obsolete, and the API has none.
     fn skip_group(&mut self) -> Result<(), Error> {
         let mut open = 1usize;
         while open > 0 {
@@ -180,7 +180,7 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    /// The last value of a tag; what a singular field holds.
+    /// The last value with a tag, which is the value of a singular field.
     pub(super) fn last(bytes: &'a [u8], wanted: u32) -> Result<Option<Datum<'a>>, Error> {
         let mut fields = Fields::new(bytes);
         let mut found = None;
@@ -192,7 +192,7 @@ impl<'a> Fields<'a> {
         Ok(found)
     }
 
-    /// The contents of every field with a tag; `None` if the bytes are damaged, or one is a number.
+    /// The contents of every field with a tag. `None` if the message is corrupt, or one of them is a number.
     pub(super) fn all(bytes: &'a [u8], wanted: u32) -> Option<Vec<&'a [u8]>> {
         let (mut fields, mut found) = (Fields::new(bytes), Vec::new());
         while let Some((tag, datum)) = fields.next().ok()? {
@@ -211,11 +211,11 @@ pub(super) struct Found<'a> {
     pub(super) datum: Datum<'a>,
 }
 
-/// Appends the known fields of a message to `stack` in the order of what `key` says of their places, repeated ones in their
-/// own.
+/// Appends the known fields of a message to `stack`, ordered by `key` of their positions. Repeated fields
+/// keep their order.
 ///
-/// One stack serves a whole object: a frame is read by position and cut off when its message is done. It holds at
-/// most `room` fields ([`room`]).
+/// One stack serves a whole object: a frame is read by index, and truncated when its message is done. The
+/// stack holds at most `room` fields ([`room`]).
 pub(super) fn scan<'a>(
     plan: &WirePlan,
     bytes: &'a [u8],
@@ -268,7 +268,7 @@ pub(super) fn entry(bytes: &[u8]) -> Result<(&[u8], Option<Datum<'_>>), Error> {
     Ok((key, value))
 }
 
-/// A `Time` or `MicroTime` (cut to microseconds); `None` is Go's zero time.
+/// A `Time` or `MicroTime` (truncated to microseconds); `None` is Go's zero time.
 pub(super) fn moment(bytes: &[u8]) -> Result<Option<Moment>, Error> {
     if bytes.is_empty() {
         return Ok(None);
@@ -283,7 +283,7 @@ pub(super) fn moment(bytes: &[u8]) -> Result<Option<Moment>, Error> {
         }
     }
     let nanos = u32::try_from(nanos).unwrap_or(0).min(999_999_999) / 1_000 * 1_000;
-    // beyond the years 0 to 9999 Go fails to write it
+    // Go cannot write times outside the years 0 to 9999.
     let seconds = seconds.clamp(time::EARLIEST, time::LATEST);
     let at = Moment { seconds, nanos };
     Ok((!at.is_zero()).then_some(at))
@@ -309,7 +309,8 @@ pub(super) fn int_or_text(bytes: &[u8]) -> Result<IntOrText<'_>, Error> {
     Ok(if kind == 1 { IntOrText::Text(text) } else { IntOrText::Int(int) })
 }
 
-/// The one field of a wrapped text (`Quantity`), bytes (`RawExtension`, `JSON`, `FieldsV1`).
+/// The single field of a message that wraps a string (`Quantity`) or bytes (`RawExtension`, `JSON`,
+/// `FieldsV1`).
 pub(super) fn wrapped(bytes: &[u8]) -> Result<&[u8], Error> {
     Fields::last(bytes, 1)?.map_or(Ok(&[][..]), Datum::bytes)
 }
@@ -324,7 +325,7 @@ pub(super) struct Union<'a> {
     /// The bool of `JSONSchemaPropsOrBool`.
     pub(super) allows: bool,
     pub(super) schema: Option<&'a [u8]>,
-    /// The list of the other two.
+    /// The list of the other two union types.
     pub(super) list: Vec<&'a [u8]>,
 }
 

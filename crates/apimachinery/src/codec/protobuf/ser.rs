@@ -1,8 +1,8 @@
-//! A serde `Serializer` into protobuf that walks the field plan.
+//! A serde `Serializer` for protobuf, driven by the field plan.
 //!
-//! It takes an object the way its JSON looks, from a `tree::Value` or from a typed struct. Fields may
-//! come in any order; the pieces of a message are put in the order of tags when it is complete, and value
-//! fields that did not come are written as Go's zero.
+//! It accepts an object in the shape of its JSON, from a `tree::Value` or a typed struct. Fields may arrive
+//! in any order. They are sorted by tag when the message is complete, and missing non-pointer fields are
+//! written as Go's zero value.
 
 use std::fmt::Display;
 
@@ -33,7 +33,7 @@ pub(super) fn to_vec<T: Serialize + ?Sized>(
     Ok(out)
 }
 
-/// Appends a number, seven bits at a time; the eighth says that more follow.
+/// Appends a varint.
 #[inline]
 pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
@@ -47,7 +47,7 @@ pub(super) fn put_key(tag: u16, wire_type: u64, out: &mut Vec<u8>) {
     put_varint(u64::from(tag) << 3 | wire_type, out);
 }
 
-/// Appends a field with bytes in it.
+/// Appends a length-delimited field.
 pub fn put_bytes(tag: u16, bytes: &[u8], out: &mut Vec<u8>) {
     put_key(tag, 2, out);
     put_varint(bytes.len() as u64, out);
@@ -59,8 +59,8 @@ fn put_int(tag: u16, value: i64, out: &mut Vec<u8>) {
     put_varint(value as u64, out);
 }
 
-/// Writes a length-delimited value whose length is known only afterwards: one byte is kept free for it, longer
-/// ones move the contents.
+/// Writes a length-delimited value whose length is not known in advance. One byte is reserved for the length;
+/// a longer length moves the contents.
 fn delimited(
     tag: u16,
     out: &mut Vec<u8>,
@@ -74,7 +74,7 @@ fn delimited(
     Ok(())
 }
 
-/// Puts the length of everything behind `at` there, where one byte is kept free.
+/// Writes the length of everything after `at` into the byte reserved there.
 fn set_length(at: usize, out: &mut Vec<u8>) {
     let length = out.len() - at - 1;
     if length < 0x80 {
@@ -93,7 +93,7 @@ fn put_moment(at: Moment, out: &mut Vec<u8>) {
     }
 }
 
-/// The zero of a value field, with its tag.
+/// Appends the zero value of a non-pointer field, with its tag.
 fn put_zero(schema: &Schema, tag: u16, shape: &Shape, depth: usize, out: &mut Vec<u8>) -> Result<(), Error> {
     match shape {
         Shape::Bool | Shape::Int32 | Shape::Int64 => put_int(tag, 0, out),
@@ -110,7 +110,7 @@ fn put_zero(schema: &Schema, tag: u16, shape: &Shape, depth: usize, out: &mut Ve
                 assemble(schema, ty, ty.wire(), &Pieces::default(), depth + 1, out)
             });
         }
-        // text, bytes, times and JSON: empty
+        // Strings, bytes, times and JSON are empty.
         _ => put_bytes(tag, b"", out),
     }
     Ok(())
@@ -150,7 +150,7 @@ fn assemble(
                     }
                 }
             }
-            // embedded by value in Go, so it is always there
+            // Embedded by value in Go, so always present.
             Wire::Inline { tag, plan } => {
                 delimited(*tag, out, |out| assemble(schema, ty, plan, pieces, depth, out))?;
             }
@@ -235,7 +235,7 @@ impl<'s, 'o> Node<'s, 'o> {
                 Ok(())
             })?,
             Shape::Time | Shape::MicroTime => {
-                // typed structs write fractions of other lengths than normal form has
+                // Typed structs write a different number of fractional digits than normal form.
                 let at = time::parse(text).map_err(|e| Error::Custom(e.to_string()))?;
                 let nanos = if *shape == Shape::Time { 0 } else { at.nanos / 1_000 * 1_000 };
                 delimited(tag, self.out, |out| {
@@ -255,7 +255,8 @@ impl<'s, 'o> Node<'s, 'o> {
         Ok(())
     }
 
-    /// Hands a value on to where it goes; JSON that is carried as text leaves the walk here.
+    /// Serializes a value to its destination. JSON that is embedded as text is handled here, without the
+    /// field plan.
     fn write<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         match self.place {
             Place::Tagged(tag, shape) if shape.is_free() => put_free(tag, &free(shape, value)?, self.out),
@@ -522,7 +523,7 @@ impl ListWriter<'_, '_> {
         let place = Place::Tagged(self.tag, shape);
         Node { schema: self.schema, place, depth: self.depth + 1, out: self.out }.write(value)?;
         if self.out.len() == before {
-            // null: Go's zero, an element must not get lost
+            // Write Go's zero value for null, so that no element is lost.
             put_zero(self.schema, self.tag, shape, self.depth, self.out)?;
         }
         Ok(())
@@ -635,7 +636,7 @@ impl MessageWriter<'_, '_> {
     }
 }
 
-/// JSON that is carried as text; empty for null. In normal form FieldsV1 are that text.
+/// Untyped JSON that is embedded as text; empty for null. In normal form, FieldsV1 are already that text.
 fn free<T: Serialize + ?Sized>(shape: &Shape, value: &T) -> Result<Vec<u8>, Error> {
     let json = |e: serde_json::Error| Error::Json(e.to_string());
     let raw = serde_json::to_vec(value).map_err(json)?;
@@ -749,7 +750,7 @@ impl ser::SerializeStruct for MapWriter<'_, '_> {
     }
 }
 
-/// Takes the key of a map, which must be text.
+/// Serializes a map key, which must be a string.
 struct KeyWriter;
 
 macro_rules! no_key {

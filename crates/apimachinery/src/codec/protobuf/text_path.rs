@@ -1,14 +1,15 @@
-//! One text out of a message, without decoding the rest.
+//! Reads one string field of a message without decoding the rest.
 
 use super::read::{Datum, Fields};
 use crate::schema::{Schema, Shape, TypeId, Wire};
 
-/// The way to a text in the messages of one type: the tags of the fields that lead there.
+/// The path to a string field in messages of one type, as a list of tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextPath(Box<[u32]>);
 
 impl TextPath {
-    /// Of a JSON pointer. `None`: it leads to something else than a text, or through more than plain messages.
+    /// Resolves a JSON pointer. `None` if it does not lead to a string, or passes through anything but plain
+    /// messages.
     pub fn new(schema: &Schema, mut ty: TypeId, pointer: &str) -> Option<TextPath> {
         let mut names = pointer.strip_prefix('/')?.split('/');
         let mut tags = Vec::new();
@@ -27,7 +28,7 @@ impl TextPath {
         }
     }
 
-    /// The text's bytes, none if it is absent. `None`: the message is damaged.
+    /// The string's bytes, empty if it is absent. `None` if the message is corrupt.
     pub fn read<'a>(&self, message: &'a [u8]) -> Option<&'a [u8]> {
         self.0.iter().try_fold(message, |bytes, tag| {
             Fields::last(bytes, *tag).ok()?.map_or(Ok(&[][..]), Datum::bytes).ok()

@@ -1,4 +1,5 @@
-//! Protobuf straight to JSON text, in Go's field order: what a LIST of thousands of objects goes through.
+//! Transcodes protobuf directly to JSON, in Go's field order. This is the hot path of a LIST of thousands of
+//! objects.
 
 use std::ops::Range;
 
@@ -13,28 +14,28 @@ use crate::codec::json::{write_double, write_int, write_plain, write_string};
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
 
-/// What an object's JSON says that its stored message does not.
+/// The fields of an object's JSON that are not in its stored message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Head<'a> {
     /// `kind` and `apiVersion`, written first; empty ones are left out (items of a list have none).
     pub kind: &'a str,
     pub api_version: &'a str,
-    /// Takes the place of `metadata.resourceVersion`, which is empty in storage.
+    /// Replaces `metadata.resourceVersion`, which is empty in storage.
     pub resource_version: Option<&'a str>,
 }
 
-/// Where things lie in the JSON of a message.
+/// Byte ranges in the JSON of a message.
 #[derive(Debug, Default)]
 pub struct Layout {
-    /// In all of the output, if they were given a resource version.
+    /// The range of the metadata in the whole output, if a resource version was given.
     pub metadata: Option<Range<usize>>,
     pub parts: Parts,
 }
 
 /// Appends the JSON of a message.
 ///
-/// The result is `json::to_vec` of `protobuf::decode`, without the detour, for messages that [`super::encode`] made:
-/// quantities are not looked into. On an error `out` may hold a part.
+/// For messages from [`super::encode`], the result equals `json::to_vec` of `protobuf::decode`, but no value
+/// is built. Quantities are copied without being parsed. After an error, `out` may hold partial output.
 pub fn to_json(
     schema: &Schema,
     ty: TypeId,
@@ -45,7 +46,7 @@ pub fn to_json(
     to_json_after(schema, ty, bytes, head, None, out)
 }
 
-/// [`to_json`] for less, if much of the message was in an `earlier` one.
+/// A faster [`to_json`] for a message that has much in common with an `earlier` one.
 pub fn to_json_after<'a>(
     schema: &Schema,
     ty: TypeId,
@@ -92,7 +93,7 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
         self.out.push(b'{');
         let empty = self.out.len();
         let mut next = start;
-        // At the root and in its metadata something may be written that is not in the message.
+        // The root and its metadata may need fields that are not in the message.
         let every: Vec<u16> = match head.is_some() || version.is_some() {
             true => (0..=u16::MAX).take(ty.fields.len()).collect(),
             false => Vec::new(),
@@ -149,12 +150,12 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
         Ok(())
     }
 
-    /// Writes the comma, if something is there since `empty`, and the name.
+    /// Writes the field name, after a comma if the output has grown since `empty`.
     fn name(&mut self, field: &Field, empty: usize) {
         if self.out.len() > empty {
             self.out.push(b',');
         }
-        // names of fields need no escapes
+        // Field names need no escapes.
         self.out.push(b'"');
         self.out.extend_from_slice(field.name.as_bytes());
         self.out.extend_from_slice(b"\":");
@@ -227,7 +228,7 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
         Ok(())
     }
 
-    /// Upstream writes maps sorted, so they are copied as they come; otherwise they are sorted first.
+    /// Upstream writes maps sorted, so entries are normally copied in order. Otherwise they are sorted first.
     fn map(&mut self, shape: &'s Shape, from: usize, to: usize) -> Result<(), Error> {
         let (begin, begun) = (self.out.len(), self.noted.begin(self.out));
         self.out.push(b'{');
@@ -285,7 +286,7 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
         }
     }
 
-    /// JSON that is carried as text: checked, since it becomes part of the document.
+    /// Copies embedded JSON, and validates it because it becomes part of the document.
     fn raw(&mut self, bytes: &'a [u8]) -> Result<(), Error> {
         let raw = read::wrapped(bytes)?;
         if raw.is_empty() {
@@ -409,7 +410,7 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
     }
 }
 
-/// A value field that is there and left out of JSON: `omit` is not `Never`.
+/// Whether JSON omits a non-pointer field that is in the message. Its `omit` must not be `Never`.
 #[inline(always)]
 pub(super) fn is_omitted(field: &Field, datum: Datum) -> Result<bool, Error> {
     Ok(match &field.shape {

@@ -1,7 +1,7 @@
-//! Writes a `Value` as protobuf, back to front: what a message holds is there before its length is
-//! wanted, so nothing is written twice, moved or put together from pieces.
+//! Encodes a `Value` as protobuf, back to front. A message's contents are written before its length is
+//! needed, so nothing is written twice, moved or assembled from pieces.
 //!
-//! The bytes are those of [`super::ser`], which does the same for any struct that serde knows.
+//! The output equals that of [`super::ser`], which encodes any serializable struct.
 
 use std::cell::Cell;
 
@@ -23,7 +23,7 @@ pub(super) fn to_vec(schema: &Schema, ty: TypeId, value: &Value) -> Result<Vec<u
     Ok(writer.out.bytes().to_vec())
 }
 
-/// A message in an envelope; the vector has no room to spare.
+/// A message in an envelope. The vector has no spare capacity.
 pub(super) fn enveloped(
     schema: &Schema,
     ty: TypeId,
@@ -47,18 +47,18 @@ pub(super) fn enveloped(
     Ok(out.bytes().to_vec())
 }
 
-/// A longer buffer is not kept for the next message.
+/// A larger buffer is not reused for the next message.
 const KEPT: usize = 64 << 10;
 
 thread_local! {
-    /// The buffer of the last message: it need not be found, nor cleared, and is in the processor's cache.
+    /// The previous message's buffer. Reusing it avoids allocating and zeroing, and it is in the CPU cache.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Bytes that grow at their front.
+/// A buffer that grows at the front.
 struct Out {
     buffer: Vec<u8>,
-    /// Where in `buffer` they begin; they go to its end.
+    /// The offset of the data, which extends to the end of `buffer`.
     start: usize,
 }
 
@@ -141,7 +141,7 @@ impl Out {
         self.key(tag, 0);
     }
 
-    /// Makes what was put since there were `end` bytes the contents of a field.
+    /// Turns everything written since the length was `end` into a length-delimited field.
     fn close(&mut self, tag: u16, end: usize) {
         match (tag, self.len() - end) {
             (..0x10, length @ ..0x80) => self.put(&[(tag as u8) << 3 | 2, length as u8]),
@@ -156,7 +156,7 @@ impl Out {
 struct Writer<'a> {
     schema: &'a Schema,
     out: Out,
-    /// Of each message that is being written: the values of its type's fields, by their positions.
+    /// For each message being written, the values of its fields by position.
     fields: Vec<Option<&'a Value>>,
 }
 
@@ -165,7 +165,7 @@ fn misfit(found: &str, shape: &Shape) -> Error {
 }
 
 impl<'a> Writer<'a> {
-    /// `length`: about so many bytes are to come, if that is known.
+    /// `length` is the expected size in bytes, if known.
     fn new(schema: &'a Schema, length: usize) -> Self {
         Writer { schema, out: Out::with_room((length + 1024).max(4096)), fields: Vec::with_capacity(160) }
     }
@@ -187,7 +187,7 @@ impl<'a> Writer<'a> {
         self.message_after(id, map, depth, None)
     }
 
-    /// [`Writer::message`], of which an earlier state may be known.
+    /// [`Writer::message`] with an optional previous version.
     fn message_after(
         &mut self,
         id: TypeId,
@@ -215,7 +215,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The fields of a plan, whose values are those from `base` on.
+    /// Writes the fields of a plan, whose values start at `base`.
     fn entries(
         &mut self,
         ty: &'a Type,
@@ -239,7 +239,7 @@ impl<'a> Writer<'a> {
                         self.zero(*tag, &field.shape, depth)?;
                     }
                 }
-                // Embedded by value in Go, so it is always there.
+                // Embedded by value in Go, so always present.
                 Wire::Inline { tag, plan } => {
                     let end = self.out.len();
                     self.entries(ty, plan, base, depth, None)?;
@@ -257,7 +257,8 @@ impl<'a> Writer<'a> {
         self.value(field.tag, &field.shape, value, depth)
     }
 
-    /// [`Writer::field`] of a message that was `earlier`. Messages in it are held against those that were in their places.
+    /// [`Writer::field`] for a message with an `earlier` version. Nested messages are compared with those at
+    /// the same positions.
     fn field_after(
         &mut self,
         field: &'a Field,
@@ -277,7 +278,7 @@ impl<'a> Writer<'a> {
             }
             _ => return self.field(field, value, depth),
         };
-        // Others may have left out a message that is always there.
+        // Other encoders may have omitted a message that we always write.
         let messages = Fields::all(earlier.message, field.tag.into()).filter(|all| all.len() == before.len());
         let messages = messages.unwrap_or_default();
         for (at, map) in values.iter().enumerate().rev().filter_map(|(at, it)| Some((at, it.as_object()?))) {
@@ -310,7 +311,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// JSON that is carried as text.
+    /// Untyped JSON that is embedded as text.
     fn free(&mut self, tag: u16, value: &Value) -> Result<(), Error> {
         let end = self.out.len();
         if !value.is_null() {
@@ -381,7 +382,7 @@ impl<'a> Writer<'a> {
                 self.out.int(1, 1);
             }
             Shape::Time | Shape::MicroTime => {
-                // typed structs write fractions of other lengths than normal form has
+                // Typed structs write a different number of fractional digits than normal form.
                 let at = time::parse(text).map_err(|e| Error::Custom(e.to_string()))?;
                 let nanos = if *shape == Shape::Time { 0 } else { at.nanos / 1_000 * 1_000 };
                 let at = Moment { nanos, ..at };
@@ -409,7 +410,7 @@ impl<'a> Writer<'a> {
                     let before = self.out.len();
                     self.value(inner, &list.element, value, depth + 1)?;
                     if self.out.len() == before {
-                        // null: Go's zero, an element must not get lost
+                        // Write Go's zero value for null, so that no element is lost.
                         self.zero(inner, &list.element, depth)?;
                     }
                 }
@@ -490,7 +491,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The zero of a value field, with its tag.
+    /// The zero value of a non-pointer field, with its tag.
     fn zero(&mut self, tag: u16, shape: &Shape, depth: usize) -> Result<(), Error> {
         match shape {
             Shape::Bool | Shape::Int32 | Shape::Int64 => self.out.int(tag, 0),
@@ -509,7 +510,7 @@ impl<'a> Writer<'a> {
                 self.entries(ty, ty.wire(), nothing, depth + 1, None)?;
                 self.out.close(tag, end);
             }
-            // text, bytes, times and JSON: empty
+            // Strings, bytes, times and JSON are empty.
             _ => self.out.text(tag, b""),
         }
         Ok(())

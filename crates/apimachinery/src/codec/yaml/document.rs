@@ -1,5 +1,5 @@
-//! A document's value, from the events of the parser. What scalars, keys and merges mean is decided here, as go-yaml v2 and
-//! `sigs.k8s.io/yaml` decide it; the library that the parser belongs to goes by YAML 1.2.
+//! Builds a document's value from the YAML parser's events. Scalars, keys and merges are interpreted here,
+//! following go-yaml v2 and `sigs.k8s.io/yaml`, because the parser's own library follows YAML 1.2.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
@@ -14,14 +14,15 @@ use super::plain::{self, Plain, resolve};
 use crate::codec::{Error, MAX_DEPTH};
 use crate::field::quote;
 
-/// Values of a document, with those that aliases and merges repeat. Objects of one key weigh most: so many take 45 MiB.
+/// The maximum number of values in a document, including repeats by aliases and merges. Single-key objects
+/// are the worst case: this many take 45 MiB.
 const MOST_NODES: usize = 200_000;
-/// Bytes of texts that aliases may repeat: as many as a body has.
+/// The maximum bytes of strings that aliases may repeat: the size limit of a request body.
 const MOST_REPEATED: usize = 3 << 20;
-/// No further key is told once so many bytes are said of those that are given twice.
+/// The limit in bytes on messages about duplicate keys.
 const MOST_SAID: usize = 8 << 10;
 
-/// The value of the first document, and what is to be said of the keys that are given twice.
+/// Returns the value of the first document, and a message about its duplicate keys.
 pub(super) fn read(text: &str) -> Result<(Value, Option<String>), Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let events = Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false });
@@ -51,16 +52,16 @@ struct Size {
     bytes: usize,
 }
 
-/// A value, and how many lists and objects lie in each other in it.
+/// A value and its nesting depth.
 type Node = (Value, usize);
 
 struct Reader<I> {
     events: I,
-    /// Of the last event.
+    /// The line of the last event.
     line: usize,
     anchors: HashMap<usize, (Node, Size)>,
     read: Size,
-    /// Bytes that came by aliases.
+    /// The bytes repeated by aliases.
     repeated: usize,
     duplicate: Option<String>,
 }
@@ -92,7 +93,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
         }
     }
 
-    /// The node that begins with this event, inside so many others.
+    /// Reads the node that begins with this event, at this nesting depth.
     fn node(&mut self, event: Event<'t>, depth: usize) -> Result<Node, Error> {
         let (before, anchor) = (self.read, event.anchor_id());
         self.count(Size { nodes: 1, bytes: event.scalar().map_or(0, |(text, _)| text.len()) })?;
@@ -135,10 +136,10 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
         }
     }
 
-    /// Whatever comes later counts, a merge as well as a key.
+    /// Later entries win, whether they are merges or keys.
     fn object(&mut self, depth: usize) -> Result<Node, Error> {
         let (mut map, mut height) = (Map::new(), 0);
-        // To give these again is what a merge is for.
+        // Overriding a merged key is not a duplicate.
         let mut merged = HashSet::new();
         loop {
             let event = self.next()?;
@@ -175,7 +176,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
         }
     }
 
-    /// Of several objects, the first counts most.
+    /// When several objects are merged, the first takes precedence.
     fn merge(&mut self, from: &Value, into: &mut Map, merged: &mut HashSet<Text>) -> Result<(), Error> {
         for object in from.as_array().map_or(std::slice::from_ref(from), List::as_slice).iter().rev() {
             let fields = object.as_object().ok_or_else(|| self.fault("only maps can be merged"))?;

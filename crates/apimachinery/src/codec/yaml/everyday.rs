@@ -1,6 +1,7 @@
-//! YAML as manifests are written, read line by line: blocks of keys and lists with one scalar to a line.
+//! A fast, line-based parser for the YAML of typical manifests: block mappings and lists with one scalar per
+//! line.
 //!
-//! Whatever could mean something else than it seems to is left to the parser, which is slower.
+//! Anything ambiguous is left to the full parser, which is slower.
 
 use std::cmp::Ordering;
 
@@ -8,16 +9,17 @@ use tree::{List, Map, Value};
 
 use super::plain::{self, resolve};
 
-/// Deeper than manifests nest, and far from what the stack holds.
+/// Deeper than manifests nest, and well within the stack.
 const MAX_DEPTH: usize = 48;
-/// More lines, or more lists and objects, are left to the parser, whose values are counted. So many objects of one key
-/// take some 20 MiB.
+/// A document with more lines, or more lists and objects, is left to the full parser, which limits its
+/// values. This many single-key objects take about 20 MiB.
 const MOST: usize = 30_000;
 
-/// The document, if every line of it is of the plain sort. It is what [`super::document`] reads, and no key is there twice.
+/// Parses the document if all its lines are simple and it has no duplicate keys. The result equals that of
+/// [`super::document`].
 pub(super) fn read(text: &str) -> Option<Value> {
     let text = text.strip_prefix("---\n").unwrap_or(text);
-    // Without an early end, the compiler takes many in a step.
+    // Without an early exit, the compiler can vectorize this.
     if !text.bytes().fold(true, |plain, byte| plain & ((b' '..=b'~').contains(&byte) | (byte == b'\n'))) {
         return None;
     }
@@ -47,7 +49,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// The next line of a block; `None` after its last one. The error: a line that belongs nowhere.
+    /// The next line of a block, or `None` after its last. Fails on a line that belongs to no block.
     fn line(&self, indent: usize) -> Result<Option<&'a str>, ()> {
         match self.lines.get(self.next).copied() {
             Some((at, line)) => match at.cmp(&indent) {
@@ -59,7 +61,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What begins at the next line, which is indented so far.
+    /// Parses the block that starts at the next line, which has this indentation.
     fn block(&mut self, indent: usize, depth: usize) -> Option<Value> {
         self.blocks += 1;
         if depth > MAX_DEPTH || self.blocks > MOST {
@@ -74,7 +76,7 @@ impl<'a> Reader<'a> {
     fn list(&mut self, indent: usize, depth: usize) -> Option<Value> {
         let mut values = List::new();
         while let Some(line) = self.line(indent).ok()? {
-            // a list may be indented like the key that it belongs to, whose next one ends it
+            // A list may have the same indentation as its key. The next key then ends it.
             let Some(inner) = item(line) else { break };
             if item(inner).is_some() || entry(inner).is_some() {
                 let inside = indent + line.len() - inner.len();
@@ -109,12 +111,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What follows the dash of a list's element.
+/// The text after the dash of a list item.
 fn item(line: &str) -> Option<&str> {
     line.strip_prefix("- ").map(|rest| rest.trim_ascii_start())
 }
 
-/// A key that is a text without quotes, and what follows it on its line.
+/// An unquoted string key, and the rest of its line.
 fn entry(line: &str) -> Option<(&str, &str)> {
     let is_of_key = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'/' | b'_');
     let (key, rest) = line.split_at(line.bytes().position(|byte| !is_of_key(byte))?);

@@ -1,7 +1,7 @@
-//! YAML as `sigs.k8s.io/yaml` has it: another spelling of JSON.
+//! The YAML codec. Like `sigs.k8s.io/yaml`, it treats YAML as another syntax for JSON.
 //!
-//! Reading goes through the values of JSON (`yes` and `on` are true, as in YAML 1.1); writing sorts keys and
-//! quotes what another reader could take for something else.
+//! Decoding goes through JSON values (`yes` and `on` are true, as in YAML 1.1). Encoding sorts keys, and
+//! quotes strings that another parser could read as a different type.
 
 use std::borrow::Cow;
 
@@ -17,11 +17,11 @@ mod write;
 
 pub use write::to_string;
 
-/// The first line of what is said of keys that are given twice. A line for each follows.
+/// The first line of the message about duplicate keys. One line per key follows.
 const DUPLICATES: &str = "yaml: unmarshal errors:";
 
-/// Reads one document of this type into normal form. A key that is given twice is listed among the
-/// duplicates in upstream's words (`yaml: unmarshal errors:\n  line 3: key "a" already set in map`).
+/// Decodes one document of this type into normal form. Duplicate keys are listed with upstream's message
+/// (`yaml: unmarshal errors:\n  line 3: key "a" already set in map`).
 pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
     let (value, duplicate) = parse(bytes)?;
     let mut decoded = normal::conform(schema, ty, value)?;
@@ -32,7 +32,7 @@ pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Erro
     Ok(decoded)
 }
 
-/// What a strict reader would refuse, as warnings: one for each key where it is about YAML's duplicates.
+/// Splits a strict decoding error into warnings: one per key for YAML duplicates.
 pub fn as_warnings(said: &str) -> Vec<&str> {
     match said.strip_prefix(DUPLICATES) {
         Some(keys) => keys.lines().skip(1).map(str::trim_start).collect(),
@@ -40,7 +40,7 @@ pub fn as_warnings(said: &str) -> Vec<&str> {
     }
 }
 
-/// Reads one document as JSON, and what is to be said of the keys that are given twice; their last values count.
+/// Parses one document into a JSON value and a message about its duplicate keys. The last duplicate wins.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     let text = text_of(bytes)?;
     if let Some(value) = everyday::read(&text) {
@@ -49,12 +49,13 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     document::read(first_document(&text))
 }
 
-/// Whether a document has this word as it is spelt, in whichever encoding. That is much cheaper than to read it.
+/// Whether a document contains this word literally, in any supported encoding. This is much cheaper than
+/// parsing it.
 pub fn mentions(bytes: &[u8], word: &str) -> bool {
     text_of(bytes).is_ok_and(|text| text.contains(word))
 }
 
-/// UTF-8, or UTF-16 after its byte order mark, which is what Windows PowerShell writes into files.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes to files.
 fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks::<2>();
@@ -71,7 +72,8 @@ fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     }
 }
 
-/// Reads a file of settings, in YAML or JSON. A field that is null is absent, as it is to Go: templates leave keys without a value.
+/// Parses a configuration file in YAML or JSON. A null field counts as absent, as in Go, because templates
+/// leave keys without a value.
 pub fn settings(text: &str) -> Result<Value, Error> {
     let (mut value, _) = parse(text.as_bytes())?;
     drop_nulls(&mut value);
@@ -89,7 +91,7 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// What follows the first document is not looked at.
+/// Everything after the first document is ignored.
 fn first_document(text: &str) -> &str {
     let (mut length, mut begun) = (0, false);
     for line in text.split_inclusive('\n') {

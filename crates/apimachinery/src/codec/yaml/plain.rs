@@ -1,10 +1,10 @@
-//! What a scalar without quotes stands for, by the rules of go-yaml v2: those of YAML 1.1, with Go's numbers.
+//! Resolves unquoted scalars like go-yaml v2: by the rules of YAML 1.1, with Go's number syntax.
 
 use tree::Value;
 
 use crate::codec::whole;
 
-/// A scalar that is no text.
+/// A scalar that is not a string.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Plain {
     Null,
@@ -14,7 +14,8 @@ pub(super) enum Plain {
     Float(f64),
 }
 
-/// `None`: it is the text that it spells. So are dates, and numbers too large for a double, like the hash `1234e567`.
+/// `None` if the scalar is a string. That includes dates, and numbers too large for a double, like the hash
+/// `1234e567`.
 pub(super) fn resolve(text: &str) -> Option<Plain> {
     Some(match text {
         "" | "~" | "null" | "Null" | "NULL" => Plain::Null,
@@ -39,7 +40,7 @@ pub(super) fn resolve(text: &str) -> Option<Plain> {
     })
 }
 
-/// As JSON; `plain` is what `text` was resolved to.
+/// The JSON value of `text`, which was resolved to `plain`.
 pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
     Ok(match plain {
         None => text.into(),
@@ -47,7 +48,7 @@ pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
         Some(Plain::Bool(flag)) => flag.into(),
         Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
         Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
-        // Upstream goes by way of JSON, where `1.0` is written `1`.
+        // Upstream converts through JSON, where `1.0` is written as `1`.
         Some(Plain::Float(number)) => whole::number(number),
     })
 }
@@ -72,7 +73,7 @@ fn integer(text: &str) -> Option<i128> {
     (unsigned == text || i64::try_from(number).is_ok()).then_some(number)
 }
 
-/// Rust's grammar is the one wanted, but for `inf` and `nan`.
+/// Rust's grammar matches, except for `inf` and `nan`.
 fn float(text: &str) -> Option<f64> {
     text.parse().ok().filter(|number: &f64| number.is_finite())
 }

@@ -26,7 +26,7 @@ fn utf_16_is_read_after_its_mark() {
     for order in orders {
         let bytes: Vec<u8> = "\u{feff}a: 1\r\nb: é\u{1f600}".encode_utf16().flat_map(order).collect();
         assert_eq!(parse(&bytes).unwrap(), (json!({"a": 1, "b": "é\u{1f600}"}), None));
-        // Half a unit, and half a pair of them.
+        // Half a code unit, and half a surrogate pair.
         for cut in [1, 2] {
             assert!(parse(&bytes[..bytes.len() - cut]).is_err());
         }
@@ -38,7 +38,7 @@ fn a_setting_without_a_value_is_absent() {
     assert_eq!(settings("a:\nb:\n- c: ~\n  d: 1\n---\n").unwrap(), json!({"b": [{"d": 1}]}));
 }
 
-/// Each line has a value as it was written, and what upstream's server (v1.36.2) stored of it unless it refused it.
+/// Each line has a YAML value, and what upstream's API server (v1.36.2) stored for it, unless it rejected it.
 #[test]
 fn values_mean_what_they_mean_upstream() {
     let mut wrong = Vec::new();
@@ -66,7 +66,7 @@ fn aliases_make_nothing_deeper_or_larger_than_a_body_can() {
     assert!(read(&lists("x"), &lists("*a")).unwrap_err().to_string().contains("depth"));
     assert!(read(&"x".repeat(1 << 20), "[*a, *a]").is_ok());
     assert!(read(&"x".repeat(1 << 20), "[*a, *a, *a, *a]").unwrap_err().to_string().contains("aliases"));
-    // a key that a merge has brought may be given once more, not twice
+    // A merged key may be overridden once, but not twice.
     assert_eq!(read("{k: 1}", "{<<: *a, k: 2}").unwrap().1, None);
     assert!(read("{k: 1}", "{<<: *a, k: 2, k: 3}").unwrap().1.is_some());
 }
@@ -127,7 +127,7 @@ fn yaml_is_written_as_go_writes_it() {
     assert_eq!(parse(text.as_bytes()).unwrap().0, json!({"m": long}));
 }
 
-/// What is read line by line is what the library reads; the flag tells whether it is.
+/// The line-based parser agrees with the full parser. The flag says whether it handles the input.
 #[test]
 fn everyday_yaml() {
     let check = |text: &str, is_everyday: bool| {
@@ -177,7 +177,7 @@ spec:
             check(&format!("- {scalar}\n"), is_everyday);
         }
     }
-    // many lines, and many lists in few
+    // Many lines, and many lists on few lines.
     assert!(everyday::read(&"- a\n".repeat(30_001)).is_none());
     assert!(everyday::read(&"- - - a\n".repeat(20_000)).is_none());
     for text in [

@@ -1,5 +1,5 @@
-//! Block style, two spaces, lists not indented below their key, lines folded at eighty columns: what
-//! go-yaml v2 writes.
+//! Writes YAML like go-yaml v2: block style, two-space indentation, lists not indented under their key, and
+//! lines folded at eighty columns.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use crate::codec::json;
 
 const WIDTH: usize = 80;
 
-/// Any JSON as a YAML document, which ends with a line end.
+/// Encodes any JSON value as a YAML document with a trailing newline.
 pub fn to_string(value: &Value) -> String {
     let mut writer = Writer { out: String::new() };
     match value {
@@ -41,7 +41,7 @@ impl Writer {
         self.out.extend(std::iter::repeat_n(' ', indent));
     }
 
-    /// The first entry begins where the writer is.
+    /// The first entry starts at the current column.
     fn mapping(&mut self, object: &Map, indent: usize) {
         for (at, (key, value)) in sorted(object.iter().collect()).into_iter().enumerate() {
             if at > 0 {
@@ -87,7 +87,7 @@ impl Writer {
         }
     }
 
-    /// `indent` is where further lines of the scalar begin.
+    /// `indent` is the indentation of the scalar's continuation lines.
     fn scalar(&mut self, value: &Value, indent: usize) {
         match value {
             Value::Null => self.out.push_str("null"),
@@ -140,7 +140,8 @@ impl Writer {
         }
     }
 
-    /// Plain or single-quoted text without line ends; a single space beyond the width becomes one.
+    /// Writes a plain or single-quoted string without newlines. A single space past the width becomes a line
+    /// break.
     fn folded(&mut self, text: &str, indent: usize, key: bool, quoted: bool) {
         let bytes = text.as_bytes();
         let (mut spaces, mut breaks) = (false, false);
@@ -246,12 +247,13 @@ fn is_break(c: char) -> bool {
     matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
 }
 
-/// What go-yaml writes as it is; neither tabs nor anything beyond the first plane.
+/// Whether go-yaml writes a character unescaped. Tabs and characters outside the Basic Multilingual Plane are
+/// escaped.
 fn is_printable(c: char) -> bool {
     matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{fffd}') && c != '\u{feff}'
 }
 
-/// Which styles can hold a text.
+/// Which scalar styles can represent a string.
 struct Look {
     plain: bool,
     single: bool,
@@ -293,7 +295,7 @@ impl Look {
     }
 }
 
-/// Text that a YAML 1.1 reader takes for something else when it is not quoted.
+/// Whether a YAML 1.1 parser would read the string as another type if it were unquoted.
 fn is_ambiguous(text: &str) -> bool {
     let is_time = || is_timestamp(text) || is_base60(text);
     text == "<<"
@@ -301,7 +303,7 @@ fn is_ambiguous(text: &str) -> bool {
         || text.starts_with(|c| matches!(c, '+' | '-' | '0'..='9')) && is_time()
 }
 
-/// `1:30`: sixty-based numbers of YAML 1.1.
+/// YAML 1.1's base-60 numbers, such as `1:30`.
 fn is_base60(text: &str) -> bool {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let mut parts = digits.split(':');
@@ -365,7 +367,7 @@ fn is_timestamp(text: &str) -> bool {
         && fraction.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// By merging. [`natural`] has circles (`k2`, `k12`, `k1a`), at which the standard library's sort may panic.
+/// A merge sort. [`natural`] has cycles (`k2`, `k12`, `k1a`), on which the standard library's sort may panic.
 fn sorted<'a>(mut entries: Vec<(&'a Text, &'a Value)>) -> Vec<(&'a Text, &'a Value)> {
     if entries.is_sorted_by(|a, b| natural(a.0, b.0).is_le()) {
         return entries;
@@ -380,7 +382,7 @@ fn sorted<'a>(mut entries: Vec<(&'a Text, &'a Value)>) -> Vec<(&'a Text, &'a Val
     all
 }
 
-/// go-yaml's order of keys: letters after other characters, numbers inside by value.
+/// go-yaml's key order: letters after other characters, and embedded numbers by value.
 fn natural(a: &str, b: &str) -> Ordering {
     let differ = a.char_indices().zip(b.chars()).find(|((_, x), y)| x != y);
     let Some(((at, x), y)) = differ else { return a.len().cmp(&b.len()) };
@@ -396,7 +398,7 @@ fn natural(a: &str, b: &str) -> Ordering {
         lead = u64::from(before.into_iter().any(|c| c != '0'));
     }
     let number = |key: &str| {
-        // Not all of a long one, for each key that it is compared with.
+        // Bounded, so that a long number is not rescanned for every comparison.
         let digits = key[at..].chars().map_while(|c| c.to_digit(10)).take(64);
         digits.fold((lead, 0usize), |(n, len), d| (n.saturating_mul(10).saturating_add(d.into()), len + 1))
     };

@@ -1,5 +1,5 @@
-//! Server-side apply, step by step. What upstream's `test/integration/apiserver/apply` and structured-merge-diff's
-//! `merge` tests say is said here of a smaller type.
+//! Step-by-step tests of server-side apply. They repeat upstream's `test/integration/apiserver/apply` and
+//! structured-merge-diff's `merge` tests on a smaller type.
 
 use proptest::prelude::*;
 
@@ -18,7 +18,7 @@ enum Do {
 fn writer_of<T>(manager: &str, subresource: &str, seconds: i64, work: impl FnOnce(&Writer<'_>) -> T) -> T {
     let (schema, ty) = schema();
     let reset = reset(subresource);
-    // v2 is another spelling of v1, v3 calls the node a host
+    // v2 is an alias of v1, and v3 renames `node` to `host`.
     let convert = |object: &Value, from: &str, to: &str| {
         let mut object = object.clone();
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
@@ -93,7 +93,7 @@ fn step(live: Option<&Value>, step: Do, seconds: i64) -> Result<Value, ApplyErro
     }
 }
 
-/// What there is at the end, without what is the same everywhere, and who owns it since when.
+/// Returns the final object without its boilerplate fields, and its owners with their times.
 fn run(steps: Vec<Do>) -> Result<(Value, Value), String> {
     let mut live = None;
     for (at, one) in steps.into_iter().enumerate() {
@@ -154,33 +154,33 @@ fn owners_come_and_go() {
         let fields: Map = names.iter().map(|n| (format!("f:{n}"), json!({}))).collect();
         json!({"f:metadata": {"f:labels": fields}})
     };
-    // created by it
+    // An apply creates the object.
     check(
         vec![a()],
         json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"containers": null}}),
         json!([["Apply m", 100, f(&["a", "b"])]]),
     );
-    // once more: nothing changes, not even the time
+    // Applying again changes nothing, not even the time.
     check(
         vec![a(), a()],
         json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"containers": null}}),
         json!([["Apply m", 100, f(&["a", "b"])]]),
     );
-    // what is applied no more goes
+    // A field that is no longer applied is removed.
     check(
         vec![a(), Apply("m", labels(json!({"b": "2"})))],
         json!({"metadata": {"labels": {"b": "2"}}, "spec": {"containers": null}}),
         json!([["Apply m", 200, f(&["b"])]]),
     );
-    // the last of a map takes the map along
+    // Removing the last entry of a map removes the map.
     check(
         vec![a(), Apply("m", json!({"spec": {"node": "n"}}))],
         json!({"metadata": {}, "spec": {"containers": null, "node": "n"}}),
         json!([["Apply m", 200, {"f:spec": {"f:node": {}}}]]),
     );
-    // nothing applied: nothing owned
+    // An empty apply owns nothing.
     check(vec![a(), Apply("m", json!({}))], json!({"metadata": {}, "spec": {"containers": null}}), json!([]));
-    // shared fields stay, as do those that an updater has taken
+    // Shared fields stay, as do those that an updater has taken over.
     check(
         vec![a(), Apply("n", labels(json!({"b": "2"}))), Apply("m", labels(json!({"a": "1"})))],
         json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"containers": null}}),
@@ -195,7 +195,7 @@ fn owners_come_and_go() {
         json!({"metadata": {"labels": {"a": "1", "b": "3"}}, "spec": {"containers": null}}),
         json!([["Apply m", 100, f(&["a"])], ["Update u", 200, f(&["b"])]]),
     );
-    // taking by force, from appliers and updaters
+    // Force takes fields from both appliers and updaters.
     check(
         vec![a(), Force("n", labels(json!({"b": "4"})))],
         json!({"metadata": {"labels": {"a": "1", "b": "4"}}, "spec": {"containers": null}}),
@@ -209,12 +209,12 @@ fn owners_come_and_go() {
         json!({"metadata": {"labels": {"a": "4"}}, "spec": {"containers": null}}),
         json!([["Apply n", 200, f(&["a"])], ["Update u", 100, {"f:metadata": {"f:labels": {}}}]]),
     );
-    // an updater's change takes from the applier, who takes part of its own configuration for a conflict then
+    // An update takes a field from the applier, whose own configuration then conflicts.
     refused(
         vec![a(), Update("u", |o| o["metadata"]["labels"]["b"] = json!("3")), a()],
         "Apply failed with 1 conflict: conflict with \"u\" using v1: .metadata.labels.b",
     );
-    // null says nothing about what is there
+    // Null does not affect an existing value.
     check(
         vec![a(), Apply("n", labels(Value::Null))],
         json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"containers": null}}),
@@ -233,7 +233,7 @@ fn lists() {
         json!({"metadata": {}, "spec": {"containers": [{"name": "d", "resources": {}}]}}),
         json!([["Apply m", 200, spec(json!({D: item}))]]),
     );
-    // an element that somebody else added something to stays, and so does its key
+    // An element that another manager added a field to stays, with its key.
     check(
         vec![
             two(),
@@ -247,7 +247,7 @@ fn lists() {
             ["Apply m", 300, spec(json!({D: item}))]
         ]),
     );
-    // atomic lists change hands as a whole; a key's default is part of the key
+    // Atomic lists change owner as a whole. A key's default is part of the key.
     refused(
         vec![two(), Apply("n", containers(json!([{"name": "c", "args": ["y"]}])))],
         "Apply failed with 1 conflict: conflict with \"m\": .spec.containers[name=\"c\"].args",
@@ -304,7 +304,7 @@ fn lists() {
         json!({"metadata": {}, "spec": {"containers": null, "nodeSelector": {"b": "1"}}}),
         json!([["Apply n", 200, {"f:spec": {"f:nodeSelector": {}}}]]),
     );
-    // the removal of an element that controllers have added to, but do not own (TestApplyCanRemoveMapItems…)
+    // Removing an element that controllers have added to, but do not own (TestApplyCanRemoveMapItems…).
     check(
         vec![
             two(),
@@ -357,14 +357,14 @@ fn subresources_and_what_they_reset() {
             Apply("m", json!({"spec": {"node": "n"}, "status": {"phase": "Mine"}})),
             ApplyStatus("m", json!({"spec": {"node": "n"}, "status": {"phase": "Running"}})),
         ],
-        // the object's path drops a status before it is stored, which is not this module's matter
+        // The main resource's endpoint drops the status before storing; that is not this module's job.
         json!({"metadata": {}, "spec": {"containers": null, "node": "n"}, "status": {"phase": "Running"}}),
         json!([
             ["Apply m", 100, {"f:spec": {"f:node": {}}}],
             ["Apply m status", 200, {"f:status": {"f:phase": {}}}]
         ]),
     );
-    // what was there before anybody's fields were tracked belongs to one who can be taken from only by force
+    // Fields that predate tracking get an owner, and can be taken only by force.
     let untracked = |o: &mut Value| {
         o["metadata"]["labels"] = json!({"a": "1"});
         o["metadata"]["managedFields"] = json!([{}]);
@@ -401,14 +401,14 @@ fn coming_from_client_side_apply() {
         let got = writer_of(manager, "", 200, |w| w.apply(Some(live), &config(wanted), "Pod", false));
         got.map(|applied| applied.object).map_err(|e| e.to_status().message)
     };
-    // what was applied and is as it was applied may change
+    // A field that still has its last-applied value may change.
     let object = try_it(&live, "kubectl", labels(json!({"a": "2"}))).unwrap();
     assert_eq!(object["metadata"]["labels"], json!({"a": "2", "b": "1"}));
     assert_eq!(
         object["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"],
         "{\"apiVersion\":\"v1\",\"kind\":\"Pod\",\"metadata\":{\"labels\":{\"a\":\"2\"}}}\n"
     );
-    // not what has changed since, nor under another name, nor what was applied in another version
+    // But not if it has changed since, the manager has another name, or it was applied in another version.
     let b = "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using v1: .metadata.labels.b";
     assert_eq!(try_it(&live, "kubectl", labels(json!({"a": "2", "b": "2"}))).unwrap_err(), b);
     let a = b.replace("labels.b", "labels.a");
@@ -416,13 +416,13 @@ fn coming_from_client_side_apply() {
     let mut old = applied.clone();
     old["apiVersion"] = json!("v0");
     assert_eq!(try_it(&annotated(&old), "kubectl", labels(json!({"a": "2"}))).unwrap_err(), a);
-    // nor what was applied as another kind, or as none
+    // Nor if it was applied with another kind, or none.
     for kind in [json!("Node"), Value::Null] {
         let mut other = applied.clone();
         other["kind"] = kind;
         assert_eq!(try_it(&annotated(&other), "kubectl", labels(json!({"a": "2"}))).unwrap_err(), a);
     }
-    // the annotation may be as deep as an object
+    // The annotation may be nested as deeply as an object.
     let mut deep = applied.clone();
     let free = (0..130).fold(json!(1), |inner, _| json!([inner]));
     deep["spec"] = json!({"free": free});
@@ -490,8 +490,7 @@ fn configurations_that_do_not_fit() {
     }
 }
 
-/// A configuration whose fields are those of the last time is looked at in a quicker way, which must not overlook
-/// anything.
+/// A configuration with the same fields as the previous one takes a fast path, which must not miss any error.
 #[test]
 fn the_same_fields_with_wrong_values() {
     let good = json!({"metadata": {"labels": {"a": "1"}, "finalizers": ["x"]}, "status": {"phase": "p"}, "spec": {"node": "n",
@@ -524,7 +523,7 @@ fn the_same_fields_with_wrong_values() {
 
 #[test]
 fn duplicates_that_are_there() {
-    // as the list is, nobody can say which of two is meant: applying one puts it in the place of both
+    // Duplicates are ambiguous, so applying the element replaces both.
     let live = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"uid": "1"}, "spec": {"containers": [
         {"name": "c", "args": ["1"]}, {"name": "c", "args": ["2"]}, {"name": "d"}]}});
     let applied = |wanted: Value| {
@@ -549,7 +548,7 @@ fn what_added_nothing_is_merged_again_when_either_side_is_another() {
     };
     let (mut live, mut config) = (pod("old"), pod("old"));
     config["metadata"]["name"] = "b".into();
-    // As a default would be.
+    // Simulate a default.
     live["spec"]["containers"][0]["args"] = json!(["x"]);
     let earlier = merge::merge(&schema, ty, &mut live, &config, &[]).contained;
     assert_eq!(earlier.len(), 1, "the spec");
@@ -600,7 +599,7 @@ fn other_versions() {
         writer_of(manager, "", 1, |w| w.apply(Some(live), &config(wanted), "Pod", false))
     };
     let node = || json!({"spec": {"node": "n"}});
-    // the same manager in another version: what it applied there and not here goes
+    // The same manager in another version: fields that it applied there but not here are removed.
     for (version, field) in [("v1", "node"), ("v2", "node"), ("v3", "host")] {
         let mut spec = Map::new();
         spec.insert(format!("f:{field}").into(), json!({}));
@@ -610,17 +609,17 @@ fn other_versions() {
         assert_eq!(got.object["spec"], json!({"node": "n"}), "{version}");
         let managed = into_list(got.managed);
         assert_eq!((managed.len(), &managed[0]["apiVersion"]), (1, &json!("v1")), "{version}");
-        // somebody else's change is a conflict in its version
+        // Changing another manager's field is a conflict in that manager's version.
         let error = apply(&live, "new", json!({"spec": {"node": "m"}})).unwrap_err().to_status().message;
         assert_eq!(error, format!("Apply failed with 1 conflict: conflict with \"old\": .spec.{field}"));
-        // and what others own in their version stays
+        // Fields that others own in their version stay.
         let shared = apply(&live, "new", labels(json!({"a": "1", "b": "1"}))).unwrap();
         let mut object = shared.object;
         put_managed(&mut object, into_list(shared.managed));
         let left = apply(&object, "new", labels(json!({}))).unwrap();
         assert_eq!(left.object["metadata"]["labels"], json!({"a": "1"}), "{version}");
     }
-    // a version that is served no more is forgotten
+    // The entry of a version that is no longer served is dropped.
     let gone = live("v0", json!({"f:spec": {"f:node": {}}}));
     let got = apply(&gone, "new", json!({"spec": {"node": "m"}})).unwrap();
     assert_eq!(into_list(got.managed).len(), 1);
@@ -628,7 +627,7 @@ fn other_versions() {
     updated["spec"]["node"] = json!("m");
     writer_of("u", "", 1, |w| w.update(Some(&gone), &mut updated));
     assert_eq!(into_list(take_managed(&mut updated)).len(), 1);
-    // an updater's change is seen in the versions of others
+    // An update is also applied to entries in other versions.
     let renamed = live("v3", json!({"f:spec": {"f:host": {}}, "f:metadata": {"f:labels": {"f:a": {}}}}));
     let mut updated = renamed.clone();
     updated["spec"]["node"] = json!("m");
@@ -641,7 +640,7 @@ fn other_versions() {
 
 #[test]
 fn fields_that_were_granular() {
-    // recorded below a map that counts as one value by now: owning part of it is owning it
+    // Owning part of a map that has become atomic means owning the map.
     let mut live = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"uid": "1", "managedFields": [
         {"manager": "old", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1",
             "fieldsV1": {"f:spec": {"f:nodeSelector": {"f:a": {}}, "f:node": {}}}}]},
@@ -711,7 +710,8 @@ fn scales() {
             );
         }
     }
-    // it does not own the replicas (any more), takes all there was, leaves all, or knows no such version
+    // The manager does not own the replicas (any more), takes all fields, leaves all, or has an unknown
+    // version.
     let other = entry("scale", "Update", "autoscaling/v1", "scale", json!({"f:status": {"f:replicas": {}}}));
     let mine = || entry("test", "Apply", "apps/v1", "", rest());
     check(vec![mine()].into(), vec![other].into(), vec![mine()].into());
@@ -729,14 +729,14 @@ fn scales() {
         vec![shared("autoscaling/v1", replicas()), same("autoscaling/v1")].into(),
         vec![shared("apps/v1", both()), same("apps/v1")].into(),
     );
-    // an updater that leaves the replicas alone has one entry as before
+    // An updater that leaves the replicas alone keeps its single entry.
     let updater = |version: &str, fields: Value| entry("test", "Update", version, "", fields);
     check(
         vec![updater("apps/v1", both())].into(),
         vec![updater("autoscaling/v1", replicas())].into(),
         vec![updater("apps/v1", both())].into(),
     );
-    // within one second it gives them up and labels the Scale, or writes them in another version
+    // Within one second it gives up the replicas and labels the Scale, or writes them in another version.
     let labelled =
         entry("scale", "Update", "autoscaling/v1", "scale", json!({"f:metadata": {"f:labels": {}}}));
     check(vec![mine(), scaled("apps/v1")].into(), vec![labelled].into(), vec![mine()].into());
@@ -773,7 +773,7 @@ fn some_config(side: bool) -> impl Strategy<Value = Value> {
                 })
                 .collect();
             let mut config = json!({"metadata": {}, "spec": {}});
-            // an empty map or list is a value of its own, which two sides would share
+            // An empty map or list is a value of its own, which the two sides would share.
             let mut put = |part: &str, field: &str, value: Value, empty: bool| {
                 if !empty {
                     config[part][field] = value;
@@ -792,7 +792,7 @@ fn some_config(side: bool) -> impl Strategy<Value = Value> {
     )
 }
 
-/// Lists that merge have no order that counts.
+/// The order of associative lists does not matter.
 fn sorted(value: &mut Value) {
     match value {
         Value::Array(list) => {
@@ -857,7 +857,7 @@ proptest! {
             let live = apply(Some(&live), first.0, "", 1, false, first.1.clone()).unwrap();
             let mut live = apply(Some(&live), second.0, "", 1, false, second.1.clone()).unwrap();
             sorted(&mut live);
-            // a write that changes nothing leaves an entry's time out
+            // A write that changes nothing omits the entry's time.
             for entry in live["metadata"]["managedFields"].as_array_mut().into_iter().flatten() {
                 entry.as_object_mut().unwrap().remove("time");
             }
@@ -866,7 +866,7 @@ proptest! {
         prop_assert_eq!(both(("m", &mine), ("n", &theirs)), both(("n", &theirs), ("m", &mine)));
     }
 
-    /// An update that is an apply's result is that apply, but for who owns what.
+    /// An update to the result of an apply equals that apply, except for ownership.
     #[test]
     fn what_an_apply_leaves_owned_is_there(first in some_config(true), second in some_config(true)) {
         let one = apply(None, "m", "", 1, false, first.clone()).unwrap();
@@ -887,7 +887,7 @@ proptest! {
             prop_assert_eq!(&text, &set.to_text());
             prop_assert_eq!(recorded::same_set(&recorded, &text), set == wanted);
         }
-        // nobody else wrote, so that nothing is there that is not owned, but keys and empty parts
+        // There was no other writer, so everything is owned except keys and empty parts.
         let mut there = set_of(&schema, ty, &two);
         there.subtract(&UNOWNED);
         there.subtract(&owned);

@@ -25,10 +25,10 @@ const ELEMENT_ORDER: &str = "$setElementOrder";
 
 type Object = Map;
 
-/// Applies `patch` to `object`, an object of the type `ty`. Both in JSON form.
+/// Applies `patch` to `object`, which is of type `ty`. Both are in JSON form.
 ///
-/// The result may hold nulls and unknown fields that the patch brought; reading it against the schema
-/// removes or refuses them.
+/// The result may contain nulls and unknown fields from the patch. Decoding it against the schema removes or
+/// rejects them.
 pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: Value) -> Result<Value, Error> {
     let Value::Object(patch) = patch else {
         return Err(Error::BadRequest("invalid JSON document".into()));
@@ -42,19 +42,19 @@ pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: Value) -> Result
     place.merge_map(object, patch).map(Value::Object)
 }
 
-/// Reads the patch from the request's body and applies it.
+/// Parses the patch from a request body and applies it.
 pub fn apply_bytes(schema: &Schema, ty: TypeId, object: Value, body: &[u8]) -> Result<Value, Error> {
     let (patch, _) = codec::json::parse(body).map_err(|e| Error::BadRequest(e.to_string()))?;
     apply(schema, ty, object, patch)
 }
 
-/// What is known of the object or the list's elements that are being merged.
+/// The type of the object, or of the list elements, being merged.
 #[derive(Clone, Copy)]
 enum At<'a> {
     Struct(TypeId),
-    /// A struct in Go that has no fields in JSON.
+    /// A Go struct that has no fields in JSON.
     Opaque(&'a str),
-    /// Something else, under Go's name for its kind.
+    /// Any other type, by Go's name for its kind.
     Kind(&'static str),
 }
 
@@ -65,7 +65,7 @@ struct Place<'a> {
     compared: &'a Cell<usize>,
 }
 
-/// Go's name for what an error text prints.
+/// The Go type of a value, for error messages.
 fn go_type(value: Option<&Value>) -> &'static str {
     match value {
         None | Some(Value::Null) => "%!s(<nil>)",
@@ -89,7 +89,7 @@ pub fn go_print(value: &Value) -> String {
     }
 }
 
-/// A value as Go's `%s` prints it, which only texts are meant for.
+/// A value as Go's `%s` prints it, a verb that is meant only for strings.
 fn go_text(value: &Value) -> String {
     match value {
         Value::Null => go_type(None).into(),
@@ -138,15 +138,15 @@ fn key_of<'v>(value: &'v Value, key: &str) -> Result<&'v Value, Error> {
     map.get(key).map_or_else(|| no_merge_key(map, key), Ok)
 }
 
-/// What one element is known by: its merge key's value, or itself.
+/// An element's identity: the value of its merge key, or the element itself.
 fn identity<'v>(value: &'v Value, key: Option<&str>) -> &'v Value {
     key.map_or(value, |key| value.get(key).unwrap_or(&Value::Null))
 }
 
-/// How many elements lists may have that are compared with each other, each with each.
+/// The maximum length of lists whose elements are compared pairwise.
 const MAX_MERGED: usize = 10_000;
 
-/// The comparisons of a whole patch: it may name the same list again and again.
+/// The maximum number of comparisons in a whole patch, which may name the same list many times.
 const MAX_COMPARED: usize = 3 * MAX_MERGED * MAX_MERGED;
 
 fn position(list: &[Value], wanted: &Value, key: Option<&str>) -> Option<usize> {
@@ -344,9 +344,9 @@ impl<'a> Place<'a> {
         Ok(object)
     }
 
-    /// The merged list, and the order that `$setElementOrder` has to take as the object's own. That is the
-    /// order of the old elements, but where the patch deletes some, the first new ones take their places:
-    /// upstream works on the old list's memory, and clients' patches are made with that in mind.
+    /// Returns the merged list, and the order that `$setElementOrder` must treat as the object's own. That is
+    /// the order of the old elements, except that the first new elements take the positions of deleted ones.
+    /// Upstream reuses the old list's memory, and clients' patches depend on that.
     fn merge_list(
         &self,
         field: &Field,
@@ -410,7 +410,7 @@ impl<'a> Place<'a> {
         Ok((normalize(mine, rest, &new, &order, Some(key))?, reused))
     }
 
-    /// Carries out `$setElementOrder/<field>` directives, together with the patch of the field itself.
+    /// Applies `$setElementOrder/<field>` directives, together with the patch of the field itself.
     fn order_lists(&self, object: &mut Object, patch: &mut Object) -> Result<(), Error> {
         let directives: Vec<Text> =
             patch.keys().filter(|key| key.starts_with(ELEMENT_ORDER)).cloned().collect();
@@ -448,7 +448,8 @@ impl<'a> Place<'a> {
     }
 }
 
-/// `$retainKeys`: every key of the patch must be among them, and others leave the object.
+/// Applies `$retainKeys`: every key of the patch must be listed, and unlisted keys are removed from the
+/// object.
 fn retain_keys(object: &mut Object, patch: &mut Object) -> Result<(), Error> {
     let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let keys = keys.as_array().ok_or_else(bad_retain)?;
@@ -462,7 +463,7 @@ fn retain_keys(object: &mut Object, patch: &mut Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Carries out the `$patch` elements of a list: what remains of the old elements, and the plain new ones.
+/// Applies the `$patch` elements of a list. Returns the remaining old elements, and the ordinary new ones.
 fn special_elements(
     mut old: tree::List,
     new: tree::List,
@@ -527,7 +528,7 @@ fn check_order(patch: &[Value], order: &[Value], key: Option<&str>) -> Result<()
     Ok(())
 }
 
-/// Those elements that `by` names too, and the rest.
+/// Splits a list into the elements that are also in `by`, and the rest.
 fn partition(list: tree::List, by: &[Value], key: Option<&str>) -> Result<(tree::List, tree::List), Error> {
     if let Some(key) = key {
         list.iter().try_for_each(|value| key_of(value, key).map(|_| ()))?;
@@ -540,8 +541,8 @@ fn partition(list: tree::List, by: &[Value], key: Option<&str>) -> Result<(tree:
     Ok(list.into_iter().partition(|value| position(by, value, key).is_some()))
 }
 
-/// Puts the elements of the patch in its order, the others in the object's, and weaves both together such
-/// that the object's order holds where both know it.
+/// Sorts the patch's elements in the patch's order and the others in the object's, then interleaves them,
+/// keeping the object's order for elements that it has.
 fn normalize(
     mine: tree::List,
     rest: tree::List,
@@ -569,8 +570,8 @@ fn normalize(
     }
 }
 
-/// Sorted by the place in `order`; elements to be deleted last. An element that `order` does not know goes
-/// before those that came earlier, which is what upstream's comparison amounts to.
+/// Sorts by position in `order`, with elements to delete last. An element that is not in `order` goes before
+/// those that preceded it, which is the effect of upstream's comparison.
 fn sorted(list: tree::List, order: &[Value], key: Option<&str>) -> tree::List {
     let deleted = |value: &Value| key.is_some() && value.get(DIRECTIVE).is_some_and(|d| d == "delete");
     let (deleted, list): (tree::List, tree::List) = list.into_iter().partition(deleted);

@@ -83,7 +83,7 @@ fn lists() {
         items(json!([{"name": "b", "value": 3}])),
         items(json!([{"name": "a", "value": 1}, {"name": "b", "value": 3}])),
     );
-    // what the patch names comes first unless the object's own order says otherwise
+    // The patch's elements come first, unless the object's order says otherwise.
     check(
         two(),
         items(json!([{"name": "c", "value": 3}])),
@@ -108,7 +108,7 @@ fn lists() {
         json!({"$setElementOrder/items": [{"name": "c"}, {"name": "b"}, {"name": "a"}], "items": [{"name": "c", "value": 9}]}),
         items(json!([{"name": "c", "value": 9}, {"name": "b", "value": 2}, {"name": "a", "value": 1}])),
     );
-    // a new element takes the place of a deleted one in the order that counts as the object's
+    // In the order that counts as the object's, a new element takes the position of a deleted one.
     check(
         items(json!([{"name": "a"}, {"name": "b"}, {"name": "d"}])),
         json!({"$setElementOrder/items": [{"name": "b"}, {"name": "c"}],

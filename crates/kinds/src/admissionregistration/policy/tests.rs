@@ -172,7 +172,8 @@ fn bindings() {
     )]);
 }
 
-/// Expressions that do not compile, as upstream's `validation_test.go` has them: where, and how the reason begins.
+/// Expressions that do not compile, from upstream's `validation_test.go`, with the path and the start of each
+/// error.
 #[test]
 fn expressions() {
     let check = |kind: &str, patch: Value, expect: &[&str]| {

@@ -1,4 +1,5 @@
-//! Kinds that are not built in, as the server that has them describes them.
+//! The schemas of kinds that are not built in, taken from the discovery and OpenAPI documents of their
+//! server.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use tree::{Map, Value, json};
 
 use crate::check::{items, text};
 
-/// Schemas that the references of one kind may lead to, one within the other: a description may be anybody's.
+/// The maximum number of schemas that one kind's references may expand to, because the document is untrusted.
 const MOST_SCHEMAS: usize = 100_000;
 
 /// A group and version that is not built in.
@@ -18,11 +19,11 @@ pub struct Described {
     schemas: Map,
 }
 
-/// Those that a policy names, by group and version.
+/// The groups and versions that a policy names.
 pub type Elsewhere = BTreeMap<(String, String), Described>;
 
 impl Described {
-    /// Of the version's `APIResourceList` and its OpenAPI v3 document.
+    /// Built from the version's `APIResourceList` and its OpenAPI v3 document.
     pub fn new(resources: &Value, mut document: Value) -> Self {
         let kinds = items(resources, "resources").iter();
         let kinds = kinds.map(|one| (text(one, "name").to_owned(), text(one, "kind").to_owned())).collect();
@@ -34,7 +35,7 @@ impl Described {
         self.kinds.get(plural).map(String::as_str)
     }
 
-    /// The schema of a kind, with what it refers to in place.
+    /// The schema of a kind, with references inlined.
     pub(super) fn schema(&self, kind: &GroupVersionKind) -> Option<Value> {
         let is_of = |schema: &&Value| {
             items(schema, "x-kubernetes-group-version-kind").iter().any(|of| {
@@ -47,7 +48,7 @@ impl Described {
         self.resolved(self.schemas.values().find(is_of)?, &mut Vec::new(), &mut left)
     }
 
-    /// None: it leads nowhere, or to too much. Where a reference comes back to itself it ends.
+    /// `None` if a reference dangles or expands too far. Recursion is cut off.
     fn resolved<'a>(
         &'a self,
         mut schema: &'a Value,
@@ -85,7 +86,7 @@ impl Described {
     }
 }
 
-/// The schema that one refers to; `allOf` is only ever around a reference, to say more about it.
+/// The target of a reference. `allOf` only ever wraps a reference, to annotate it.
 fn reference(schema: &Value) -> Option<&str> {
     let of = |schema: &'_ Value| schema.get("$ref").is_some();
     let holder = if of(schema) { schema } else { items(schema, "allOf").iter().find(|inner| of(inner))? };
@@ -117,7 +118,7 @@ mod tests {
             json!({"K": kind(json!({"a": to("A")})), "A": {"additionalProperties": to("A")}}),
             Some(json!({"a": {"additionalProperties": {"type": "object"}}})),
         );
-        // Each of forty refers to the next one twice.
+        // Each of forty schemas refers to the next one twice.
         let twice = |n: usize| {
             let next = to(&format!("A{}", n + 1));
             (format!("A{n}"), json!({"properties": {"a": next, "b": next}}))

@@ -229,7 +229,7 @@ fn update() {
     );
 }
 
-/// KEP-2926: a suspended job's pods may be sent elsewhere, and ask for other resources, while there are none.
+/// KEP-2926: a suspended Job's scheduling directives and resources may change while it has no pods.
 #[test]
 fn suspended() {
     let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
@@ -355,7 +355,7 @@ fn status() {
         &["failedIndexes: Invalid"],
     );
     spec_check(ranked(), json!({}), json!({"completedIndexes": "7"}), &["completedIndexes: Invalid"]);
-    // What was wrong before and is left alone may stay.
+    // An invalid value may stay if it is unchanged.
     spec_check(ranked(), json!({"completedIndexes": "7"}), json!({"active": 1}), &[]);
     check(
         done.clone(),

@@ -1,4 +1,4 @@
-//! Affinity and topology spread constraints.
+//! Validates affinity and topology spread constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,7 @@ pub fn affinity(affinity: &Value, options: Options, path: &Path<'_>, errors: &mu
     }
 }
 
-/// Every term about other pods in a spec.
+/// Visits every pod affinity and anti-affinity term in a spec.
 pub fn pod_terms<'a>(spec: &'a Value, mut each: impl FnMut(&'a Value)) {
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(pods) = spec.pointer("/affinity").and_then(|affinity| present(affinity, kind)) else {
@@ -72,7 +72,7 @@ pub fn node_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     node_selector_with(selector, false, path, errors);
 }
 
-/// A node selector of a pod or a volume. With `lenient`, values of labels may be malformed.
+/// Validates the node selector of a pod or volume. With `lenient`, label values may be invalid.
 pub fn node_selector_with(selector: &Value, lenient: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let terms = items(selector, "nodeSelectorTerms");
     let list = path.child("nodeSelectorTerms");
@@ -84,7 +84,7 @@ pub fn node_selector_with(selector: &Value, lenient: bool, path: &Path<'_>, erro
     }
 }
 
-/// Whether [`node_selector_with`] is to be lenient with the next form of this one.
+/// Whether the selector has an invalid label value, so that [`node_selector_with`] must be lenient on update.
 pub fn has_invalid_label_value(selector: &Value) -> bool {
     let terms = items(selector, "nodeSelectorTerms").iter();
     let expressions = terms.flat_map(|term| items(term, "matchExpressions"));
@@ -147,7 +147,7 @@ fn operator(requirement: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The selectors of a term about other pods.
+/// Validates the selectors of a pod affinity term.
 pub fn selectors(term: &Value, lenient: bool, path: &Path<'_>, errors: &mut ErrorList) {
     for field in ["labelSelector", "namespaceSelector"] {
         meta::selector(&term[field], lenient, &path.child(field), errors);
@@ -181,8 +181,8 @@ fn label_keys(owner: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorLis
     }
 }
 
-/// The keys of labels that are added to a selector, of a term or a spread constraint (KEP-3633, KEP-3243): a
-/// selector has a key that was added already only once.
+/// Validates the label keys that a term or spread constraint merges into its selector (KEP-3633, KEP-3243). A
+/// key that has already been merged may appear in the selector only once.
 pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     label_keys(owner, "matchLabelKeys", path, errors);
     label_keys(owner, "mismatchLabelKeys", path, errors);
@@ -210,7 +210,8 @@ pub fn match_label_keys(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     }
 }
 
-/// [`match_label_keys`] of a constraint that broke that rule before: none may stand in the selector.
+/// The older rule, for a constraint that already violated [`match_label_keys`]: no key may appear in the
+/// selector.
 fn match_label_keys_of_old(owner: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let at = path.child("matchLabelKeys");
     let keys: Vec<&str> = meta::texts(owner, "matchLabelKeys").collect();

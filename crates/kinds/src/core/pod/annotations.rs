@@ -1,4 +1,4 @@
-//! Annotations of pods and templates that mean something, most of them from before the fields that say the same.
+//! Validates the well-known annotations of pods and templates, most of which predate equivalent fields.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Value, json};
@@ -7,7 +7,7 @@ use super::options::Options;
 use super::{security, validate, visit};
 use crate::check::{descending, entries, present, text};
 
-/// Set by kubelets on pods that come from files.
+/// Set by kubelets on the mirror pods of static pods.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
@@ -27,7 +27,7 @@ fn prefixed<'a>(metadata: &'a Value, prefix: &'a str) -> impl Iterator<Item = (&
     })
 }
 
-/// Every fault of the annotations; `path` leads to them.
+/// Validates the annotations at `path`.
 pub fn check(metadata: &Value, spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(mirror) = get(metadata, MIRROR)
         && text(spec, "nodeName").is_empty()
@@ -67,7 +67,7 @@ pub fn check(metadata: &Value, spec: &Value, options: Options, path: &Path<'_>, 
     }
 }
 
-/// A whole number of 32 bits without sign or zeros in front (KEP-2255).
+/// Validates the pod deletion cost: a 32-bit integer without a plus sign or leading zeros (KEP-2255).
 pub fn deletion_cost(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if let Some(cost) = get(metadata, DELETION_COST) {
         let starts =
@@ -86,7 +86,7 @@ fn seccomp(profile: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What of the annotations of a pod never changes; then [`check`].
+/// Checks a pod's immutable annotations, then runs [`check`].
 pub fn update(new: &Value, old: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     let (after, before) = (&new["metadata"], &old["metadata"]);
     let keys = |metadata: &Value| -> Vec<tree::Text> {
@@ -114,7 +114,7 @@ pub fn update(new: &Value, old: &Value, options: Options, path: &Path<'_>, error
     check(after, &new["spec"], options, path, errors);
 }
 
-/// Where annotation and field both give a profile they agree. `path` leads to the spec.
+/// Checks that annotation and field agree where both set a profile. `path` is the path of the spec.
 pub fn profiles_agree(metadata: &Value, spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if !names_profiles(metadata) {
         return;
@@ -145,7 +145,7 @@ pub fn profiles_agree(metadata: &Value, spec: &Value, path: &Path<'_>, errors: &
     });
 }
 
-/// Whether any annotation names a profile of seccomp or AppArmor. Hardly any pod has one any more.
+/// Whether any annotation names a seccomp or AppArmor profile, which is now rare.
 pub fn names_profiles(metadata: &Value) -> bool {
     let prefixes = [SECCOMP_POD, SECCOMP_CONTAINER, APP_ARMOR];
     entries(metadata, "annotations").any(|(key, _)| prefixes.iter().any(|prefix| key.starts_with(prefix)))
@@ -175,7 +175,7 @@ fn agrees(annotation: &str, profile: &Value, what: &str, path: &Path<'_>, errors
     }
 }
 
-/// The AppArmor profile that an annotation stands for; `None` if for none.
+/// The AppArmor profile that an annotation denotes, if any.
 pub fn app_armor_profile(annotation: &str) -> Option<Value> {
     match annotation {
         "unconfined" => Some(json!({"type": "Unconfined"})),
@@ -192,7 +192,7 @@ pub fn fill_app_armor(pod: &mut Value) {
     if text(&pod["spec"]["os"], "name") == "windows" {
         return;
     }
-    // Once for a name: a second container of it is refused later.
+    // Only once per name: a duplicate container is rejected later.
     let mut profiles: std::collections::BTreeMap<String, String> = prefixed(&pod["metadata"], APP_ARMOR)
         .map(|(_, name, profile)| (name.to_owned(), profile.to_owned()))
         .collect();

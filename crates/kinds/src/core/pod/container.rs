@@ -1,4 +1,4 @@
-//! Containers of all three lists.
+//! Validates containers, init containers and ephemeral containers.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use super::options::Options;
 use super::{env, probes, resources, security};
 use crate::check::{entries, int, items, label, messages, one_of, present, text};
 
-/// What the containers of a pod share.
+/// The pod-level context for validating containers.
 pub struct Pod<'a> {
     pub volumes: Volumes<'a>,
     pub grace: Option<i64>,
-    /// The pod's operating system, if it says one.
+    /// The pod's operating system, if set.
     pub os: Option<&'a str>,
     pub restart_policy: &'a str,
     /// The names of the pod's resource claims.
@@ -25,7 +25,7 @@ pub struct Pod<'a> {
     pub options: Options,
 }
 
-/// The containers proper.
+/// Validates the regular containers.
 pub fn containers(list: &[Value], pod: &Pod<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     if list.is_empty() {
         errors.push(Error::required(path, ""));
@@ -44,7 +44,8 @@ pub fn containers(list: &[Value], pod: &Pod<'_>, path: &Path<'_>, errors: &mut E
     host_ports(list, path, errors);
 }
 
-/// Init containers; those with restartPolicy Always are sidecars and may have what containers have (KEP-753).
+/// Validates init containers. Those with restartPolicy Always are sidecars, and may use the fields of regular
+/// containers (KEP-753).
 pub fn init_containers(
     list: &[Value],
     regular: &[Value],
@@ -114,7 +115,7 @@ pub fn ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &Path<'_>, errors
         if !target.is_empty() && !others.contains(target) {
             errors.push(Error::not_found(&at.child("targetContainerName"), target));
         }
-        // Only the resources are always there.
+        // Only `resources` is always present.
         let empty = |field: &str, value: &Value| match value {
             Value::Array(items) => items.is_empty(),
             Value::Object(fields) => field == "resources" && fields.is_empty(),
@@ -137,7 +138,7 @@ pub fn ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &Path<'_>, errors
     }
 }
 
-/// Blanks around an image's name, which templates may have.
+/// Rejects whitespace around an image name, which only templates may have.
 pub fn image(container: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let image = text(container, "image");
     if image.trim() != image {
@@ -146,7 +147,7 @@ pub fn image(container: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Whether and when one container is started again (KEP-5307).
+/// Validates a container's restart policy and rules (KEP-5307).
 fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
     const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
@@ -220,7 +221,7 @@ fn common(container: &Value, pod: &Pod<'_>, path: &Path<'_>, errors: &mut ErrorL
     }
 }
 
-/// What happens to a container when it is resized (KEP-1287). Upstream reports at the whole list.
+/// Validates a container's resize policy (KEP-1287). Upstream reports errors on the whole list.
 fn resize_policy(container: &Value, pod: &Pod<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for (index, policy) in items(container, "resizePolicy").iter().enumerate() {
@@ -278,12 +279,12 @@ fn host_ports(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Requests and limits of one container that claims nothing.
+/// Validates the requests and limits of one container without resource claims.
 pub fn resources(given: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     resources::requirements(given, &BTreeSet::new(), resources::Rules::default(), path, errors);
 }
 
-/// What a pod takes beside its containers.
+/// Validates the pod overhead.
 pub fn overhead(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     if entries(spec, "overhead").next().is_some() {
         let limits = tree::json!({"limits": spec["overhead"]});

@@ -1,4 +1,4 @@
-//! Fields behind gates that are off in v1.36: a new object does not have them, an old one keeps them (upstream's
+//! Drops pod fields whose feature gates are off in v1.36, unless the old object has them (upstream's
 //! `DropDisabledPodFields`).
 
 use tree::Value;
@@ -26,7 +26,7 @@ fn remove(object: &mut Value, field: &str) {
     }
 }
 
-/// Drops what is off from a pod's spec; `old` is the one it replaces, or null.
+/// Drops disabled fields from a pod spec. `old` is the previous spec, or null.
 pub fn spec(spec: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
     if !spec.is_object() {
         return;
@@ -64,7 +64,7 @@ pub fn spec(spec: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
     }
 }
 
-/// Drops what is off from a pod's status.
+/// Drops disabled fields from a pod status.
 pub fn status(status: &mut Value, old: &Value) {
     let digests = |status: &Value| {
         let mounts =

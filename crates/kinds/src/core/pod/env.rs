@@ -1,4 +1,4 @@
-//! Environment variables, and the fields and resources that they and files can show.
+//! Validates environment variables, and the downward API selectors of variables and files.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -73,7 +73,7 @@ fn key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// A variable out of a file (KEP-3721).
+/// Validates a variable that is read from a file (KEP-3721).
 fn file_key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let of = |field: &str| text(selector, field);
     for (field, rule) in [
@@ -93,7 +93,7 @@ fn file_key_selector(selector: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     }
 }
 
-/// Files with variables lie in volumes of the pod that its containers fill.
+/// Files with variables must be in pod volumes that the containers themselves fill.
 pub fn file_volumes(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let volumes = Lookup::by("name", items(spec, "volumes"));
     visit(spec, path, |container, path| {
@@ -162,7 +162,7 @@ pub fn field_selector(selector: &Value, plain: &[&str], path: &Path<'_>, errors:
     ));
 }
 
-/// A container's request or limit as a value; in a volume the container must be named.
+/// Validates a reference to a container's request or limit. In a volume, the container must be named.
 pub fn resource_selector(selector: &Value, volume: bool, path: &Path<'_>, errors: &mut ErrorList) {
     const FIELDS: &[&str] = &[
         "limits.cpu",
@@ -223,7 +223,7 @@ pub fn env_from(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
                 name => messages(strategy::subdomain(name, true), name, &at.child("name"), errors),
             }
         }
-        // Upstream reports these two at the whole list.
+        // Upstream reports these two on the whole list.
         match sources {
             0 => errors.push(Error::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
             1 => {}

@@ -1,5 +1,5 @@
-//! Pod. Start at [`STRATEGY`]; [`validate`] has the rules for pods and templates as a whole, the other modules
-//! those of parts.
+//! The strategy and validation of Pod. Start at [`STRATEGY`]. [`validate`] has the rules for whole pods and
+//! templates, and the other modules those for their parts.
 
 pub(crate) mod affinity;
 mod annotations;
@@ -48,12 +48,12 @@ pub const STRATEGY: Strategy = Strategy {
         ("status.podIP", "/status/podIP", ""),
         ("status.nominatedNodeName", "/status/nominatedNodeName", ""),
     ],
-    // Upstream knows the second name, but has no value for it.
+    // Upstream accepts the second name, but has no value for it.
     field_aliases: &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")],
     ..GENERIC
 };
 
-/// What taints do to pods.
+/// The valid taint effects.
 pub const TAINT_EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 /// Calls `each` with every container of a spec and its path, in the order in which they start.
@@ -66,8 +66,8 @@ pub fn visit<'a>(spec: &'a Value, path: &Path<'_>, mut each: impl FnMut(&'a Valu
     }
 }
 
-/// A new pod is pending, and its quality of service is known from its requests and limits. A pod that waits for
-/// scheduling gates says so.
+/// A new pod is Pending, and gets its QoS class from its requests and limits. A pod with scheduling gates
+/// gets a condition that says so.
 fn prepare_for_create(object: &mut Value) {
     let made = object["metadata"]["creationTimestamp"].clone();
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(&object["spec"])});
@@ -84,14 +84,14 @@ fn prepare_for_create(object: &mut Value) {
     annotations::fill_app_armor(object);
 }
 
-/// Selectors of a new pod get the pod's own values of the labels that their owners name (KEP-3633, KEP-3243).
+/// Merges the pod's own values of the listed label keys into a new pod's selectors (KEP-3633, KEP-3243).
 fn add_label_keys(pod: &mut Value) {
     let labels = pod["metadata"]["labels"].clone();
     let extend = |owner: &mut Value| {
         let mut added = Vec::new();
         for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
             for key in meta::texts(owner, field) {
-                // A longer one is refused later, and is not to be copied for each key before that.
+                // A longer value is rejected later, and must not be copied for each key before that.
                 let is_short = |value: &&Value| {
                     value.as_str().is_some_and(|text| text.len() <= apimachinery::names::LABEL_MAX)
                 };
@@ -157,7 +157,7 @@ fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     }
 }
 
-/// For subresources that change a part of the spec alone.
+/// For subresources that change only a part of the spec.
 fn keep_status_and_metadata(new: &mut Value, old: &Value) {
     update::restore(new, old, "status");
     meta::keep_for_status(new, old);
@@ -173,16 +173,16 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
 }
 
-/// A pod's quality of service. What its status says stands, since it may not change; a static pod has none yet.
+/// A pod's QoS class. The class in the status wins, because it is immutable; a static pod has none yet.
 pub fn qos_class_of(pod: &Pod) -> &'static str {
     let said = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
     let said = ["Guaranteed", "Burstable", "BestEffort"].into_iter().find(|class| said == Some(*class));
     said.unwrap_or_else(|| qos_class(&tree::to_value(&pod.spec).unwrap_or_default()))
 }
 
-/// `Guaranteed` when every container limits cpu and memory and asks for just that, `BestEffort` when none asks
-/// for or limits anything, else `Burstable` (upstream's `qos.ComputePodQOS`). Pod-level resources decide alone
-/// where they are given.
+/// Computes the QoS class (upstream's `qos.ComputePodQOS`): `Guaranteed` if every container has CPU and
+/// memory limits and equal requests, `BestEffort` if none has any request or limit, else `Burstable`. If
+/// pod-level resources are set, they alone decide.
 pub fn qos_class(spec: &Value) -> &'static str {
     let level = &spec["resources"];
     if level.get("requests").is_some() || level.get("limits").is_some() {
@@ -201,7 +201,7 @@ fn class_of<'a>(all: impl Iterator<Item = &'a Value>) -> &'static str {
             let request = amount(&resources["requests"][name]);
             let limit = amount(&resources["limits"][name]);
             any |= request.is_some() || limit.is_some();
-            // A request that is left out is the limit; one of zero is not.
+            // An omitted request equals the limit, but a zero request does not.
             guaranteed &= limit.is_some() && (resources["requests"][name].is_null() || request == limit);
         }
     }

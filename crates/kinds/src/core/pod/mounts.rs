@@ -1,4 +1,4 @@
-//! Where a container sees the volumes of its pod.
+//! Validates a container's volume mounts and volume devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use tree::Value;
 
 use crate::check::{Lookup, descending, flag, items, present, text};
 
-/// Name → volume, of the volumes that are valid.
+/// The valid volumes, by name.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
 
 pub fn mounts(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut ErrorList) {
@@ -36,7 +36,7 @@ pub fn mounts(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors:
             let why = "must not already exist as a path in volumeDevices";
             errors.push(Error::invalid(&at.child("mountPath"), target, why));
         }
-        // From here on upstream reports at the whole list.
+        // From here on, upstream reports errors on the whole list.
         let (sub, expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
         if !sub.is_empty() {
             descending(sub, &path.child("subPath"), errors);

@@ -1,5 +1,5 @@
-//! What an update of a pod or a template may keep although a new one may not have it: rules came after objects
-//! (upstream's `GetValidationOptionsFromPodSpecAndMeta`). Gates stand as in v1.36.
+//! Validation options that let an updated pod or template keep values that predate a rule (upstream's
+//! `GetValidationOptionsFromPodSpecAndMeta`). Feature gates have their v1.36 defaults.
 
 use apimachinery::field::{ErrorList, Path};
 use tree::Value;
@@ -9,7 +9,7 @@ use super::{annotations, resources, security, visit, volumes};
 use crate::check::{flag, items, present, text};
 use crate::meta;
 
-/// Leniency, field by field; none by default.
+/// The rules that are relaxed; none by default.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
     /// A pod, not a template.
@@ -19,16 +19,16 @@ pub struct Options {
     pub label_values_in_selectors: bool,
     pub label_values_in_node_affinity: bool,
     pub spread_selectors: bool,
-    /// Match label keys of spread constraints may repeat what the selector says.
+    /// The `matchLabelKeys` of spread constraints may repeat keys of the selector.
     pub spread_label_keys: bool,
     pub token_paths: bool,
     pub host_sysctls: bool,
     pub selinux_change_policy: bool,
     pub comparison_operators: bool,
-    /// The host's network together with user namespaces of its own.
+    /// `hostNetwork` may be combined with a user namespace.
     pub host_network_with_users: bool,
     pub devices_with_users: bool,
-    /// Init containers that end may ask for a restart on resize.
+    /// Init containers other than sidecars may request a restart on resize.
     pub restart_on_resize: bool,
 }
 
@@ -38,7 +38,7 @@ impl Options {
         Options { is_pod, ..Options::default() }
     }
 
-    /// For a change, given the old spec and metadata.
+    /// For an update, given the old spec and metadata.
     pub fn update(is_pod: bool, old: &Value, metadata: &Value) -> Options {
         let context = &old["securityContext"];
         let finds = |check: &dyn Fn(&mut ErrorList)| {

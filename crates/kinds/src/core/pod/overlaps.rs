@@ -1,4 +1,4 @@
-//! Files of one volume that lie in each other's way.
+//! Warns about overlapping file paths within one volume.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use tree::Value;
 use crate::check::{items, present, text};
 use crate::strategy::MOST_WARNINGS;
 
-/// A path and where it comes from, empty where all come from the same.
+/// A path and its source, which is empty if all paths have the same source.
 struct Target<'a> {
     path: &'a str,
     source: Rc<str>,
@@ -32,15 +32,15 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// It is the other, or lies below it.
+    /// Whether this path equals the other or is under it.
     fn is_within(&self, other: &Target<'_>) -> bool {
         self.path.strip_prefix(other.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 }
 
-/// The places of at most so many pairs that overlap, the later one first, in the order of the list.
+/// The indices of up to `most` overlapping pairs, in list order, each with the later index first.
 fn overlapping(targets: &[Target<'_>], most: usize) -> Vec<(usize, usize)> {
-    // In this order, what lies within a path comes right after it.
+    // In this order, the paths under a path directly follow it.
     let mut sorted: Vec<usize> = (0..targets.len()).filter(|at| !targets[*at].path.is_empty()).collect();
     sorted.sort_by(|a, b| targets[*a].path.split('/').cmp(targets[*b].path.split('/')));
     let pairs = sorted.iter().enumerate().flat_map(|(place, &above)| {
@@ -126,7 +126,7 @@ mod tests {
         };
         check(map(&["a", "b/c", "b/d", "bc"]), &[]);
         check(map(&["a/b", "a"]), &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a\" with \"a/b\""]);
-        // `-` sorts before `/`, and stands between the two as text
+        // As a string, `-` sorts before `/`, and so between the two paths.
         check(
             map(&["a", "a-b", "a/b"]),
             &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a/b\" with \"a\""],

@@ -1,4 +1,4 @@
-//! What is done to a container that runs: probes, hooks, the signal that ends it.
+//! Validates probes, lifecycle hooks and the stop signal.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
@@ -6,7 +6,7 @@ use tree::Value;
 
 use crate::check::{int, items, messages, not_negative, port, present, text};
 
-/// The signals that a container of a Linux pod can be ended with, sorted as upstream lists them.
+/// The valid stop signals for a Linux pod, in upstream's order.
 const LINUX_SIGNALS: &[&str] = &[
     "SIGABRT",
     "SIGALRM",
@@ -76,7 +76,7 @@ const LINUX_SIGNALS: &[&str] = &[
 ];
 const WINDOWS_SIGNALS: &[&str] = &["SIGKILL", "SIGTERM"];
 
-/// Hooks and probes of a container that goes on running. `os` is the pod's, if it says one.
+/// Validates the hooks and probes of a long-running container. `os` is the pod's, if set.
 pub fn long_running(
     container: &Value,
     grace: Option<i64>,
@@ -140,7 +140,7 @@ fn probe(probe: &Value, name: &str, grace: Option<i64>, path: &Path<'_>, errors:
     }
 }
 
-/// A probe's or a hook's action: exactly one.
+/// Validates the handler of a probe or hook, which must have exactly one action.
 fn handler(handler: &Value, grace: Option<i64>, path: &Path<'_>, errors: &mut ErrorList) {
     let mut handlers = 0;
     for name in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {

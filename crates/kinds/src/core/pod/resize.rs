@@ -1,4 +1,5 @@
-//! The `resize` subresource: cpu and memory of containers that run (KEP-1287), and of pods as a whole (KEP-5419).
+//! The `resize` subresource, which changes the CPU and memory of running containers (KEP-1287) and of whole
+//! pods (KEP-5419).
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Map, Value};
@@ -9,8 +10,8 @@ use crate::check::{entries, items, present, text};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
-/// Everything but what a resize may change stays as it was. Containers that do not pair up are left for
-/// [`validate`](check) to refuse.
+/// Restores everything that a resize may not change. Mismatched containers are left for [`validate`](check)
+/// to reject.
 pub fn prepare(new: &mut Value, old: &Value) {
     let (after, before) = (&new["spec"], &old["spec"]);
     if LISTS.iter().any(|list| items(after, list).len() != items(before, list).len()) {
@@ -39,7 +40,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
     super::keep_status_and_metadata(new, old);
 }
 
-/// Every fault of a resize.
+/// Validates a resize.
 pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
     let (path, nowhere) = (Path::new("spec"), Path::new(""));
     if old["metadata"]["annotations"].get(annotations::MIRROR).is_some() {
@@ -137,7 +138,7 @@ fn pod_level(after: &Value, before: &Value, masked: &mut Value, path: &Path<'_>,
     }
 }
 
-/// The new lists with cpu and memory as they were.
+/// The new resource lists with the old CPU and memory.
 fn keep_cpu_and_memory(new: &Value, old: &Value) -> Value {
     let mut kept = new.clone();
     for list in ["requests", "limits"] {
@@ -177,7 +178,7 @@ fn in_order(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorLi
     errors.found() == start
 }
 
-/// Takes the changes of cpu and memory out of every container; what else changed is a fault.
+/// Reverts the CPU and memory changes in every container. Any other change is an error.
 fn mask(masked: &mut Value, before: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     for list in LISTS {
         let at = path.child(list);
@@ -189,7 +190,7 @@ fn mask(masked: &mut Value, before: &Value, path: &Path<'_>, errors: &mut ErrorL
                 own.get("resources").unwrap_or(&null),
                 was.get("resources").unwrap_or(&null),
             );
-            // Claims are taken out of the new form only, so that who has some cannot be resized.
+            // Claims are removed only from the new version, so a container with claims cannot be resized.
             if let Some(resources) = resources.as_object_mut() {
                 resources.remove("claims");
             }

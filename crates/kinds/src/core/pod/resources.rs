@@ -1,4 +1,4 @@
-//! What containers and pods ask for and are limited to.
+//! Validates and defaults the resource requests and limits of containers and pods.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +11,17 @@ use crate::check::{entries, items, label, present, text};
 use crate::core::resources::{self, is_divisible, is_huge_page, is_overcommit_allowed, is_pod_level};
 use crate::pod::resources::{Amounts, together};
 
-/// What the rules for names and amounts depend on.
+/// Options for validating resource names and quantities.
 #[derive(Clone, Copy, Default)]
 pub struct Rules {
-    /// Names are those for pods as a whole.
+    /// The names are pod-level resources.
     pub pod_level: bool,
     /// Amounts of huge pages need not be whole pages.
     pub indivisible: bool,
 }
 
-/// Requests and limits: names, amounts, that a request is not above its limit, and claims of the pod.
+/// Validates requests and limits: names, quantities, that no request exceeds its limit, and references to the
+/// pod's claims.
 pub fn requirements(
     requirements: &Value,
     claims: &BTreeSet<&str>,
@@ -80,7 +81,7 @@ pub fn requirements(
     claim_names(items(requirements, "claims"), claims, &path.child("claims"), errors);
 }
 
-/// Claims of the pod, or requests of them, each once.
+/// Each entry must name a claim of the pod, or one of its requests, at most once.
 fn claim_names(list: &[Value], claims: &BTreeSet<&str>, path: &Path<'_>, errors: &mut ErrorList) {
     let mut seen: BTreeSet<String> = BTreeSet::new();
     for (index, claim) in list.iter().enumerate() {
@@ -172,7 +173,7 @@ pub fn pod_level(
     }
 }
 
-/// The sum of the containers' `requests` or `limits`, or what init containers need at their time if that is more
+/// The sum of the containers' `requests` or `limits`, or the peak during init containers if that is higher
 /// (KEP-753).
 pub fn aggregate(spec: &Value, list: &str) -> Amounts {
     let of = |container: &Value| -> Amounts {
@@ -185,7 +186,7 @@ pub fn aggregate(spec: &Value, list: &str) -> Amounts {
     together(items(spec, "containers").iter().map(of), first)
 }
 
-/// Any amount of huge pages that is not whole pages.
+/// Whether any huge page quantity is not a multiple of the page size.
 pub fn uses_indivisible(spec: &Value) -> bool {
     let bad = |object: &Value, list: &str| {
         entries(object, list).any(|(name, amount)| {

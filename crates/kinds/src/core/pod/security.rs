@@ -1,4 +1,4 @@
-//! Security contexts of pods and containers.
+//! Validates the security contexts of pods and containers.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +16,13 @@ fn id(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The number of a user or group.
+/// Validates a user or group ID.
 pub fn check_id(id: i64, path: &Path<'_>, errors: &mut ErrorList) {
     errors.extend(names::is_user_or_group_id(id).into_iter().map(|why| Error::invalid(path, id, why)));
 }
 
-/// A container's. `host_users`: the pod has no user namespace of its own.
+/// Validates a container's security context. `host_users` means that the pod has no user namespace of its
+/// own.
 pub fn container(context: &Value, host_users: bool, path: &Path<'_>, errors: &mut ErrorList) {
     id(context, "runAsUser", path, errors);
     id(context, "runAsGroup", path, errors);
@@ -80,7 +81,7 @@ fn seccomp(context: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// An AppArmor profile (KEP-24).
 pub fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    /// `PATH_MAX` less the final zero.
+    /// `PATH_MAX` minus the terminating NUL.
     const LONGEST: usize = 4095;
     let local = present(profile, "localhostProfile").and_then(Value::as_str);
     let at = path.child("localhostProfile");
@@ -111,7 +112,7 @@ pub fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// A pod's, with the host namespaces of the spec that it must go with.
+/// Validates a pod's security context, and its consistency with the spec's host namespaces.
 pub fn pod(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(context) = present(spec, "securityContext") else { return };
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
@@ -135,7 +136,7 @@ pub fn pod(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorLi
     }
     let at = path.child("supplementalGroupsPolicy");
     one_of_if_set(context.get("supplementalGroupsPolicy"), &["Merge", "Strict"], &at, errors);
-    // KEP-1710: mounting with a label is off by default.
+    // KEP-1710: SELinux labelling by mount option is off by default.
     let policies: &[&str] =
         if options.selinux_change_policy { &["MountOption", "Recursive"] } else { &["Recursive"] };
     one_of_if_set(context.get("seLinuxChangePolicy"), policies, &path.child("seLinuxChangePolicy"), errors);
@@ -162,7 +163,7 @@ fn sysctls(spec: &Value, list: &[Value], options: Options, path: &Path<'_>, erro
     }
 }
 
-/// Why a setting of a namespace cannot be had in a pod that uses the host's.
+/// Why a namespaced sysctl is not allowed in a pod that uses the host's namespace.
 pub fn host_sysctl(name: &str, spec: &Value) -> Option<&'static str> {
     const IPC: &[&str] = &[
         "kernel.sem",
@@ -176,7 +177,7 @@ pub fn host_sysctl(name: &str, spec: &Value) -> Option<&'static str> {
         "kernel.msgmni",
         "kernel.msg",
     ];
-    // Written with slashes, dots and slashes change places.
+    // In the slash notation, dots and slashes are swapped.
     let name = match name.find(['.', '/']) {
         Some(at) if name[at..].starts_with('/') => name
             .chars()
@@ -207,7 +208,7 @@ fn is_sysctl(name: &str) -> bool {
     name.len() <= 253 && name.split(['.', '/']).all(segment)
 }
 
-/// Host namespaces do not go with user namespaces of their own (KEP-127).
+/// Host namespaces cannot be combined with a user namespace (KEP-127).
 pub fn host_users(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     if spec.get("hostUsers").and_then(Value::as_bool) != Some(false) {
         return;
@@ -227,7 +228,7 @@ pub fn host_users(spec: &Value, options: Options, path: &Path<'_>, errors: &mut 
     }
 }
 
-/// What pods of one operating system cannot have.
+/// Rejects the fields that the pod's operating system does not support.
 pub fn operating_system(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const LINUX_POD: &[&str] = &["seccompProfile", "fsGroup", "fsGroupChangePolicy", "sysctls"];
     let Some(os) = present(spec, "os") else { return };
@@ -322,7 +323,7 @@ fn windows_options(context: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What is wrong with `user` or `domain\user`.
+/// Validates a Windows user name: `user` or `domain\user`.
 fn user_name(name: &str) -> Vec<String> {
     const ODD: &[char] = &['"', '/', '\\', ':', ';', '|', '=', ',', '+', '*', '?', '<', '>', '@', '[', ']'];
     let one = |why: &str| vec![format!("runAsUserName {why}")];
@@ -376,7 +377,7 @@ fn is_dns(domain: &str) -> bool {
     })
 }
 
-/// Windows containers that run as processes of the host: all or none of a pod (KEP-1981).
+/// Either all or none of a pod's containers are Windows HostProcess containers (KEP-1981).
 pub fn host_process(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let of = |object: &Value| {
         object.pointer("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool)

@@ -1,4 +1,4 @@
-//! The `status` subresource: what kubelets and others say about a pod.
+//! The strategy and validation of the pod `status` subresource.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::check::{Lookup, entries, immutable, int, items, label, present, quali
 use crate::core::{node::observed, resources};
 use crate::{ip, meta};
 
-/// A writer that knows nothing of quality of service or of observed generations does not take them away.
+/// Keeps the QoS class and observed generations when a client that does not know them omits them.
 pub fn prepare(new: &mut Value, old: &Value) {
     meta::keep(new, old, "ownerReferences");
     meta::keep(new, old, "deletionTimestamp");
@@ -27,7 +27,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
     {
         status["observedGeneration"] = known.into();
     }
-    // Of conditions of one type, the first goes with the first.
+    // Conditions of the same type are paired in order.
     let mut known: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for condition in items(&old["status"], "conditions").iter().rev() {
         known.entry(text(condition, "type")).or_default().push(condition);
@@ -42,7 +42,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
     super::disabled::status(status, &old["status"]);
 }
 
-/// Every fault of a status update.
+/// Validates a status update.
 pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
     let options = update::options(old);
     annotations::update(new, old, options, &Path::new("metadata.annotations"), errors);
@@ -115,7 +115,7 @@ fn conditions(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Some container restarts all of them (KEP-5532).
+/// Whether some container has a rule that restarts all containers (KEP-5532).
 fn all_may_restart(spec: &Value) -> bool {
     ["initContainers", "containers"].iter().any(|list| {
         let mut rules = items(spec, list).iter().flat_map(|own| items(own, "restartPolicyRules"));
@@ -123,7 +123,7 @@ fn all_may_restart(spec: &Value) -> bool {
     })
 }
 
-/// Whether the container is started again after it ended with this code (KEP-5307).
+/// Whether the container restarts after exiting with this code (KEP-5307).
 fn may_restart(spec: &Value, containers: &Lookup<'_>, name: &str, code: i64) -> bool {
     let Some(container) = containers.get(name) else { return false };
     let by = |policy: &str| match policy {
@@ -149,7 +149,7 @@ fn may_restart(spec: &Value, containers: &Lookup<'_>, name: &str, code: i64) -> 
     own.or_else(|| by(text(spec, "restartPolicy"))).unwrap_or(true)
 }
 
-/// A container that has ended runs again only if its policy says so.
+/// A terminated container may run again only if its restart policy allows it.
 fn transitions(
     after: &Value,
     before: &Value,
@@ -191,7 +191,7 @@ fn claims(pod: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// KEP-5004: which request of a claim stands for which extended resource of which container.
+/// Validates the mapping from containers' extended resources to the requests of a claim (KEP-5004).
 fn extended_claim(status: &Value, spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let list = path.child("requestMappings");
     let mappings = items(status, "requestMappings");
@@ -286,7 +286,7 @@ fn addresses(after: &Value, before: &Value, list: &str, path: &Path<'_>, errors:
     }
 }
 
-/// Under which users containers run (KEP-3619).
+/// Validates the users that containers run as (KEP-3619).
 fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let os = present(spec, "os").map_or("linux", |os| text(os, "name"));
     for (index, status) in list.iter().enumerate() {
@@ -309,7 +309,7 @@ fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) 
     }
 }
 
-/// How the devices of containers are (KEP-4680).
+/// Validates the health of containers' devices (KEP-4680).
 fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     const STATES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
     const LONGEST: usize = 1024;

@@ -1,4 +1,4 @@
-//! Tables of whole pods. Cases and expectations are those of upstream's `validation_test.go`.
+//! Table-driven tests of whole pods, with the cases and expectations of upstream's `validation_test.go`.
 
 use apimachinery::field::{ErrorList, aggregate};
 use tree::{Value, json};
@@ -180,7 +180,7 @@ fn projections_that_are_off_but_stored() {
     let table = table();
     let projected =
         |source: Value| spec(json!({"volumes": [{"name": "v", "projected": {"sources": [source]}}]}));
-    // Volumes of a pod never change, which is said last.
+    // A pod's volumes are immutable, which is reported last.
     let stored = |source: Value, expect: &[&str]| {
         let pod = projected(source);
         table.change(&pod, &pod, "", expect);
@@ -314,7 +314,7 @@ fn init_and_ephemeral_containers() {
     change(one(json!({})), json!([{"name": "e", "image": "i"}, {"name": "f", "image": "i"}]), &[]);
     change(one(json!({})), json!([]), &["spec.ephemeralContainers: Forbidden"]);
     change(one(json!({})), one(json!({"image": "j"})), &["spec.ephemeralContainers: Forbidden"]);
-    // Nothing else can be changed on this way.
+    // Nothing else can be changed through this subresource.
     table.change(
         &json!({}),
         &spec(json!({"nodeName": "x", "ephemeralContainers": [{"name": "e", "image": "i"}]})),
@@ -635,7 +635,7 @@ fn update() {
     }
 }
 
-/// What rules that came later do not take from pods that are there.
+/// Existing pods keep values that newer rules forbid.
 #[test]
 fn old_pods_keep_what_they_have() {
     let table = table();
@@ -714,7 +714,7 @@ fn resize() {
             ),
             &["spec.containers: Forbidden"],
         ),
-        // Whatever else the client sends is not looked at.
+        // Everything else that the client sends is ignored.
         (burst("1"), with(burst("2"), json!({"nodeName": "elsewhere"})), &[]),
         (init("1", json!({})), init("2", json!({})), &[]),
         (init("1", json!({"restartPolicy": "Always"})), init("2", json!({"restartPolicy": "Always"})), &[]),
@@ -855,7 +855,7 @@ fn status_updates() {
         ),
     ];
     for (old, new, expect) in rows {
-        // The engine keeps the spec of the old pod.
+        // The API server keeps the spec of the old pod.
         let (old, mut new) = (table.object(old), table.object(new));
         new["spec"] = old["spec"].clone();
         prepare_for_update(&mut new, &old, "status");
@@ -903,7 +903,7 @@ fn label_keys_become_expressions() {
     assert_eq!(constraints[1], json!({"matchLabelKeys": ["x"]}));
 }
 
-/// The words, for some of each kind.
+/// Checks the full messages of a few errors of each type.
 #[test]
 fn words() {
     let table = table();
@@ -1001,7 +1001,7 @@ fn warned() {
     table.warnings(port(json!([{"name": "a", "containerPort": 80}, {"name": "a", "containerPort": 81}])), &[
         "spec.containers[0].ports[1]: duplicate port name \"a\" with spec.containers[0].ports[0], services and probes that \
          select ports by name will use spec.containers[0].ports[0]"]);
-    // A pod's negative grace is 1 by then; only templates are warned of it.
+    // A pod's negative grace period has been defaulted to 1 by then, so only templates get the warning.
     table.warnings(spec(json!({"terminationGracePeriodSeconds": -1, "dnsConfig": {"nameservers": ["2001:DB8::1"]}})), &[
         "spec.dnsConfig.nameservers[0]: IPv6 address \"2001:DB8::1\" should be in RFC 5952 canonical format (\"2001:db8::1\")"]);
 }
@@ -1045,7 +1045,7 @@ fn templates() {
         (json!({"template": {"metadata": {"labels": {"a b": "c"}, "annotations": {"d e": "f"}}}}), &["template.labels: Invalid", "template.annotations: Invalid"]),
         (of(json!({"restartPolicy": "x"})), &["template.spec.restartPolicy: NotSupported"]),
         (of(json!({"ephemeralContainers": [{"name": "e", "image": "i"}]})), &["template.spec.ephemeralContainers: Forbidden"]),
-        // What pods may not have, templates may.
+        // Templates may have values that pods may not.
         (of(json!({"containers": [{"name": "c", "image": " i "}]})), &[]),
         (of(json!({"volumes": [{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "a"}}]}}, {"name": "w", "image": {}}]})), &[]),
         (of(json!({"hostNetwork": true, "containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 1}]}]})), &[]),
@@ -1099,7 +1099,7 @@ fn templates() {
         "status.observedGeneration: Invalid", "status.fullyLabeledReplicas: Invalid", "status.availableReplicas: Invalid"]);
 }
 
-/// What has passed spares work, and changes nothing of what is forgiven.
+/// The cache of passed checks saves work, but does not change what is tolerated.
 #[test]
 fn a_template_is_judged_alike_whatever_has_passed() {
     let template = |operator: &str, cost: &str| {

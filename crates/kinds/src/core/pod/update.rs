@@ -1,4 +1,4 @@
-//! What of a pod may change after its creation: hardly anything.
+//! Validates pod updates, which may change very few fields.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
     `spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),\
     `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// What the old pod lets its next form keep.
+/// The validation options for an update of this pod.
 pub fn options(old: &Value) -> Options {
     Options::update(true, &old["spec"], &old["metadata"])
 }
@@ -66,7 +66,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Equal but for lists that are absent in one and empty in the other.
+/// Equality that treats absent and empty lists as equal.
 pub fn equal(a: &Value, b: &Value) -> bool {
     let (Some(first), Some(second)) = (a.as_object(), b.as_object()) else { return a == b };
     first.keys().chain(second.keys()).all(|key| same(&a[key], &b[key]))
@@ -105,7 +105,7 @@ fn deadline(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorLi
     }
 }
 
-/// Puts a field back as it was.
+/// Restores a field to its old value.
 pub fn restore(object: &mut Value, old: &Value, field: &str) {
     match old.get(field) {
         Some(value) => object[field] = value.clone(),
@@ -113,7 +113,7 @@ pub fn restore(object: &mut Value, old: &Value, field: &str) {
     }
 }
 
-/// The new spec with everything as it was that may change.
+/// The new spec with all mutable fields restored to their old values.
 fn masked(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorList) -> Value {
     let mut masked = after.clone();
     for list in ["containers", "initContainers"] {
@@ -130,7 +130,7 @@ fn masked(after: &Value, before: &Value, path: &Path<'_>, errors: &mut ErrorList
     if grace(before).is_some_and(|grace| grace < 0) && grace(after) == Some(1) {
         restore(&mut masked, before, "terminationGracePeriodSeconds");
     }
-    // A pod that waits for its gates may still be told more about where to go (KEP-3838).
+    // A pod with scheduling gates may still have its placement narrowed (KEP-3838).
     if !items(before, "schedulingGates").is_empty() {
         node_selector(after, before, &path.child("nodeSelector"), errors);
         restore(&mut masked, before, "nodeSelector");
@@ -148,7 +148,7 @@ fn node_selector(after: &Value, before: &Value, path: &Path<'_>, errors: &mut Er
     }
 }
 
-/// Checks the change and takes it out of the spec.
+/// Validates the change of node affinity, and reverts it in `masked`.
 fn node_affinity(masked: &mut Value, before: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let of = |spec: &Value| present(&spec["affinity"], "nodeAffinity").cloned();
     let (new, old) = (of(masked), of(before));
@@ -187,7 +187,8 @@ fn node_affinity(masked: &mut Value, before: &Value, path: &Path<'_>, errors: &m
     }
 }
 
-/// The requirements of a term still stand, at its start. A term without any matches nothing, and must go on so.
+/// Whether the new term starts with all of the old term's requirements. An empty term matches nothing, and
+/// must stay empty.
 fn only_adds(new: &Value, old: &Value) -> bool {
     let fields = ["matchExpressions", "matchFields"];
     if fields.iter().all(|field| items(old, field).is_empty()) {
@@ -196,7 +197,7 @@ fn only_adds(new: &Value, old: &Value) -> bool {
     fields.iter().all(|field| items(new, field).starts_with(items(old, field)))
 }
 
-/// An update of `ephemeralcontainers`: containers are added, never changed or taken away.
+/// Validates an update of `ephemeralcontainers`: containers can be added, but never changed or removed.
 pub fn ephemeral_containers(new: &Value, old: &Value, errors: &mut ErrorList) {
     if old["metadata"]["annotations"].get(annotations::MIRROR).is_some() {
         errors.push(Error::forbidden(&Path::new(""), "static pods do not support ephemeral containers"));

@@ -1,4 +1,4 @@
-//! Pods and pod templates: the spec as a whole.
+//! Validates the whole spec of pods and pod templates.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub fn create(pod: &Value, errors: &mut ErrorList) {
     annotations::profiles_agree(&pod["metadata"], spec, &path, errors);
 }
 
-/// Metadata that all kinds have aside, everything that holds for a pod at any time.
+/// The checks that apply to a pod on create and update, except for generic metadata.
 pub fn whole(pod: &Value, options: Options, errors: &mut ErrorList) {
     let (path, value) = (Path::new("spec"), &pod["spec"]);
     let metadata = &pod["metadata"];
@@ -62,9 +62,9 @@ pub fn template(template: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     template_with(template, Options::new(false), path, errors);
 }
 
-/// A pod template of a workload that changes: what the old template had may stay.
+/// Validates the pod template of an updated workload. Values that the old template had may stay.
 pub fn template_update(template: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    // A spec that stays, and has passed as it is, has nothing to be forgiven.
+    // An unchanged spec that has passed strict validation needs no relaxed options.
     let is_sound = errors.has_passed(&old["spec"]) && template["spec"] == old["spec"];
     let options = match old.is_null() {
         true => Options::new(false),
@@ -81,7 +81,7 @@ fn template_with(template: &Value, options: Options, path: &Path<'_>, errors: &m
     annotations::check(metadata, pod, options, &at, errors);
     let at = path.child("spec");
     let check = |errors: &mut ErrorList| spec(pod, None, options, &at, errors);
-    // What passes only because something is forgiven may not pass the next time.
+    // A spec that passes only with relaxed options may not pass next time.
     if options == Options::new(false) {
         errors.unless_passed(pod, check)
     } else {
@@ -159,7 +159,7 @@ fn spec(spec: &Value, metadata: Option<&Value>, options: Options, path: &Path<'_
     env::file_volumes(spec, path, errors);
 }
 
-/// What is short about a spec: names, numbers, tolerations, aliases.
+/// The cheap checks of a spec: names, numbers, tolerations and aliases.
 fn names_and_numbers(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorList) {
     let name = |field: &str, rule: fn(&str, &Path<'_>, &mut ErrorList), errors: &mut ErrorList| {
         let value = text(spec, field);
@@ -189,7 +189,7 @@ fn names_and_numbers(spec: &Value, options: Options, path: &Path<'_>, errors: &m
     }
 }
 
-/// Claims of devices, each by a name of the pod's own (KEP-4381).
+/// Validates resource claims, each of which has a pod-local name (KEP-4381).
 fn resource_claims(list: &[Value], metadata: Option<&Value>, path: &Path<'_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     let mirror = metadata.is_some_and(|metadata| metadata["annotations"].get(annotations::MIRROR).is_some());
@@ -301,7 +301,7 @@ fn scheduling_gates(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// Another name for the pod's host than its own (KEP-4762).
+/// Validates the hostname override (KEP-4762).
 fn host_name(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(name) = present(spec, "hostnameOverride").and_then(Value::as_str) else { return };
     let at = path.child("hostnameOverride");

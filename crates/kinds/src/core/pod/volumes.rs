@@ -1,4 +1,4 @@
-//! Volumes of a pod: exactly one source each, and what the sources that only pods have ask for.
+//! Validates a pod's volumes: each has exactly one source. Also validates the sources that only pods have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use crate::core::volume::sources::{self, Holder, LONG_PORTAL};
 use crate::meta;
 use crate::strategy;
 
-/// Sources in the order in which upstream looks at them: the first counts, the others are too many. With the
-/// names that upstream's errors have for a second source and for the fields of the first.
+/// Volume sources in the order in which upstream checks them: the first counts, and any other is an error.
+/// Each has the names that upstream's errors use for an extra source and for the fields of the first.
 const SOURCES: &[(&str, &str, &str)] = &[
     ("emptyDir", "emptyDir", "emptyDir"),
     ("hostPath", "hostPath", "hostPath"),
@@ -51,7 +51,7 @@ const SOURCES: &[(&str, &str, &str)] = &[
     ("image", "image", "image"),
 ];
 
-/// Checks all volumes and gives the good ones by name. `pod` is the pod's name, empty in templates.
+/// Validates all volumes, and returns the valid ones by name. `pod` is the pod's name, empty in templates.
 pub fn volumes<'a>(
     list: &'a [Value],
     pod: &str,
@@ -60,7 +60,7 @@ pub fn volumes<'a>(
     errors: &mut ErrorList,
 ) -> BTreeMap<&'a str, &'a Value> {
     let mut good = BTreeMap::new();
-    // A longer name is refused anyway, and is not to be copied for each volume.
+    // A longer name is rejected anyway, and must not be copied for each volume.
     let pod = if pod.len() > names::SUBDOMAIN_MAX { "" } else { pod };
     let created: BTreeSet<String> = list
         .iter()
@@ -154,7 +154,7 @@ fn one(kind: &str, source: &Value, options: Options, path: &Path<'_>, errors: &m
     }
 }
 
-/// The claim that is made for an ephemeral volume has the names of both.
+/// The claim created for an ephemeral volume is named after the pod and the volume.
 fn claim_name(volume: &str, pod: &str, path: &Path<'_>, errors: &mut ErrorList) {
     if pod.is_empty() || volume.is_empty() {
         return;
@@ -231,7 +231,7 @@ pub fn tokens(spec: &Value) -> impl Iterator<Item = &Value> {
     projections(spec).filter_map(|source| present(source, "serviceAccountToken"))
 }
 
-/// Files that one volume takes from several sources; two of the same name conflict.
+/// The file paths that one volume projects from its sources. Duplicates conflict.
 struct Paths(BTreeSet<String>);
 
 impl Paths {
@@ -315,7 +315,7 @@ fn projected(source: &Value, options: Options, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// `volume` leads to the volume: upstream reports the token's path there.
+/// `volume` is the volume's path, where upstream reports errors in the token's path.
 fn token(token: &Value, options: Options, volume: &Path<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let seconds = int(token, "expirationSeconds").unwrap_or(0);
     let at = path.child("expirationSeconds");
@@ -345,7 +345,7 @@ fn trust_bundle(bundle: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             if name.is_empty() {
                 errors.push(Error::required(&at, "must be a valid object name"));
             }
-            // `example.com:signer:bundle`: the signer stands in front.
+            // `example.com:signer:bundle`: the signer comes first.
             let own = name.rsplit_once(':').map_or(name, |(_, own)| own);
             for why in strategy::subdomain(own, false) {
                 errors.push(Error::invalid(&at, name, format!("not a valid clustertrustbundlename: {why}")));

@@ -1,5 +1,5 @@
-//! What is allowed in pods and templates but likely a mistake, or on its way out (upstream's
-//! `pkg/api/pod/warnings.go`).
+//! Warnings for pods and templates about values that are valid, but deprecated or probably a mistake
+//! (upstream's `pkg/api/pod/warnings.go`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ pub fn pod(pod: &Value, old: Option<&Value>, subresource: &str) -> Vec<String> {
     warnings
 }
 
-/// A name that becomes a host's should be a label. `what` says whose.
+/// Warns if a name that becomes a hostname is not a DNS label. `what` says whose name it is.
 pub fn host_name(name: &str, what: &str, warnings: &mut Vec<String>) {
     let faults = names::is_dns1123_label(name);
     if !faults.is_empty() {
@@ -80,7 +80,7 @@ pub fn template(template: &Value, path: &Path<'_>) -> Vec<String> {
     warnings
 }
 
-/// Whether the metadata of a template have no part in its warnings.
+/// Whether a template's warnings depend only on its spec, not its metadata.
 pub fn are_of_spec(template: &Value) -> bool {
     let metadata = &template["metadata"];
     !annotations::names_profiles(metadata)
@@ -130,7 +130,7 @@ fn check(spec: &Value, metadata: &Value, path: &Path<'_>, is_pod: bool, warnings
     }
 }
 
-/// Old names of nodes' labels.
+/// Warns about deprecated node labels.
 fn node_labels(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     let selector = path.child("nodeSelector");
     for (key, _) in entries(spec, "nodeSelector") {
@@ -166,7 +166,7 @@ fn node_labels(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// Old names of labels in a term about nodes; with `values` also malformed values.
+/// Warns about deprecated labels in a node selector term and, with `values`, about invalid values.
 pub fn node_term(term: &Value, values: bool, path: &Path<'_>, warnings: &mut Vec<String>) {
     let list = path.child("matchExpressions");
     for (index, expression) in items(term, "matchExpressions").iter().enumerate() {
@@ -222,7 +222,7 @@ fn repeated(spec: &Value, list: &str, field: &str, path: &Path<'_>, warnings: &m
     }
 }
 
-/// Parts of bytes.
+/// Warns about fractional byte quantities.
 fn fractions(amounts: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     BYTES.iter().for_each(|name| fraction(amounts, name, path, warnings));
 }
@@ -235,7 +235,7 @@ fn fraction(amounts: &Value, name: &str, path: &Path<'_>, warnings: &mut Vec<Str
     }
 }
 
-/// Annotations in whose place the field `seccompProfile` has come.
+/// Warns about annotations that the `seccompProfile` field has replaced.
 fn seccomp(spec: &Value, metadata: &Value, notes: &Path<'_>, warnings: &mut Vec<String>) {
     if !annotations::names_profiles(metadata) {
         return;
@@ -252,7 +252,7 @@ fn seccomp(spec: &Value, metadata: &Value, notes: &Path<'_>, warnings: &mut Vec<
     });
 }
 
-/// Annotations that say what no field `appArmorProfile` does.
+/// Warns about AppArmor annotations without a matching `appArmorProfile` field.
 fn app_armor(spec: &Value, metadata: &Value, notes: &Path<'_>, warnings: &mut Vec<String>) {
     if !annotations::names_profiles(metadata) {
         return;
@@ -292,7 +292,7 @@ fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<Str
         if seen.insert(name) {
             continue;
         }
-        // Something may be added to what there is.
+        // A variable may extend its own earlier value.
         let reference = format!("$({name})");
         let value = text(variable, "value");
         let extends =
@@ -307,7 +307,7 @@ fn container_warnings(container: &Value, path: &Path<'_>, warnings: &mut Vec<Str
     }
 }
 
-/// Whether no name is there twice, as far as their hashes tell: numbers are sorted much sooner than names.
+/// Whether the hashes prove that all names differ. Numbers sort much faster than names.
 fn surely_differ<'a>(names: impl Iterator<Item = &'a str>) -> bool {
     let hash = |name: &str| name.bytes().fold(0_u64, |hash, byte| hash.rotate_left(7) ^ u64::from(byte));
     let mut hashes: Vec<u64> = names.map(hash).collect();
@@ -315,7 +315,7 @@ fn surely_differ<'a>(names: impl Iterator<Item = &'a str>) -> bool {
     hashes.windows(2).all(|pair| pair[0] != pair[1])
 }
 
-/// Ports of all containers that cannot be told apart.
+/// Warns about duplicate ports across all containers.
 fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     struct Port<'a> {
         at: String,
@@ -344,7 +344,7 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
             return;
         }
         if !port.ip.is_empty() && port.host == 0 {
-            // Go prints the structure.
+            // Go prints the struct.
             let Port { at, key: (number, protocol), ip, host, name } = port;
             warnings.push(format!(
                 "{at}: hostIP set without hostPort: {{Name:{name} HostPort:{host} ContainerPort:{number} \

@@ -1,4 +1,4 @@
-//! Cluster IPs and families of a Service: what they may be, and what of them may change (KEP-563).
+//! Validates the cluster IPs and IP families of a Service, and changes to them (KEP-563).
 
 use std::collections::BTreeSet;
 
@@ -94,7 +94,8 @@ pub fn cluster(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLis
     }
 }
 
-/// What of addresses and families an update may change: the second may come and go, the first stays.
+/// Validates changes of addresses and families. The secondary may be added or removed, but the primary is
+/// immutable.
 pub fn change(new: &Value, old: &Value, errors: &mut ErrorList) {
     if is_external_name(new) || is_external_name(old) {
         return;

@@ -1,4 +1,4 @@
-//! Service.
+//! The strategy and validation of Service.
 
 pub mod addresses;
 
@@ -15,7 +15,7 @@ use crate::check::{
 use crate::strategy::{GENERIC, Strategy, label as label_name};
 use crate::{ip, meta};
 
-/// The label of headless Services' Endpoints and EndpointSlices, which proxies leave alone.
+/// The label on the Endpoints and EndpointSlices of headless Services, which proxies ignore.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
 pub const STRATEGY: Strategy = Strategy {
@@ -36,7 +36,7 @@ pub const STRATEGY: Strategy = Strategy {
     ..GENERIC
 };
 
-/// No cluster IP, by the word of its owner.
+/// Whether the Service explicitly has no cluster IP.
 fn is_headless(spec: &Value) -> bool {
     items(spec, "clusterIPs") == [json!("None")]
 }
@@ -52,7 +52,8 @@ fn needs_health_check(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local"
 }
 
-/// An ExternalName has no traffic. Upstream stores a policy for it but never shows it; a wrong one is left to validation.
+/// An ExternalName Service has no traffic. Upstream stores a policy for it but never returns it. An invalid
+/// one is left for validation.
 fn drop_idle_traffic_policy(service: &mut Value) {
     let spec = &service["spec"];
     if text(spec, "type") == "ExternalName"
@@ -63,7 +64,7 @@ fn drop_idle_traffic_policy(service: &mut Value) {
     }
 }
 
-/// A changed type takes along what only the old one had, unless the client wants it otherwise.
+/// When the type changes, drops the fields that only the old type uses, unless the client changed them.
 fn drop_what_its_type_has_not(new: &mut Value, old: &Value) {
     let before = &old["spec"];
     let Some(spec) = new.get_mut("spec").filter(|spec| spec.is_object()) else { return };
@@ -113,7 +114,7 @@ fn balanced(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer"
 }
 
-/// Every fault of the spec. Malformed addresses that `old` had may stay.
+/// Validates the spec. Invalid addresses that `old` had may stay.
 fn validate(service: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     topology(service, errors);
     let path = Path::new("spec");
@@ -162,7 +163,7 @@ fn validate(service: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     traffic(spec, kind, &path, errors);
 }
 
-/// Two annotations that say the same.
+/// The two topology annotations must agree.
 fn topology(service: &Value, errors: &mut ErrorList) {
     const MODE: &str = "service.kubernetes.io/topology-mode";
     const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
@@ -216,7 +217,7 @@ fn check_ports(ports: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// No two ports of one protocol have a number in common, nor a node port.
+/// Ports of one protocol must differ in port number and in node port.
 fn distinct_ports(ports: &[Value], kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let number = |port: &Value, field: &str| int(port, field).unwrap_or(0);
     let node_ports = || ports.iter().enumerate().filter(|(_, port)| number(port, "nodePort") != 0);
@@ -270,7 +271,7 @@ fn affinity(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// From where a load balancer takes traffic: a field, or the annotation from before it.
+/// Validates a load balancer's source ranges, in the field or the legacy annotation.
 fn source_ranges(service: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     const KEY: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
     let spec = &service["spec"];
@@ -338,7 +339,7 @@ fn traffic(spec: &Value, kind: &str, path: &Path<'_>, errors: &mut ErrorList) {
     one_of_if_set(spec.get("trafficDistribution"), &known, &path.child("trafficDistribution"), errors);
 }
 
-/// A cluster IP stays for the life of the Service, unless its type gives it up or takes one.
+/// A cluster IP is immutable, unless a change of type releases or allocates it.
 fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut ErrorList) {
     let (after, before) = (&new["spec"], &old["spec"]);
     if subresource == "status" {
@@ -362,7 +363,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     validate(new, Some(old), errors);
 }
 
-/// The status of a load balancer. `balanced`: the Service has one.
+/// Validates the load balancer status. `balanced` means that the Service has a load balancer.
 fn balancer_status(status: &Value, old: &Value, balanced: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let list = path.child("ingress");
     let ingress = items(status, "ingress");

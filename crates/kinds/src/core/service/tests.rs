@@ -140,7 +140,7 @@ fn update() {
         ),
         (&none, balanced(json!({"loadBalancerClass": "a.b/c"})), &[]),
         (&health(31000), health(31001), &["spec.healthCheckNodePort: Forbidden"]),
-        // What stands in old objects may stay.
+        // Values in old objects may stay.
         (&legacy, legacy.clone(), &[]),
         (&none, legacy.clone(), &["spec.externalIPs[0]: Invalid"]),
     ];

@@ -1,4 +1,4 @@
-//! PersistentVolume.
+//! The strategy and validation of PersistentVolume.
 
 pub mod sources;
 
@@ -27,7 +27,7 @@ pub const STRATEGY: Strategy = Strategy {
 
 pub const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
-/// Sources in the order in which upstream looks at them.
+/// Volume sources in the order in which upstream checks them.
 const SOURCES: &[&str] = &[
     "hostPath",
     "gcePersistentDisk",
@@ -53,7 +53,7 @@ const SOURCES: &[&str] = &[
     "csi",
 ];
 
-/// A volume is pending since it was made (KEP-3762).
+/// A new volume is Pending, as of its creation time (KEP-3762).
 fn prepare_for_create(volume: &mut Value) {
     let mut status = json!({"phase": "Pending"});
     let made = &volume["metadata"]["creationTimestamp"];
@@ -63,7 +63,7 @@ fn prepare_for_create(volume: &mut Value) {
     volume["status"] = status;
 }
 
-/// The time of the last change of phase, unless the client knows it better.
+/// Sets the time of the last phase transition, unless the client set it.
 fn stamp(new: &mut Value, old: &Value, subresource: &str, now: &str) {
     const FIELD: &str = "lastPhaseTransitionTime";
     if subresource != "status" {
@@ -100,7 +100,7 @@ pub fn access_modes(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The spec of the volume `name`. `lenient`: values of labels in its node affinity may be malformed.
+/// Validates the spec of the volume `name`. With `lenient`, label values in its node affinity may be invalid.
 fn spec(spec: &Value, name: &str, lenient: bool, path: &Path<'_>, errors: &mut ErrorList) {
     if items(spec, "accessModes").is_empty() {
         errors.push(Error::required(&path.child("accessModes"), ""));
@@ -156,8 +156,8 @@ fn attributes_class(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// The spec of a volume that stands in another object (VolumeAttachment's `inlineVolumeSpec`): only what a CSI
-/// driver needs.
+/// Validates a volume spec embedded in another object (VolumeAttachment's `inlineVolumeSpec`), which may have
+/// only what a CSI driver needs.
 pub fn inline_spec(spec: &Value, name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     const INLINE: &str = "may not be specified in the context of inline volumes";
     let forbid =
@@ -197,7 +197,7 @@ pub fn inline_spec(spec: &Value, name: &str, path: &Path<'_>, errors: &mut Error
     attributes_class(spec, path, errors);
 }
 
-/// Exactly one source. Local volumes also say where they are.
+/// Checks for exactly one source. Local volumes also need a node affinity.
 fn source(spec: &Value, holder: Holder<'_>, placed: bool, path: &Path<'_>, errors: &mut ErrorList) {
     let mut count = 0;
     for kind in SOURCES {
@@ -229,7 +229,7 @@ fn node_affinity(affinity: &Value, lenient: bool, path: &Path<'_>, errors: &mut 
     }
 }
 
-/// A path that leads to the root, as Go's `path.Clean` says.
+/// Whether Go's `path.Clean` reduces the path to the root.
 fn is_root(path: &str) -> bool {
     let mut depth: i32 = 0;
     for part in path.split('/') {
@@ -242,7 +242,7 @@ fn is_root(path: &str) -> bool {
     path.starts_with('/') && depth == 0
 }
 
-/// Only some drivers of old know options from the annotation.
+/// Only some legacy volume plugins support the mount options annotation.
 fn mount_options(volume: &Value, errors: &mut ErrorList) {
     const TAKE: &[&str] = &[
         "gcePersistentDisk",
@@ -272,7 +272,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         return;
     }
     let lenient = old.pointer("/spec/nodeAffinity/required").is_some_and(has_invalid_label_value);
-    // Upstream asks everything twice, and its answer says everything twice.
+    // Upstream validates everything twice, and so reports every error twice.
     whole(new, lenient, errors);
     mount_options(new, errors);
     whole(new, lenient, errors);
@@ -308,7 +308,8 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
 }
 
-/// The affinities are the same when labels in beta are read as the stable ones where the new affinity has those.
+/// Whether the affinities are equal once beta labels are replaced by the GA labels that the new affinity
+/// uses.
 fn same_but_for_ga(new: &Value, old: &Value) -> bool {
     let mut old = old.clone();
     let stable = |key: &str| {

@@ -1,4 +1,4 @@
-//! What volumes come from, as far as pods and PersistentVolumes share it: one rule per source.
+//! Validates the volume sources that pods and PersistentVolumes share, with one rule per source.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names::inclusive_range_error;
@@ -9,16 +9,16 @@ use crate::check::{
 };
 use crate::meta;
 
-/// Where a source stands, which decides what its references to secrets need.
+/// The object that contains a source, which decides what its secret references need.
 #[derive(Clone, Copy)]
 pub enum Holder<'a> {
-    /// A pod: secrets are of its own namespace.
+    /// A pod: secrets are in its own namespace.
     Pod,
     /// The PersistentVolume of this name: secrets name their namespace.
     Volume(&'a str),
 }
 
-/// Checks the source of this kind; `path` leads to it. Sources that only pods have are not known here.
+/// Validates a source of this kind at `path`. Sources that only pods have are handled elsewhere.
 pub fn check(kind: &str, source: &Value, holder: Holder<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let persistent = matches!(holder, Holder::Volume(_));
     match kind {
@@ -133,12 +133,12 @@ fn disk(source: &Value, name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     required(source, &[name], path, errors);
     let partition = int(source, "partition").unwrap_or(0);
     if !(0..=255).contains(&partition) {
-        // Upstream's words name another range than it tests.
+        // Upstream's message gives a different range than it checks.
         errors.push(Error::invalid(&path.child("partition"), partition, inclusive_range_error(1, 255)));
     }
 }
 
-/// What follows a date as `2001-04.`.
+/// The text after a date prefix such as `2001-04.`.
 fn after_date(text: &str) -> Option<&str> {
     let bytes = text.as_bytes();
     let digits = |range: std::ops::Range<usize>| {
@@ -148,7 +148,8 @@ fn after_date(text: &str) -> Option<&str> {
     shaped.then(|| text.get(8..)).flatten()
 }
 
-/// The name of an iSCSI target or initiator (RFC 3720): `None` if it is good, else whether its kind is known.
+/// Validates the name of an iSCSI target or initiator (RFC 3720). `None` if it is valid, else whether its
+/// prefix is known.
 fn iscsi_name(name: &str) -> Option<bool> {
     let qualified = |rest: &str| {
         let Some((domain, tail)) = after_date(rest).and_then(|rest| rest.split_once(':')) else {
@@ -245,7 +246,7 @@ fn quobyte(source: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     required(source, &["volume"], path, errors);
 }
 
-/// Go's `net.SplitHostPort` takes it: a colon, and an IPv6 address only in brackets.
+/// Whether Go's `net.SplitHostPort` accepts it: it has a colon, and any IPv6 address is in brackets.
 fn is_host_port(pair: &str) -> bool {
     match pair.rsplit_once(':') {
         None => false,
