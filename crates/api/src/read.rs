@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_deep_object_stops_nobody() {
+    fn one_deep_object_breaks_no_list() {
         let deep = r#"{"a\"}":"#.repeat(180) + "{}" + &"}".repeat(180);
         let json = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
         assert!(core::v1::Pod::read_exactly(&json).is_err());

@@ -76,7 +76,7 @@ pub fn terminating(definition: &Value, progress: &Deletion, now: &str) -> Value 
         Deletion::Overlapping => (
             "False",
             "OverlappingBuiltInResource",
-            "its objects are those of a built-in kind, and stay".into(),
+            "instances overlap with built-in resources in storage".into(),
         ),
         Deletion::Done => ("False", "InstanceDeletionCompleted", "removed all instances".into()),
     };

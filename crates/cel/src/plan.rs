@@ -230,7 +230,7 @@ impl Planner<'_> {
                 self.push(Node::Object { name, fields: planned })
             }
             Expr::Comprehension(it) => self.fold(it)?,
-            Expr::Error => return Err("expression with faults".to_owned()),
+            Expr::Error => return Err("the expression has errors".to_owned()),
         };
         self.planned[id as usize] = Some(node);
         Ok(node)

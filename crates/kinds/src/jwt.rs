@@ -263,21 +263,20 @@ pub fn unverified_claims<T: for<'a> Deserialize<'a>>(token: &str) -> Option<T> {
 /// Verifies the signature with the keys that match the token's key id (all keys if it has none), and returns
 /// the claims. The caller must check times, issuer and audience.
 pub fn verify<T: for<'a> Deserialize<'a>>(token: &str, keys: &[Arc<VerifyingKey>]) -> Result<T, Error> {
-    let (signed, signature) = token.rsplit_once('.').ok_or(Error::Malformed("not three parts"))?;
-    let (header, payload) = signed.split_once('.').ok_or(Error::Malformed("not three parts"))?;
+    let (signed, signature) = token.rsplit_once('.').ok_or(Error::Malformed("expected three parts"))?;
+    let (header, payload) = signed.split_once('.').ok_or(Error::Malformed("expected three parts"))?;
     let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| Error::Malformed("not base64url"));
     let header: Header =
-        serde_json::from_slice(&decode(header)?).map_err(|_| Error::Malformed("header not understood"))?;
+        serde_json::from_slice(&decode(header)?).map_err(|_| Error::Malformed("invalid header"))?;
     if header.crit.is_some() {
-        return Err(Error::Malformed("critical header not understood"));
+        return Err(Error::Malformed("unsupported critical header"));
     }
     let signature = decode(signature)?;
     let mut any = false;
     for key in keys.iter().filter(|k| header.kid.is_empty() || k.id == header.kid) {
         any = true;
         if key.algorithm == header.alg && key.verify(signed.as_bytes(), &signature) {
-            return serde_json::from_slice(&decode(payload)?)
-                .map_err(|_| Error::Malformed("claims not understood"));
+            return serde_json::from_slice(&decode(payload)?).map_err(|_| Error::Malformed("invalid claims"));
         }
     }
     Err(if any { Error::Signature } else { Error::NoKey })

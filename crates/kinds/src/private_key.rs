@@ -51,7 +51,7 @@ impl PrivateKey {
     pub fn from_pem(text: &[u8]) -> Result<PrivateKey, Error> {
         let blocks = pem::blocks(text);
         let first = blocks.iter().find_map(PrivateKey::of_block);
-        first.unwrap_or_else(|| Err(Error("no private key is in it".into())))
+        first.unwrap_or_else(|| Err(Error("no private key found".into())))
     }
 
     /// The key in a PEM block; `None` if the block holds something else.

@@ -12,7 +12,7 @@ const MOST: usize = 64 << 20;
 
 /// Defaults multiply: they can make a short list of small objects very large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("with the defaults of its schema the object is too large")]
+#[error("the object is too large after applying its schema's defaults")]
 pub struct TooLarge;
 
 /// Sets absent fields, and null fields that are not nullable, to the schema's default.

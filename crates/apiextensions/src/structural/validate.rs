@@ -39,7 +39,7 @@ pub fn validate(
     };
     // Checked here, where neither `not` nor ratcheting can turn it into a success.
     if patterns.is_spent() {
-        outcome.add(Fault::whole("it would have to be checked with too many large patterns".to_owned()));
+        outcome.add(Fault::whole("validating it would need too many large patterns".to_owned()));
     }
     outcome.faults.into_iter().map(|fault| fault.into_error(base)).collect()
 }

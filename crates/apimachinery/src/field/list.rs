@@ -135,6 +135,6 @@ mod tests {
         let (last, told) = many.split_last().unwrap();
         assert_eq!(told, (0..told.len()).map(fault).collect::<Vec<_>>());
         assert!((1000..1050).contains(&told.len()), "{}", told.len());
-        assert_eq!(last.to_string(), "<nil>: Too many: further faults are not told");
+        assert_eq!(last.to_string(), "<nil>: Too many: further errors are omitted");
     }
 }

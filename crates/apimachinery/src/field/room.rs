@@ -10,7 +10,7 @@ pub struct Room {
 
 impl Room {
     /// The message that replaces the omitted errors.
-    pub const UNTOLD: &str = "further faults are not told";
+    pub const UNTOLD: &str = "further errors are omitted";
 
     pub const fn new() -> Room {
         Room { taken: 0 }

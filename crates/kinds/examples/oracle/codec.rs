@@ -206,7 +206,7 @@ pub fn compare_broken(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference>
     let theirs = answer.get("error").or(answer.get("strict")).and_then(Value::as_str).unwrap_or_default();
     let mut found: Vec<Difference> = same("text", theirs, &error).into_iter().collect();
     if !written.is_empty() && found.is_empty() {
-        found.extend(same("what is read", text(answer, "json").trim_end(), &written));
+        found.extend(same("decoded value", text(answer, "json").trim_end(), &written));
     }
     found
 }

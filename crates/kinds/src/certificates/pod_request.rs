@@ -87,7 +87,7 @@ fn possession(spec: &Value) -> Result<(), Error> {
     if !matches!(given.each_ref().map(Vec::is_empty), [false, true, true] | [true, false, false]) {
         return Err(invalid(
             &SPEC,
-            "needs either stubPKCS10Request, or pkixPublicKey with proofOfPossession",
+            "must have either stubPKCS10Request, or pkixPublicKey with proofOfPossession",
         ));
     }
     if let Some((field, _)) = fields.iter().zip(&given).find(|(_, value)| value.len() > LONGEST_KEY) {
@@ -95,12 +95,13 @@ fn possession(spec: &Value) -> Result<(), Error> {
     }
     let ([stub, der, proof], [at_stub, at_key, at_proof]) = (given, fields.map(|field| SPEC.child(field)));
     if stub.is_empty() {
-        let key = Key::from_der(&der).ok_or_else(|| invalid(&at_key, "is no public key in PKIX's DER"))?;
+        let key = Key::from_der(&der)
+            .ok_or_else(|| invalid(&at_key, "must be a valid DER-encoded PKIX public key"))?;
         supported(&key, &at_key)?;
         let proven = key.has_signed(text(spec, "podUID").as_bytes(), &proof);
         return proven
             .then_some(())
-            .ok_or_else(|| invalid(&at_proof, "is not this key's signature of podUID"));
+            .ok_or_else(|| invalid(&at_proof, "must be a signature of podUID by this key"));
     }
     let Ok(([], request)) = X509CertificationRequest::from_der(&stub) else {
         return Err(invalid(&at_stub, "must be a valid PKCS#10 CSR"));
@@ -117,7 +118,7 @@ fn supported(key: &Key, path: &Path<'_>) -> Result<(), Error> {
             "must have 3072 or 4096 bits",
         )),
         Key::Other => {
-            Err(invalid(path, "the key must be of Ed25519, of RSA, or of ECDSA over P-256, P-384 or P-521"))
+            Err(invalid(path, "the key type must be Ed25519, RSA, or ECDSA with P-256, P-384 or P-521"))
         }
         _ => Ok(()),
     }
@@ -135,11 +136,11 @@ pub fn status_update(new: &Value, old: &Value, now: Timestamp) -> ErrorList {
     let more = || entries(new, "status").any(|(field, _)| field != "conditions");
     match (answer(before), answer(status).as_deref()) {
         (Some(_), _) if status != before => {
-            errors.push(invalid(&STATUS, "cannot change once it has an answer"))
+            errors.push(invalid(&STATUS, "cannot change after the request is issued, denied or failed"))
         }
         (None, Some("Issued")) => return issued(&old["spec"], status, now).err().unwrap_or_default(),
         (None, _) if more() => {
-            errors.push(invalid(&STATUS, "has nothing but conditions unless one is \"Issued\""))
+            errors.push(invalid(&STATUS, "may only contain conditions unless the request is \"Issued\""))
         }
         _ => {}
     }
@@ -158,7 +159,11 @@ fn conditions(list: &[Value], errors: &mut ErrorList) {
             continue;
         }
         if std::mem::replace(&mut answered, true) {
-            errors.push(Error::invalid(&at.child("type"), kind, "a request has only one answer"));
+            errors.push(Error::invalid(
+                &at.child("type"),
+                kind,
+                "at most one Issued, Denied or Failed condition is allowed",
+            ));
         }
         if text(condition, "status") != "True" {
             errors.push(Error::not_supported(&at.child("status"), text(condition, "status"), ["True"]));
@@ -174,18 +179,19 @@ fn issued(spec: &Value, status: &Value, now: Timestamp) -> Result<(), ErrorList>
         return Err(Error::too_long(&at, LONGEST_CHAIN).into());
     }
     let blocks = pem::blocks(chain.as_bytes());
-    let (leaf, rest) = blocks.split_first().ok_or_else(|| invalid(&at, "has no certificate"))?;
+    let (leaf, rest) =
+        blocks.split_first().ok_or_else(|| invalid(&at, "must contain at least one certificate"))?;
     let leaf = certificate(leaf, &at)?;
     let mut errors = ErrorList::new();
     names(&leaf, &at, &mut errors);
     if Some(Key::of(leaf.public_key())) != requested_key(spec) {
-        errors.push(invalid(&at, "begins with a certificate of another key than the request's"));
+        errors.push(invalid(&at, "the leaf certificate's public key does not match the request"));
         return Err(errors);
     }
     for field in
         ["notBefore", "notAfter", "beginRefreshAt"].into_iter().filter(|f| text(status, f).is_empty())
     {
-        errors.push(Error::required(&STATUS.child(field), "belongs to an issued certificate"));
+        errors.push(Error::required(&STATUS.child(field), "required for an issued certificate"));
     }
     if !errors.is_empty() {
         return Err(errors);
@@ -197,7 +203,7 @@ fn issued(spec: &Value, status: &Value, now: Timestamp) -> Result<(), ErrorList>
 fn certificate<'a>(block: &'a Block, path: &Path<'_>) -> Result<X509Certificate<'a>, Error> {
     match X509Certificate::from_der(&block.content) {
         Ok(([], certificate)) if block.label == "CERTIFICATE" => Ok(certificate),
-        _ => Err(invalid(path, "has a block that is no CERTIFICATE of X.509")),
+        _ => Err(invalid(path, "every PEM block must be a valid X.509 CERTIFICATE")),
     }
 }
 
@@ -211,7 +217,8 @@ fn requested_key(spec: &Value) -> Option<Key> {
 /// Rejects names that only some TLS clients would accept.
 fn names(leaf: &X509Certificate<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let Ok(names) = leaf.subject_alternative_name() else {
-        return errors.push(invalid(path, "begins with a certificate whose names cannot be read"));
+        return errors
+            .push(invalid(path, "the leaf certificate's subject alternative names cannot be parsed"));
     };
     let has_gap = |name: &str| name.split('.').any(str::is_empty);
     let is_part = |part: &str| !has_gap(part) && !part.contains(|c| " \t\"(),:;<>@[\\]".contains(c));
@@ -219,10 +226,10 @@ fn names(leaf: &X509Certificate<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     for name in names.iter().flat_map(|names| &names.value.general_names) {
         match name {
             GeneralName::DNSName(name) if has_gap(name) => {
-                errors.push(Error::invalid(path, *name, "a DNS name has no empty label"));
+                errors.push(Error::invalid(path, *name, "a DNS name must not have an empty label"));
             }
             GeneralName::RFC822Name(name) if !is_address(name) => {
-                errors.push(Error::invalid(path, *name, "is no address of e-mail"));
+                errors.push(Error::invalid(path, *name, "must be a valid email address"));
             }
             _ => {}
         }
@@ -235,20 +242,22 @@ fn times(spec: &Value, status: &Value, leaf: &X509Certificate<'_>, now: Timestam
         let time = text(status, field).parse::<Timestamp>().ok().filter(|time| is_good(time.as_second()));
         time.map(drop).ok_or_else(|| Error::invalid(&STATUS.child(field), text(status, field), why))
     };
-    must("notBefore", &|time| time == from, "is not the certificate's")?;
+    must("notBefore", &|time| time == from, "must match the leaf certificate")?;
     let is_now = |time: i64| (time - now.as_second()).abs() < 5 * MINUTE;
-    must("notBefore", &is_now, "is five minutes or more from the API server's time")?;
-    must("notAfter", &|time| time == to, "is not the certificate's")?;
+    must("notBefore", &is_now, "must be less than five minutes from the API server's time")?;
+    must("notAfter", &|time| time == to, "must match the leaf certificate")?;
     let most = int(spec, "maxExpirationSeconds").unwrap_or(0);
     if !(HOUR..=most).contains(&(to - from)) {
-        let why = format!("a certificate lives from {HOUR} seconds to spec.maxExpirationSeconds ({most})");
+        let why = format!(
+            "the certificate's lifetime must be between {HOUR} seconds and spec.maxExpirationSeconds ({most})"
+        );
         return Err(Error::invalid(&STATUS.child("certificateChain"), to - from, why));
     }
     let is_within = |time| (from + 10 * MINUTE..=to - 10 * MINUTE).contains(&time);
     must(
         "beginRefreshAt",
         &is_within,
-        "must lie between notBefore and notAfter, ten minutes or more from each",
+        "must be between notBefore and notAfter, at least ten minutes from each",
     )
 }
 

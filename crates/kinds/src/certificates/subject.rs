@@ -49,7 +49,7 @@ impl Subject {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
         let subject = &request.certification_request_info.subject;
-        let read = |attribute| attribute_text(attribute).ok_or("a name in its subject is no text");
+        let read = |attribute| attribute_text(attribute).ok_or("a name in its subject is not a string");
         Ok(Subject {
             common_name: subject.iter_common_name().last().map(read).transpose()?.unwrap_or_default(),
             organizations: subject.iter_organization().map(read).collect::<Result<_, _>>()?,

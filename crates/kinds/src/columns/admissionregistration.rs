@@ -14,7 +14,7 @@ const BINDING: Columns = Columns::new(
     &[
         NAME,
         Column::text("PolicyName", "The policy that is bound."),
-        Column::text("ParamRef", "The parameters that it is bound with."),
+        Column::text("ParamRef", "The parameters that the policy is bound with."),
         AGE,
     ],
     |o, now| {
@@ -32,7 +32,7 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::number("Validations", "How many rules the policy has."),
-                Column::text("ParamKind", "The kind of its parameters."),
+                Column::text("ParamKind", "The kind of the policy's parameters."),
                 AGE,
             ],
             |o, now| policy(o, "validations", created(o, now)),
@@ -45,7 +45,7 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::number("Mutations", "How many rules the policy has."),
-                Column::text("ParamKind", "The kind of its parameters."),
+                Column::text("ParamKind", "The kind of the policy's parameters."),
                 AGE,
             ],
             |o, now| policy(o, "mutations", created(o, now)),

@@ -11,9 +11,9 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Ready", "Ready pods of those asked for."),
-                Column::text("Up-to-date", "Pods of the newest template."),
-                Column::text("Available", "Pods that have been ready for long enough."),
+                Column::text("Ready", "Number of ready pods out of those desired."),
+                Column::text("Up-to-date", "Number of pods with the current template."),
+                Column::text("Available", "Number of available pods."),
                 AGE,
                 CONTAINERS,
                 IMAGES,
@@ -49,7 +49,13 @@ pub(super) static KINDS: Kinds = &[
     (
         "StatefulSet",
         Columns::new(
-            &[NAME, Column::text("Ready", "Ready pods of those asked for."), AGE, CONTAINERS, IMAGES],
+            &[
+                NAME,
+                Column::text("Ready", "Number of ready pods out of those desired."),
+                AGE,
+                CONTAINERS,
+                IMAGES,
+            ],
             |o, now| {
                 let ready = of(&o["status"]["readyReplicas"], &o["spec"]["replicas"]);
                 let [names, images] = containers(&o["spec"]["template"]);
@@ -62,11 +68,11 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::number("Desired", "Nodes that should run the pod."),
-                Column::number("Current", "Nodes that should and do run it."),
-                Column::number("Ready", "Nodes whose pod is ready."),
-                Column::number("Up-to-date", "Nodes that run the newest template."),
-                Column::number("Available", "Nodes whose pod has been ready for long enough."),
+                Column::number("Desired", "Number of nodes that should run the pod."),
+                Column::number("Current", "Number of nodes that should run the pod and do."),
+                Column::number("Ready", "Number of nodes with a ready pod."),
+                Column::number("Up-to-date", "Number of nodes that run the current template."),
+                Column::number("Available", "Number of nodes with an available pod."),
                 Column::text("Node Selector", "Labels that a node must have."),
                 AGE,
                 CONTAINERS,
@@ -97,7 +103,7 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::text("Controller", "Controller of the object"),
-                Column::text("Revision", "Number of the state that the object holds."),
+                Column::text("Revision", "Revision of the state that the object holds."),
                 AGE,
             ],
             |o, now| {
@@ -113,9 +119,9 @@ pub(super) static KINDS: Kinds = &[
 /// The columns of a ReplicaSet and a ReplicationController.
 pub(super) const REPLICAS: &[Column] = &[
     NAME,
-    Column::number("Desired", "Pods asked for."),
-    Column::number("Current", "Pods there are."),
-    Column::number("Ready", "Pods that are ready."),
+    Column::number("Desired", "Desired number of pods."),
+    Column::number("Current", "Current number of pods."),
+    Column::number("Ready", "Number of ready pods."),
     AGE,
     CONTAINERS,
     IMAGES,

@@ -11,11 +11,11 @@ pub(super) static KINDS: Kinds = &[(
     Columns::new(
         &[
             NAME,
-            Column::text("Reference", "What is scaled."),
-            Column::text("Targets", "Metrics as they are and as they should be."),
-            Column::text("MinPods", "Fewest replicas."),
-            Column::text("MaxPods", "Most replicas."),
-            Column::text("Replicas", "Replicas there are."),
+            Column::text("Reference", "The scale target."),
+            Column::text("Targets", "Current and target values of the metrics."),
+            Column::text("MinPods", "Minimum number of replicas."),
+            Column::text("MaxPods", "Maximum number of replicas."),
+            Column::text("Replicas", "Current number of replicas."),
             AGE,
         ],
         |o, now| {

@@ -14,7 +14,7 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::text("Status", "Status of the job."),
-                Column::text("Completions", "Pods that succeeded, of those that must."),
+                Column::text("Completions", "Number of succeeded pods out of those required."),
                 Column::text("Duration", "Time required to complete the job."),
                 AGE,
                 CONTAINERS,
@@ -43,10 +43,10 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Schedule", "When jobs are started, in cron's notation."),
+                Column::text("Schedule", "The schedule in cron format."),
                 Column::text("Timezone", "Time zone of the schedule."),
-                Column::flag("Suspend", "Whether no new jobs are started."),
-                Column::number("Active", "Jobs that are running."),
+                Column::flag("Suspend", "Whether new jobs are suspended."),
+                Column::number("Active", "Number of running jobs."),
                 Column::text("Last Schedule", "Time since a job was last started."),
                 AGE,
                 CONTAINERS,

@@ -12,10 +12,10 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 AGE,
-                Column::text("SignerName", "Who is asked to sign."),
-                Column::text("Requestor", "Who asks."),
-                Column::text("RequestedDuration", "How long the certificate should be valid."),
-                Column::text("Condition", "What became of the request."),
+                Column::text("SignerName", "The requested signer."),
+                Column::text("Requestor", "The user that created the request."),
+                Column::text("RequestedDuration", "The requested lifetime of the certificate."),
+                Column::text("Condition", "The state of the request."),
             ],
             |o, now| {
                 let spec = &o["spec"];
@@ -33,21 +33,25 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "ClusterTrustBundle",
-        Columns::new(&[NAME, Column::text("SignerName", "Whose roots they are.")], |o, _| {
-            vec![name(o), text_or(&o["spec"]["signerName"], "<none>")]
-        }),
+        Columns::new(
+            &[NAME, Column::text("SignerName", "The signer that the trust anchors belong to.")],
+            |o, _| vec![name(o), text_or(&o["spec"]["signerName"], "<none>")],
+        ),
     ),
     (
         "PodCertificateRequest",
         Columns::new(
             &[
                 NAME,
-                Column::text("PodName", "The pod that it is for."),
+                Column::text("PodName", "The pod that the certificate is for."),
                 Column::text("ServiceAccountName", "The pod's service account."),
                 Column::text("NodeName", "The node that the pod is on."),
-                Column::text("SignerName", "Who is asked to sign."),
+                Column::text("SignerName", "The requested signer."),
                 Column::text("State", "Is the request Pending, Issued, Denied, or Failed?"),
-                Column::text("UnverifiedUserAnnotations", "What the pod's author tells the signer."),
+                Column::text(
+                    "UnverifiedUserAnnotations",
+                    "Annotations that the pod's author passes to the signer.",
+                ),
             ],
             |o, _| {
                 let spec = &o["spec"];

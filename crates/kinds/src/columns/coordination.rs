@@ -6,7 +6,7 @@ use super::{AGE, Column, Columns, Kinds, NAME};
 pub(super) static KINDS: Kinds = &[
     (
         "Lease",
-        Columns::new(&[NAME, Column::text("Holder", "Who holds the lease."), AGE], |o, now| {
+        Columns::new(&[NAME, Column::text("Holder", "The current holder of the lease."), AGE], |o, now| {
             vec![name(o), text(&o["spec"]["holderIdentity"]), created(o, now)]
         }),
     ),
@@ -15,9 +15,9 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("LeaseName", "The lease that it stands for."),
-                Column::text("BinaryVersion", "Version of the program."),
-                Column::text("EmulationVersion", "Version that the program acts as."),
+                Column::text("LeaseName", "The lease that the candidate contends for."),
+                Column::text("BinaryVersion", "Binary version of the candidate."),
+                Column::text("EmulationVersion", "Emulation version of the candidate."),
                 AGE,
             ],
             |o, now| {

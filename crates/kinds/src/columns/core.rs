@@ -44,8 +44,8 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::text("Type", "How the service is exposed."),
-                Column::text("Cluster-IP", "Address of the service within the cluster."),
-                Column::text("External-IP", "Addresses of the service from outside."),
+                Column::text("Cluster-IP", "Cluster IP of the service."),
+                Column::text("External-IP", "External IPs of the service."),
                 Column::text("Port(s)", "Ports of the service, with node ports."),
                 AGE,
                 super::SELECTOR,
@@ -67,9 +67,10 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "Endpoints",
-        Columns::new(&[NAME, Column::text("Endpoints", "Addresses behind the service."), AGE], |o, now| {
-            vec![name(o), endpoints(o).into(), created(o, now)]
-        }),
+        Columns::new(
+            &[NAME, Column::text("Endpoints", "Endpoint addresses of the service."), AGE],
+            |o, now| vec![name(o), endpoints(o).into(), created(o, now)],
+        ),
     ),
     (
         "Node",
@@ -80,8 +81,8 @@ pub(super) static KINDS: Kinds = &[
                 Column::text("Roles", "The roles of the node"),
                 AGE,
                 Column::text("Version", "Version of the kubelet."),
-                Column::wide("Internal-IP", "Address of the node within the cluster."),
-                Column::wide("External-IP", "Address of the node from outside."),
+                Column::wide("Internal-IP", "Internal IP of the node."),
+                Column::wide("External-IP", "External IP of the node."),
                 Column::wide("OS-Image", "Operating system of the node."),
                 Column::wide("Kernel-Version", "Kernel of the node."),
                 Column::wide("Container-Runtime", "Container runtime of the node."),
@@ -101,8 +102,8 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Type", "What the data is for."),
-                Column::text("Data", "How many keys it has."),
+                Column::text("Type", "The type of the secret."),
+                Column::text("Data", "Number of keys."),
                 AGE,
             ],
             |o, now| vec![name(o), text(&o["type"]), count(&o["data"]).into(), created(o, now)],
@@ -110,7 +111,7 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "ConfigMap",
-        Columns::new(&[NAME, Column::text("Data", "How many keys it has."), AGE], |o, now| {
+        Columns::new(&[NAME, Column::text("Data", "Number of keys."), AGE], |o, now| {
             let keys = count(&o["data"]) + count(&o["binaryData"]);
             vec![name(o), keys.into(), created(o, now)]
         }),
@@ -121,14 +122,14 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Capacity", "How much it holds."),
-                Column::text("Access Modes", "How it can be mounted."),
-                Column::text("Reclaim Policy", "What becomes of it once it is released."),
-                Column::text("Status", "Whether it is available, bound or released."),
-                Column::text("Claim", "The claim that it is bound to."),
+                Column::text("Capacity", "Capacity of the volume."),
+                Column::text("Access Modes", "Access modes of the volume."),
+                Column::text("Reclaim Policy", "What happens to the volume when it is released."),
+                Column::text("Status", "Whether the volume is available, bound or released."),
+                Column::text("Claim", "The claim that the volume is bound to."),
                 Column::text("StorageClass", "StorageClass of the pv"),
                 Column::text("VolumeAttributesClass", "VolumeAttributesClass of the pv"),
-                Column::text("Reason", "Why it failed."),
+                Column::text("Reason", "Why the volume failed."),
                 AGE,
                 Column::wide("VolumeMode", "Block device or file system."),
             ],
@@ -159,10 +160,10 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Status", "Whether it is pending, bound or lost."),
-                Column::text("Volume", "The volume that it is bound to."),
-                Column::text("Capacity", "How much the volume holds."),
-                Column::text("Access Modes", "How the volume can be mounted."),
+                Column::text("Status", "Whether the claim is pending, bound or lost."),
+                Column::text("Volume", "The volume that the claim is bound to."),
+                Column::text("Capacity", "Capacity of the bound volume."),
+                Column::text("Access Modes", "Access modes of the bound volume."),
                 Column::text("StorageClass", "StorageClass of the pvc"),
                 Column::text("VolumeAttributesClass", "VolumeAttributesClass of the pvc"),
                 AGE,
@@ -214,8 +215,8 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Request", "What is used of the quota, other than limits."),
-                Column::text("Limit", "What is used of the quota for limits."),
+                Column::text("Request", "Usage and quota of resources other than limits."),
+                Column::text("Limit", "Usage and quota of resource limits."),
                 AGE,
             ],
             |o, now| {
@@ -238,15 +239,15 @@ pub(super) static EVENTS: Kinds = &[("Event", EVENT)];
 
 const EVENT: Columns = Columns::new(
     &[
-        Column::text("Last Seen", "Time since it last happened."),
+        Column::text("Last Seen", "Time since the event last occurred."),
         Column::text("Type", "Normal or Warning."),
-        Column::text("Reason", "What happened, in one word."),
-        Column::text("Object", "What it happened to."),
-        Column::wide("Subobject", "The part of the object."),
-        Column::wide("Source", "Who reported it."),
-        Column::text("Message", "What happened, for humans."),
-        Column::wide("First Seen", "Time since it first happened."),
-        Column::wide("Count", "How often it happened."),
+        Column::text("Reason", "A short, machine-readable reason for the event."),
+        Column::text("Object", "The object that the event is about."),
+        Column::wide("Subobject", "The part of the object that the event is about."),
+        Column::wide("Source", "The component that reported the event."),
+        Column::text("Message", "A human-readable description of the event."),
+        Column::wide("First Seen", "Time since the event first occurred."),
+        Column::wide("Count", "Number of times that the event has occurred."),
         Column::wide("Name", "Name of the event.").named(),
     ],
     event,

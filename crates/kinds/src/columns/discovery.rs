@@ -10,9 +10,9 @@ pub(super) static KINDS: Kinds = &[(
     Columns::new(
         &[
             NAME,
-            Column::text("AddressType", "What the addresses are."),
+            Column::text("AddressType", "The type of the addresses."),
             Column::text("Ports", "Ports that every endpoint serves."),
-            Column::text("Endpoints", "Addresses behind the service."),
+            Column::text("Endpoints", "Addresses of the endpoints."),
             AGE,
         ],
         |o, now| {

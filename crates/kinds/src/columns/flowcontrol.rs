@@ -15,9 +15,9 @@ pub(super) static KINDS: Kinds = &[
             ..Columns::new(
                 &[
                     NAME,
-                    Column::text("PriorityLevel", "The priority level of its requests."),
+                    Column::text("PriorityLevel", "The priority level of matching requests."),
                     Column::text("MatchingPrecedence", "Lower numbers are tried first."),
-                    Column::text("DistinguisherMethod", "What tells flows apart."),
+                    Column::text("DistinguisherMethod", "How flows are distinguished."),
                     AGE,
                     Column::text("MissingPL", "Whether the priority level is missing."),
                 ],
@@ -45,10 +45,10 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::text("Type", "Limited or Exempt."),
-                Column::text("NominalConcurrencyShares", "Its share of the seats."),
-                Column::text("Queues", "How many queues it has."),
-                Column::text("HandSize", "How many queues a flow may use."),
-                Column::text("QueueLengthLimit", "How many requests a queue holds."),
+                Column::text("NominalConcurrencyShares", "The level's share of the seats."),
+                Column::text("Queues", "Number of queues."),
+                Column::text("HandSize", "Number of queues that a flow may use."),
+                Column::text("QueueLengthLimit", "Maximum number of requests in a queue."),
                 AGE,
             ],
             |o, now| {

@@ -20,16 +20,16 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 Column::text("Status", "Success or Failure."),
-                Column::text("Reason", "Why the operation failed, in one word."),
-                Column::text("Message", "What happened, for humans."),
+                Column::text("Reason", "A machine-readable reason for the failure."),
+                Column::text("Message", "A human-readable description of the status."),
             ],
             |o, _| vec![text(&o["status"]), text(&o["reason"]), text(&o["message"])],
         ),
     ),
 ];
 
-const DESIRED: Column = Column::number("Desired", "Replicas asked for.");
-const AVAILABLE: Column = Column::number("Available", "Replicas there are.");
+const DESIRED: Column = Column::number("Desired", "Desired number of replicas.");
+const AVAILABLE: Column = Column::number("Available", "Current number of replicas.");
 
 /// The Scale of a custom resource, whose name and age are declared as those of its objects.
 pub static CUSTOM_SCALE: Columns =

@@ -12,10 +12,10 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Class", "The class of controllers that serves it."),
-                Column::text("Hosts", "Hosts that it has rules for."),
+                Column::text("Class", "The class of the ingress."),
+                Column::text("Hosts", "Hosts that the ingress has rules for."),
                 Column::text("Address", "Addresses of the load balancer."),
-                Column::text("Ports", "Ports that it opens."),
+                Column::text("Ports", "Ports that the ingress exposes."),
                 AGE,
             ],
             |o, now| {
@@ -56,22 +56,25 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "NetworkPolicy",
-        Columns::new(&[NAME, Column::text("Pod-Selector", "The pods that it is for."), AGE], |o, now| {
-            vec![name(o), selector(&o["spec"]["podSelector"]), created(o, now)]
-        }),
+        Columns::new(
+            &[NAME, Column::text("Pod-Selector", "The pods that the policy applies to."), AGE],
+            |o, now| vec![name(o), selector(&o["spec"]["podSelector"]), created(o, now)],
+        ),
     ),
     (
         "ServiceCIDR",
-        Columns::new(&[NAME, Column::text("CIDRs", "Ranges of service addresses."), AGE], |o, now| {
-            vec![name(o), joined(&o["spec"]["cidrs"]).into(), created(o, now)]
-        }),
+        Columns::new(
+            &[NAME, Column::text("CIDRs", "The CIDRs from which Service IPs are allocated."), AGE],
+            |o, now| vec![name(o), joined(&o["spec"]["cidrs"]).into(), created(o, now)],
+        ),
     ),
     (
         "IPAddress",
         // Upstream's rows have one more cell than there are columns.
-        Columns::new(&[NAME, Column::text("ParentRef", "What the address belongs to.")], |o, now| {
-            vec![name(o), parent(&o["spec"]["parentRef"]).into(), created(o, now)]
-        }),
+        Columns::new(
+            &[NAME, Column::text("ParentRef", "The object that the address belongs to.")],
+            |o, now| vec![name(o), parent(&o["spec"]["parentRef"]).into(), created(o, now)],
+        ),
     ),
 ];
 

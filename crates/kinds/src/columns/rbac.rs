@@ -10,9 +10,9 @@ const BINDING: Columns = Columns::new(
         NAME,
         Column::text("Role", "The role that is granted."),
         AGE,
-        Column::wide("Users", "Users that it is granted to."),
-        Column::wide("Groups", "Groups that it is granted to."),
-        Column::wide("ServiceAccounts", "Service accounts that it is granted to."),
+        Column::wide("Users", "Users that the role is granted to."),
+        Column::wide("Groups", "Groups that the role is granted to."),
+        Column::wide("ServiceAccounts", "Service accounts that the role is granted to."),
     ],
     |o, now| {
         let role = format!("{}/{}", string(&o["roleRef"]["kind"]), string(&o["roleRef"]["name"]));

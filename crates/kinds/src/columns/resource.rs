@@ -14,7 +14,11 @@ pub(super) static KINDS: Kinds = &[
     (
         "ResourceClaim",
         Columns::new(
-            &[NAME, Column::text("State", "Whether it is pending, allocated, reserved or deleted."), AGE],
+            &[
+                NAME,
+                Column::text("State", "Whether the claim is pending, allocated, reserved or deleted."),
+                AGE,
+            ],
             |o, now| vec![name(o), claim_state(o).into(), created(o, now)],
         ),
     ),
@@ -42,7 +46,7 @@ pub(super) static KINDS: Kinds = &[
                 NAME,
                 Column::text("Key", "Key of the taint."),
                 Column::text("Value", "Value of the taint."),
-                Column::text("Effect", "What the taint does."),
+                Column::text("Effect", "Effect of the taint."),
                 Column::text("TimeAdded", "Time since the taint was added."),
                 AGE,
             ],

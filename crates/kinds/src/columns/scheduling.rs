@@ -11,10 +11,10 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::number("Value", "Higher numbers go first."),
+                Column::number("Value", "The priority; higher values are scheduled first."),
                 Column::flag("Global-Default", "Whether pods without a class get this one."),
                 AGE,
-                Column::text("PreemptionPolicy", "Whether it may push out others."),
+                Column::text("PreemptionPolicy", "Whether pods of this class may preempt others."),
             ],
             |o, now| {
                 vec![
@@ -33,7 +33,7 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Policy", "How its pods are scheduled."),
+                Column::text("Policy", "The scheduling policy of the group's pods."),
                 Column::text("Workload", "Name of the referenced Workload object"),
                 Column::text("Status", "Status of the PodGroup"),
                 AGE,

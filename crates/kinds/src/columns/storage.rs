@@ -10,10 +10,10 @@ pub(super) static KINDS: Kinds = &[
         Columns::new(
             &[
                 NAME,
-                Column::text("Provisioner", "Who makes the volumes."),
-                Column::text("ReclaimPolicy", "What becomes of a volume once it is released."),
-                Column::text("VolumeBindingMode", "When volumes are made and bound."),
-                Column::text("AllowVolumeExpansion", "Whether volumes can grow."),
+                Column::text("Provisioner", "The provisioner of the volumes."),
+                Column::text("ReclaimPolicy", "What happens to a volume when it is released."),
+                Column::text("VolumeBindingMode", "When volumes are provisioned and bound."),
+                Column::text("AllowVolumeExpansion", "Whether volumes can be expanded."),
                 AGE,
             ],
             |o, now| {
@@ -34,19 +34,20 @@ pub(super) static KINDS: Kinds = &[
     ),
     (
         "VolumeAttributesClass",
-        Columns::new(&[NAME, Column::text("DriverName", "The driver that it is for."), AGE], |o, now| {
-            vec![name(o), text(&o["driverName"]), created(o, now)]
-        }),
+        Columns::new(
+            &[NAME, Column::text("DriverName", "The driver that the class applies to."), AGE],
+            |o, now| vec![name(o), text(&o["driverName"]), created(o, now)],
+        ),
     ),
     (
         "VolumeAttachment",
         Columns::new(
             &[
                 NAME,
-                Column::text("Attacher", "Who attaches the volume.").named(),
+                Column::text("Attacher", "The driver that attaches the volume.").named(),
                 Column::text("PV", "The volume."),
-                Column::text("Node", "The node that it is attached to."),
-                Column::flag("Attached", "Whether it is."),
+                Column::text("Node", "The node that the volume is attached to."),
+                Column::flag("Attached", "Whether the volume is attached."),
                 AGE,
             ],
             |o, now| {
@@ -74,10 +75,10 @@ pub(super) static KINDS: Kinds = &[
             &[
                 NAME,
                 Column::flag("AttachRequired", "Whether volumes have to be attached first."),
-                Column::flag("PodInfoOnMount", "Whether the driver is told of the pod."),
+                Column::flag("PodInfoOnMount", "Whether the driver receives pod information on mount."),
                 Column::flag("StorageCapacity", "Whether the driver reports capacity."),
                 Column::text("TokenRequests", "Audiences of the tokens that the driver needs."),
-                Column::flag("RequiresRepublish", "Whether volumes are mounted again from time to time."),
+                Column::flag("RequiresRepublish", "Whether volumes are republished periodically."),
                 Column::text("Modes", "Persistent, ephemeral or both."),
                 AGE,
             ],

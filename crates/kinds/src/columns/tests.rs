@@ -527,7 +527,7 @@ fn other_groups() {
     check("example.com", "Thing", json!({}), json!(["x", "2026-01-01T00:00:00Z"]));
     assert_eq!(
         columns("", "Pod").definitions[5].to_value(),
-        json!({"name": "IP", "type": "string", "format": "", "description": "Address of the pod.", "priority": 1})
+        json!({"name": "IP", "type": "string", "format": "", "description": "IP of the pod.", "priority": 1})
     );
 }
 

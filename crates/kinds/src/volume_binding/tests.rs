@@ -118,7 +118,7 @@ fn claims_of_pods() {
         .unwrap()
     };
     assert_eq!(is_made_for(&pod, &owned("7", "n")), Ok(()));
-    let stranger = "PVC n/p-b was not created for pod n/p (pod is not owner)";
-    assert_eq!(is_made_for(&pod, &owned("8", "n")).unwrap_err(), stranger);
+    let not_owned = "PVC n/p-b was not created for pod n/p (pod is not owner)";
+    assert_eq!(is_made_for(&pod, &owned("8", "n")).unwrap_err(), not_owned);
     assert!(is_made_for(&pod, &owned("7", "m")).is_err());
 }

@@ -36,7 +36,7 @@ impl<'de> Visitor<'de> for Pick<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("something with fields")
+        f.write_str("a map or a list")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {

@@ -191,7 +191,9 @@ impl<'s, 'o> Node<'s, 'o> {
     fn int(self, value: i64) -> Result<(), Error> {
         let Place::Tagged(tag, shape) = self.place else { return Err(self.misfit("a number")) };
         match shape {
-            Shape::Int32 if i32::try_from(value).is_err() => return Err(self.misfit("a large number")),
+            Shape::Int32 if i32::try_from(value).is_err() => {
+                return Err(self.misfit("a number that is out of range"));
+            }
             Shape::Int32 | Shape::Int64 => put_int(tag, value, self.out),
             Shape::Double => return self.double(value as f64),
             Shape::Quantity => delimited(tag, self.out, |out| {
@@ -221,7 +223,8 @@ impl<'s, 'o> Node<'s, 'o> {
         match shape {
             Shape::String => put_bytes(tag, text.as_bytes(), self.out),
             Shape::Bytes => {
-                let bytes = STANDARD.decode(text).map_err(|_| self.misfit("text that is no base64"))?;
+                let bytes =
+                    STANDARD.decode(text).map_err(|_| self.misfit("a string that is not valid base64"))?;
                 put_bytes(tag, &bytes, self.out);
             }
             Shape::Quantity => delimited(tag, self.out, |out| {
@@ -756,7 +759,7 @@ struct KeyWriter;
 macro_rules! no_key {
     ($($method:ident: $ty:ty),*) => {
         $(fn $method(self, _: $ty) -> Result<String, Error> {
-            Err(Error::Custom("a key must be text".into()))
+            Err(Error::Custom("a map key must be a string".into()))
         })*
     };
 }
@@ -803,7 +806,7 @@ impl Serializer for KeyWriter {
     }
 
     fn serialize_unit(self) -> Result<String, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -817,15 +820,15 @@ impl Serializer for KeyWriter {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Self::SerializeSeq, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Self::SerializeTuple, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self::SerializeTupleStruct, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_tuple_variant(
@@ -835,15 +838,15 @@ impl Serializer for KeyWriter {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeTupleVariant, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self::SerializeStruct, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 
     fn serialize_struct_variant(
@@ -853,6 +856,6 @@ impl Serializer for KeyWriter {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeStructVariant, Error> {
-        Err(Error::Custom("a key must be text".into()))
+        Err(Error::Custom("a map key must be a string".into()))
     }
 }

@@ -345,7 +345,7 @@ impl<'a> Writer<'a> {
                 self.out.key(tag, 1);
             }
             (Shape::Int32, Some(value)) if i32::try_from(value).is_err() => {
-                return Err(misfit("a large number", shape));
+                return Err(misfit("a number that is out of range", shape));
             }
             (Shape::Int32 | Shape::Int64, Some(value)) => self.out.int(tag, value),
             (Shape::Quantity, Some(value)) => {
@@ -371,7 +371,8 @@ impl<'a> Writer<'a> {
                 return Ok(());
             }
             Shape::Bytes => {
-                let bytes = STANDARD.decode(text).map_err(|_| misfit("text that is no base64", shape))?;
+                let bytes =
+                    STANDARD.decode(text).map_err(|_| misfit("a string that is not valid base64", shape))?;
                 self.out.text(tag, &bytes);
                 return Ok(());
             }

@@ -88,7 +88,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
     fn count(&mut self, more: Size) -> Result<(), Error> {
         self.read = Size { nodes: self.read.nodes + more.nodes, bytes: self.read.bytes + more.bytes };
         match self.read.nodes > MOST_NODES || self.repeated > MOST_REPEATED {
-            true => Err(self.fault("too many values, or too much that aliases repeat")),
+            true => Err(self.fault("too many values, or aliases that expand too much")),
             false => Ok(()),
         }
     }
@@ -199,7 +199,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
             | ("bool", plain @ Some(Plain::Bool(_)))
             | ("int" | "float", plain @ Some(Plain::Integer(_)))
             | ("float", plain @ Some(Plain::Float(_))) => plain,
-            _ => return Err(format!("the value is no !!{name}")),
+            _ => return Err(format!("the value is not a valid !!{name}")),
         },
         Some("binary") => {
             let bytes =

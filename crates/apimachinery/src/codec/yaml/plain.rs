@@ -47,7 +47,9 @@ pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
         Some(Plain::Null) => Value::Null,
         Some(Plain::Bool(flag)) => flag.into(),
         Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
-        Some(Plain::Float(number)) if !number.is_finite() => return Err(format!("JSON has no {text}")),
+        Some(Plain::Float(number)) if !number.is_finite() => {
+            return Err(format!("{text} cannot be represented in JSON"));
+        }
         // Upstream converts through JSON, where `1.0` is written as `1`.
         Some(Plain::Float(number)) => whole::number(number),
     })

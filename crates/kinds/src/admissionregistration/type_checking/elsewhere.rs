@@ -1,4 +1,4 @@
-//! The schemas of kinds that are not built in, taken from the discovery and OpenAPI documents of their
+//! The schemas of custom and aggregated kinds, taken from the discovery and OpenAPI documents of their
 //! server.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::check::{items, text};
 /// The maximum number of schemas that one kind's references may expand to, because the document is untrusted.
 const MOST_SCHEMAS: usize = 100_000;
 
-/// A group and version that is not built in.
+/// A custom or aggregated group and version.
 #[derive(Default)]
 pub struct Described {
     /// Kinds by plural.
