@@ -4,16 +4,16 @@
 use std::path::{Path, PathBuf};
 
 use apimachinery::codec::protobuf::{self, Head, envelope};
-use apimachinery::codec::{json, normal};
+use apimachinery::codec::{json, normal_form};
 use apimachinery::gvk;
 use apimachinery::schema::{Omit, Schema, Shape, Type, TypeId};
 use tree::{Value, json};
 
-mod applied;
-mod made;
+mod apply;
+mod generator;
 mod oracle;
-mod pruned;
-mod random;
+mod pruning;
+mod round_trip;
 #[path = "../src/tables/types.rs"]
 mod types;
 
@@ -156,7 +156,7 @@ fn round(schema: &Schema, v: &Vector) -> Result<(), String> {
     }
     same("json", &read.value, &expect)?;
     let mut again = expect.clone();
-    normal::normalize(schema, v.ty, &mut again).map_err(|e| fail("normalize", &e))?;
+    normal_form::normalize(schema, v.ty, &mut again).map_err(|e| fail("normalize", &e))?;
     same("normalize", &again, &expect)?;
     let written = json::to_vec(schema, v.ty, &read.value);
     same("json written", &parse(&written), &expect)?;
@@ -223,14 +223,14 @@ fn typed_structs_read_and_write_protobuf_as_they_do_json() {
 /// A partial Pod, such as a scheduler might keep.
 #[derive(serde::Deserialize, PartialEq, Debug)]
 #[serde(rename_all = "camelCase")]
-struct Brief {
-    metadata: BriefMeta,
+struct PartialPod {
+    metadata: PartialMeta,
     #[serde(default)]
-    spec: BriefSpec,
+    spec: PartialSpec,
 }
 
 #[derive(serde::Deserialize, PartialEq, Debug)]
-struct BriefMeta {
+struct PartialMeta {
     #[serde(default)]
     name: String,
     #[serde(default)]
@@ -239,14 +239,14 @@ struct BriefMeta {
 
 #[derive(serde::Deserialize, PartialEq, Debug, Default)]
 #[serde(rename_all = "camelCase")]
-struct BriefSpec {
+struct PartialSpec {
     node_name: Option<String>,
     #[serde(default)]
-    containers: Vec<BriefContainer>,
+    containers: Vec<PartialContainer>,
 }
 
 #[derive(serde::Deserialize, PartialEq, Debug)]
-struct BriefContainer {
+struct PartialContainer {
     name: String,
     image: Option<String>,
 }
@@ -280,7 +280,7 @@ fn a_small_struct_takes_what_it_needs() {
     let ty = api::object_type("", "v1", "Pod").unwrap();
     let check = |pod: Value| {
         let raw = protobuf::encode(api::schema(), ty, &pod).unwrap();
-        protobuf::from_slice::<Brief>(api::schema(), ty, &raw).unwrap()
+        protobuf::from_slice::<PartialPod>(api::schema(), ty, &raw).unwrap()
     };
     let brief = check(json!({
         "metadata": {"name": "a", "labels": {"x": "y"}, "creationTimestamp": "2026-01-01T00:00:00Z"},
@@ -289,7 +289,7 @@ fn a_small_struct_takes_what_it_needs() {
     }));
     assert_eq!(brief.metadata.labels["x"], "y");
     assert_eq!(brief.spec.node_name.as_deref(), Some("n"));
-    assert_eq!(brief.spec.containers, [BriefContainer { name: "c".into(), image: None }]);
+    assert_eq!(brief.spec.containers, [PartialContainer { name: "c".into(), image: None }]);
     assert!(check(json!({})).spec.containers.is_empty());
 }
 
@@ -306,9 +306,9 @@ fn zero_empty_sparse_and_full_objects_survive_protobuf() {
         let message = Shape::Message(id);
         let objects = [
             ("zero", json!({})),
-            ("empty", made::object(schema, &message, made::How::Empty, 0)),
-            ("sparse", made::object(schema, &message, made::How::Sparse, 0)),
-            ("full", made::object(schema, &message, made::How::Full, 0)),
+            ("empty", generator::object(schema, &message, generator::Fullness::Empty, 0)),
+            ("sparse", generator::object(schema, &message, generator::Fullness::Sparse, 0)),
+            ("full", generator::object(schema, &message, generator::Fullness::Full, 0)),
         ];
         let mut states = Vec::new();
         for (how, object) in objects {
@@ -336,7 +336,7 @@ fn zero_empty_sparse_and_full_objects_survive_protobuf() {
         // The encoding of an object does not depend on its previous state.
         for ((value, message), (next, raw)) in states.iter().flat_map(|a| states.iter().map(move |b| (a, b)))
         {
-            let earlier = Some(protobuf::Earlier { value, message });
+            let earlier = Some(protobuf::EarlierMessage { value, message });
             let bytes = protobuf::encode_enveloped(schema, id, "v", "K", next, earlier).unwrap();
             assert_eq!(bytes, protobuf::envelope::wrap("v", "K", raw), "{}: {value} to {next}", ty.name);
         }
@@ -355,7 +355,7 @@ fn what_has_not_changed_is_copied() {
     let (value, message) =
         (pod(&["a", "b"], "n"), protobuf::encode(schema, ty, &pod(&["A", "B"], "N")).unwrap());
     let check = |next: Value, expect: Value| {
-        let earlier = Some(protobuf::Earlier { value: &value, message: &message });
+        let earlier = Some(protobuf::EarlierMessage { value: &value, message: &message });
         let bytes = protobuf::encode_enveloped(schema, ty, "v1", "Pod", &next, earlier);
         assert_eq!(bytes, protobuf::encode_enveloped(schema, ty, "v1", "Pod", &expect, None), "{next}");
     };
@@ -389,7 +389,8 @@ fn json_that_has_not_changed_is_copied() {
         let marked = "xyz".chars().map(|letter| letter.to_string().repeat(300));
         let marked = marked.fold(text, |text, long| text.replace(&long, &long.to_uppercase()));
         let (next, mut out) = (pod(letters, node), Vec::new());
-        let earlier = protobuf::Transcoded { message: &message, json: marked.as_bytes(), parts: &parts };
+        let earlier =
+            protobuf::TranscodedMessage { message: &message, json: marked.as_bytes(), parts: &parts };
         let layout =
             protobuf::to_json_after(schema, ty, &next, &Head::default(), Some(earlier), &mut out).unwrap();
         (message, text, parts) = (next, String::from_utf8(out).unwrap(), layout.parts);
@@ -458,7 +459,7 @@ fn upstream_words_for_what_does_not_fit() {
     );
 }
 
-mod hostile {
+mod malformed_input {
     use super::*;
     use proptest::prelude::*;
 
@@ -503,7 +504,7 @@ mod hostile {
                 ("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
             ][kind];
             let ty = api::object_type(group, version, kind).unwrap();
-            let object = made::object(api::schema(), &Shape::Message(ty), made::How::Full, 0);
+            let object = generator::object(api::schema(), &Shape::Message(ty), generator::Fullness::Full, 0);
             let mut raw = protobuf::encode(api::schema(), ty, &object).unwrap();
             let at = at % raw.len();
             raw[at] ^= flip;

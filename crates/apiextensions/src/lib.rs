@@ -10,4 +10,4 @@ pub mod status;
 pub mod structural;
 
 #[cfg(test)]
-mod hostile;
+mod adversarial_tests;

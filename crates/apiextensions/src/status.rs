@@ -156,7 +156,7 @@ fn remove(status: &mut Value, kind: &str) {
 
 /// The resource and kind names in use by a group's CRDs.
 #[derive(Default)]
-struct Taken {
+struct UsedNames {
     resources: BTreeSet<String>,
     kinds: BTreeSet<String>,
 }
@@ -174,8 +174,8 @@ fn texts(names: &Value, fields: &[&str]) -> impl Iterator<Item = String> {
         .into_iter()
 }
 
-fn taken<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>) -> Taken {
-    let mut taken = Taken::default();
+fn taken<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>) -> UsedNames {
+    let mut taken = UsedNames::default();
     for other in others {
         if other["spec"]["group"] == definition["spec"]["group"] {
             let names = &other["status"]["acceptedNames"];
@@ -187,7 +187,7 @@ fn taken<'a>(definition: &Value, others: impl IntoIterator<Item = &'a Value>) ->
 }
 
 /// The CRD's accepted names: those that it requests and no other CRD has.
-fn names(definition: &Value, taken: &Taken) -> (Value, Condition) {
+fn names(definition: &Value, taken: &UsedNames) -> (Value, Condition) {
     let (wanted, mut accepted) =
         (&definition["spec"]["names"], definition["status"]["acceptedNames"].clone());
     if !accepted.is_object() {

@@ -4,8 +4,8 @@
 
 use std::hint::black_box;
 
-use apimachinery::codec::normal;
-use apimachinery::managed_fields::{Applied, Reset, Writer, set_of};
+use apimachinery::codec::normal_form;
+use apimachinery::managed_fields::{ApplyOutput, Reset, Writer, set_of};
 use apimachinery::schema::{Field, List, ListType, Map, Member, Schema, Shape, Type, TypeId};
 use divan::Bencher;
 use tree::{Value, json};
@@ -142,7 +142,7 @@ impl World {
         work(&Writer { schema, ty, api_version, manager, subresource: "", now, reset, convert: &convert })
     }
 
-    fn apply(&self, live: Option<&Value>, config: &Value) -> Applied {
+    fn apply(&self, live: Option<&Value>, config: &Value) -> ApplyOutput {
         self.writer("a", |w| w.apply(live, config, "Deployment", false)).expect("no conflict")
     }
 
@@ -150,7 +150,7 @@ impl World {
     fn live(&self) -> Value {
         let applied = self.apply(None, &config());
         let mut live = applied.object;
-        normal::normalize(&self.schema, self.ty, &mut live).expect("of the type");
+        normal_form::normalize(&self.schema, self.ty, &mut live).expect("of the type");
         live["metadata"]["uid"] = json!("1");
         live["metadata"]["managedFields"] = applied.managed.expect("an owner");
         let mut with_status = live.clone();

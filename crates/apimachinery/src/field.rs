@@ -3,8 +3,8 @@
 //!
 //! Validation collects an [`ErrorList`] and passes it to [`crate::status::Status::invalid`].
 
+mod error_budget;
 mod list;
-mod room;
 
 use std::fmt;
 
@@ -12,8 +12,8 @@ pub use go_compat::{is_print, quote};
 use indexmap::IndexSet;
 use tree::Value;
 
+pub use error_budget::ErrorBudget;
 pub use list::ErrorList;
-pub use room::Room;
 
 /// The path of a field in an object: `spec.containers[0].env[1].name`.
 ///
@@ -70,20 +70,20 @@ impl<'a> Path<'a> {
 }
 
 /// The maximum length of a printed path in bytes.
-const LONGEST: usize = 8192;
+const MAX_PATH_BYTES: usize = 8192;
 
-/// Formats a value, truncated to [`LONGEST`] bytes with `…` in place of the rest.
+/// Formats a value, truncated to [`MAX_PATH_BYTES`] bytes with `…` in place of the rest.
 pub fn cut(shown: &dyn fmt::Display) -> String {
     use fmt::Write;
-    struct Cut(String);
-    impl Write for Cut {
+    struct TruncatingWriter(String);
+    impl Write for TruncatingWriter {
         fn write_str(&mut self, text: &str) -> fmt::Result {
-            let room = LONGEST.saturating_sub(self.0.len());
+            let room = MAX_PATH_BYTES.saturating_sub(self.0.len());
             self.0.push_str(&text[..text.floor_char_boundary(room)]);
             if text.len() > room { Err(fmt::Error) } else { Ok(()) }
         }
     }
-    let mut out = Cut(String::with_capacity(64));
+    let mut out = TruncatingWriter(String::with_capacity(64));
     if write!(out, "{shown}").is_err() {
         out.0.push('…');
     }

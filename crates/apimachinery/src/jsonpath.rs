@@ -5,9 +5,9 @@
 use tree::Value;
 
 /// The maximum nesting depth of filters.
-const DEEPEST: usize = 16;
+const MAX_FILTER_DEPTH: usize = 16;
 /// The maximum number of values visited for one path. Each `..`, union and filter can multiply them.
-const MOST: usize = 1 << 18;
+const MAX_VISITED_VALUES: usize = 1 << 18;
 
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,7 +89,7 @@ impl JsonPath {
 }
 
 fn steps(text: &str, depth: usize) -> Result<Vec<Step>, Error> {
-    if depth > DEEPEST {
+    if depth > MAX_FILTER_DEPTH {
         return Err(Error::Depth);
     }
     let mut steps = Vec::new();
@@ -101,7 +101,7 @@ fn steps(text: &str, depth: usize) -> Result<Vec<Step>, Error> {
             '}' if depth == 0 => break,
             '.' if rest[1..].starts_with('.') => {
                 steps.push(Step::Recursive);
-                // What follows two dots is a field without a dot of its own.
+                // After two dots, a field name needs no dot of its own.
                 let rest = &rest[2..];
                 if rest.starts_with('[') { rest } else { field(rest, &mut steps) }
             }
@@ -180,7 +180,7 @@ fn subscript(text: &str, depth: usize) -> Result<Step, Error> {
     if parts.len() > 1 {
         let parts = parts.into_iter().map(|part| match subscript(part, depth + 1) {
             Ok(step) => Ok(vec![step]),
-            Err(_) if depth < DEEPEST => steps(part, depth + 1),
+            Err(_) if depth < MAX_FILTER_DEPTH => steps(part, depth + 1),
             Err(why) => Err(why),
         });
         return Ok(Step::Union(parts.collect::<Result<_, _>>()?));
@@ -294,7 +294,7 @@ impl Search {
     /// Here and below, `None` means that the limit is exceeded.
     fn spend(&mut self, values: usize) -> Option<()> {
         self.seen += values;
-        (self.seen <= MOST).then_some(())
+        (self.seen <= MAX_VISITED_VALUES).then_some(())
     }
 
     fn follow<'v>(&mut self, steps: &[Step], from: &'v Value) -> Option<Vec<&'v Value>> {

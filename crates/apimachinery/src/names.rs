@@ -523,15 +523,15 @@ mod tests {
 
     #[test]
     fn generated() {
-        struct Zero;
-        impl Entropy for Zero {
+        struct ZeroEntropy;
+        impl Entropy for ZeroEntropy {
             fn fill(&self, bytes: &mut [u8]) {
                 bytes.fill(1);
             }
         }
-        let name = generate_name("web-", &Zero);
+        let name = generate_name("web-", &ZeroEntropy);
         assert_eq!(name.len(), 9);
         assert!(name[4..].bytes().all(|b| SUFFIX_ALPHABET.contains(&b)));
-        assert_eq!(generate_name(&"a".repeat(100), &Zero).len(), 63);
+        assert_eq!(generate_name(&"a".repeat(100), &ZeroEntropy).len(), 63);
     }
 }

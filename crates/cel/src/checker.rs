@@ -10,7 +10,7 @@ use crate::types::Type;
 use crate::unify::{Bindings, most_general};
 
 /// A type-checked expression.
-pub struct Checked {
+pub struct CheckedAst {
     /// The tree, with selections resolved to variables and functions that have dotted names.
     pub ast: Ast,
     pub types: Vec<Type>,
@@ -20,7 +20,7 @@ pub struct Checked {
     pub type_names: Vec<Option<Type>>,
 }
 
-impl Checked {
+impl CheckedAst {
     pub fn kind(&self, id: Id) -> &Type {
         &self.types[id as usize]
     }
@@ -42,7 +42,7 @@ impl Checked {
 ///
 /// # Errors
 /// All type errors.
-pub fn check(ast: Ast, source: &str, environment: &Environment) -> Result<Checked, Issues> {
+pub fn check(ast: Ast, source: &str, environment: &Environment) -> Result<CheckedAst, Issues> {
     let count = ast.nodes.len();
     let mut checker = Checker {
         environment,
@@ -64,7 +64,7 @@ pub fn check(ast: Ast, source: &str, environment: &Environment) -> Result<Checke
         only.report(ast.offset(root), "the types of the expression are too large".to_owned());
         return Err(only);
     }
-    if issues.is_empty() { Ok(Checked { ast, types, overloads, type_names }) } else { Err(issues) }
+    if issues.is_empty() { Ok(CheckedAst { ast, types, overloads, type_names }) } else { Err(issues) }
 }
 
 struct Checker<'e> {

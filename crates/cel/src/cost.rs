@@ -132,7 +132,7 @@ impl Rule {
             Rule::Fixed(cost) => cost,
             Rule::Text(times) => ceil(size(0) as f64 * times * TRAVERSAL),
             Rule::Walk => {
-                let mut left = WALKED;
+                let mut left = MAX_TRAVERSED_PARTS;
                 args.first().map_or(0, |it| walk(it, &mut left))
             }
             Rule::Selector => selector(size(1)),
@@ -202,7 +202,7 @@ fn self_compare(list: Option<&Value<'_>>) -> u64 {
 
 /// The maximum number of parts of a value that are traversed. More would exceed any budget, or be the same
 /// shared parts repeated.
-const WALKED: u32 = 2_000_000;
+const MAX_TRAVERSED_PARTS: u32 = 2_000_000;
 
 fn walk(value: &Value<'_>, left: &mut u32) -> u64 {
     let Some(rest) = left.checked_sub(1) else { return u64::MAX };

@@ -10,7 +10,7 @@ use crate::escaping::{escape, is_reserved};
 use crate::types::Type;
 
 /// The maximum request size in bytes, which bounds values that a schema does not.
-const REQUEST: u64 = 3 * 1024 * 1024;
+const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 
 /// How a list compares and merges (`x-kubernetes-list-type`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,13 +87,13 @@ impl DeclType {
     }
 
     pub fn list(element: DeclType, max_items: Option<u64>) -> DeclType {
-        let max_elements = max_items.unwrap_or((REQUEST - 2) / (element.min_size + 1));
+        let max_elements = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (element.min_size + 1));
         let kind = Kind::List { element: Arc::new(element), list_type: ListType::Atomic };
         DeclType { kind, max_elements, min_size: 2, nullable: false }
     }
 
     pub fn map(value: DeclType, max_properties: Option<u64>) -> DeclType {
-        let max_elements = max_properties.unwrap_or((REQUEST - 2) / (value.min_size + 6));
+        let max_elements = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_size + 6));
         let kind = Kind::Map { value: Arc::new(value) };
         DeclType { kind, max_elements, min_size: 2, nullable: false }
     }
@@ -136,9 +136,9 @@ impl DeclType {
 
     /// `long` counts the names that were too long to extend, and were replaced by a number.
     fn named_after(&self, name: &str, long: &mut u32) -> DeclType {
-        const LONGEST: usize = 500;
+        const MAX_NAME_BYTES: usize = 500;
         let mut this = self.clone();
-        let numbered = (name.len() > LONGEST).then(|| {
+        let numbered = (name.len() > MAX_NAME_BYTES).then(|| {
             *long += 1;
             format!("@{long}")
         });
@@ -198,7 +198,7 @@ impl DeclType {
 
     /// The bound on the number of such values in one request.
     pub fn max_cardinality(&self) -> u64 {
-        REQUEST / (self.min_size + 1)
+        MAX_REQUEST_BYTES / (self.min_size + 1)
     }
 
     /// All objects in it, by name.
@@ -344,7 +344,7 @@ fn property(schema: &impl Schema) -> DeclType {
 
 fn read_kind(schema: &impl Schema, root: bool) -> Option<DeclType> {
     if schema.int_or_string() {
-        let max = schema.max_length().map_or(REQUEST - 2, |it| it.saturating_mul(4));
+        let max = schema.max_length().map_or(MAX_REQUEST_BYTES - 2, |it| it.saturating_mul(4));
         let declared = DeclType { kind: Kind::IntOrString, max_elements: max, min_size: 1, nullable: false };
         return Some(declared);
     }
@@ -398,7 +398,7 @@ fn read_object(schema: &impl Schema, root: bool) -> Option<DeclType> {
 
 /// Adds the fields that every resource has. Expressions see only the names in `metadata`.
 fn add_type_and_names(properties: &mut BTreeMap<String, DeclType>) {
-    let text = || DeclType::plain(Type::String).with_max_elements(REQUEST - 2);
+    let text = || DeclType::plain(Type::String).with_max_elements(MAX_REQUEST_BYTES - 2);
     let names = |declared: &DeclType| ["name", "generateName"].iter().all(|it| declared.field(it).is_some());
     let complete = ["kind", "apiVersion"].iter().all(|it| properties.contains_key(*it))
         && properties.get("metadata").is_some_and(names);
@@ -414,7 +414,7 @@ fn add_type_and_names(properties: &mut BTreeMap<String, DeclType>) {
 fn read_string(schema: &impl Schema) -> DeclType {
     let length = schema.max_length();
     match schema.format() {
-        "byte" => DeclType::plain(Type::Bytes).with_max_elements(length.unwrap_or(REQUEST - 2)),
+        "byte" => DeclType::plain(Type::Bytes).with_max_elements(length.unwrap_or(MAX_REQUEST_BYTES - 2)),
         "duration" => DeclType::plain(Type::Duration).with_max_elements(32),
         "date" => DeclType { kind: Kind::Date, max_elements: 12, min_size: 12, nullable: false },
         "date-time" => {
@@ -424,7 +424,7 @@ fn read_string(schema: &impl Schema) -> DeclType {
         _ => {
             // A character takes up to four bytes, and the request limit is in bytes.
             let max = length.map(|it| it.saturating_mul(4)).or_else(|| schema.longest_choice());
-            DeclType::plain(Type::String).with_max_elements(max.unwrap_or(REQUEST - 2))
+            DeclType::plain(Type::String).with_max_elements(max.unwrap_or(MAX_REQUEST_BYTES - 2))
         }
     }
 }

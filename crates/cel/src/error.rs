@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::library::authz::Check;
-use crate::work::{self, MADE};
+use crate::work::{self, CREATED_BYTES_PER_STEP};
 
 /// An evaluation error. It is cheap to clone, because `||`, `&&` and the quantifiers carry errors as values
 /// until another operand decides the result.
@@ -23,7 +23,7 @@ pub enum Error {
 impl Error {
     pub fn new(text: impl AsRef<str>) -> Error {
         // The message can quote data, and `||` continues after an error, so it counts as work.
-        work::count(text.as_ref().len() / MADE);
+        work::count(text.as_ref().len() / CREATED_BYTES_PER_STEP);
         Error::Evaluation(text.as_ref().into())
     }
 

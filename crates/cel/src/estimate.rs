@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::ast::{Comprehension, Expr, Id, Literal};
-use crate::checker::Checked;
+use crate::checker::CheckedAst;
 use crate::cost::{CHECK, LIST, MAP, OBJECT, REGEX, TRAVERSAL};
 use crate::decl_type::{DeclType, Kind};
 use crate::environment::Environment;
@@ -68,14 +68,14 @@ impl Entries {
 type Path = Vec<Arc<str>>;
 
 #[derive(Clone)]
-struct Local {
+struct LocalVariable {
     path: Path,
     size: Option<Range>,
     entries: Option<Entries>,
 }
 
 /// Estimates a checked expression.
-pub(crate) fn estimate(checked: &Checked, environment: &Environment) -> Range {
+pub(crate) fn estimate(checked: &CheckedAst, environment: &Environment) -> Range {
     let mut coster = Coster {
         checked,
         environment,
@@ -89,14 +89,14 @@ pub(crate) fn estimate(checked: &Checked, environment: &Environment) -> Range {
 }
 
 pub(crate) struct Coster<'c> {
-    checked: &'c Checked,
+    checked: &'c CheckedAst,
     environment: &'c Environment,
     /// Memoized, because an expression can have two parents.
     costs: Vec<Option<Range>>,
     paths: HashMap<Id, Path>,
     sizes: HashMap<Id, Range>,
     entries: HashMap<Id, Entries>,
-    locals: Vec<(Arc<str>, Local)>,
+    locals: Vec<(Arc<str>, LocalVariable)>,
 }
 
 /// An argument as a function's estimate sees it.
@@ -143,7 +143,7 @@ impl<'c> Coster<'c> {
         cost
     }
 
-    fn local(&self, name: &str) -> Option<&Local> {
+    fn local(&self, name: &str) -> Option<&LocalVariable> {
         self.locals.iter().rev().find(|(it, _)| **it == *name).map(|(_, local)| local)
     }
 
@@ -217,7 +217,7 @@ impl<'c> Coster<'c> {
     }
 
     fn push_local(&mut self, name: &Arc<str>, id: Id) {
-        let local = Local { path: self.path(id), size: self.size(id), entries: self.entries_of(id) };
+        let local = LocalVariable { path: self.path(id), size: self.size(id), entries: self.entries_of(id) };
         self.locals.push((name.clone(), local));
     }
 
@@ -238,7 +238,7 @@ impl<'c> Coster<'c> {
         let list = entries.map_or_else(|| matches!(self.checked.kind(it.range), Type::List(_)), |it| it.list);
         let (keys, values) = if list { ("@indices", "@items") } else { ("@keys", "@values") };
         let path_of = |this: &Self, step: &str| this.extended(it.range, step);
-        let local = |path, size| Local { path, size, entries: None };
+        let local = |path, size| LocalVariable { path, size, entries: None };
         if let Some(second) = &it.second {
             let key = local(path_of(self, keys), entries.map(|it| it.key));
             let value = local(path_of(self, values), entries.map(|it| it.value));
@@ -515,4 +515,4 @@ fn has_sizes(declared: &DeclType) -> bool {
 }
 
 /// The cost of an authorization check.
-pub(crate) const ASKING: Range = Range::fixed(CHECK);
+pub(crate) const CHECK_COST: Range = Range::fixed(CHECK);

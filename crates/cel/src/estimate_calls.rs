@@ -2,7 +2,7 @@
 
 use crate::ast::Literal;
 use crate::cost::{LIST, OBJECT, REGEX, TRAVERSAL};
-use crate::estimate::{ASKING, Argument, Coster, Range};
+use crate::estimate::{Argument, CHECK_COST, Coster, Range};
 use crate::types::Type;
 
 /// The length of the longest regular expression of a named format.
@@ -20,9 +20,9 @@ pub(crate) struct Call<'a, 'c> {
 }
 
 /// A cost, and the size of the result if it is known.
-type Found = Option<(Range, Option<Range>)>;
+type CallEstimate = Option<(Range, Option<Range>)>;
 
-fn cost(cost: Range) -> Found {
+fn cost(cost: Range) -> CallEstimate {
     Some((cost, None))
 }
 
@@ -36,12 +36,12 @@ impl Call<'_, '_> {
     }
 
     /// `None` if the standard rules apply.
-    pub fn estimate(&self) -> Found {
+    pub fn estimate(&self) -> CallEstimate {
         self.extension().or_else(|| self.kubernetes())
     }
 
     /// The sets and lists extensions.
-    fn extension(&self) -> Found {
+    fn extension(&self) -> CallEstimate {
         let whole = |it: Range, factor: f64| {
             let made = it.scaled(factor).plus(Range::fixed(1 + LIST));
             Some((made, Some(it)))
@@ -84,9 +84,9 @@ impl Call<'_, '_> {
         }
     }
 
-    fn kubernetes(&self) -> Found {
+    fn kubernetes(&self) -> CallEstimate {
         match self.function {
-            "check" => cost(ASKING),
+            "check" => cost(CHECK_COST),
             "serviceAccount"
             | "path"
             | "group"
@@ -166,7 +166,7 @@ impl Call<'_, '_> {
         }
     }
 
-    fn walk(&self) -> Found {
+    fn walk(&self) -> CallEstimate {
         let target = self.target?;
         let size = self.coster.size_of(target);
         let Some(element) = parameter(target.kind) else { return cost(size.scaled(TRAVERSAL)) };
@@ -177,7 +177,7 @@ impl Call<'_, '_> {
         cost(size.times(each))
     }
 
-    fn replace(&self) -> Found {
+    fn replace(&self) -> CallEstimate {
         let size = self.target_size()?;
         let (old, new) = (self.size(0)?, self.size(1)?);
         let (mut count, mut kept) = (Range::default(), Range::default());
@@ -201,7 +201,7 @@ impl Call<'_, '_> {
         Some((size.scaled(2.0 * TRAVERSAL), Some(count.times(new).plus(kept))))
     }
 
-    fn join(&self) -> Found {
+    fn join(&self) -> CallEstimate {
         let target = self.target?;
         let count = self.coster.size_of(target);
         let mut size = Range::default();
@@ -215,7 +215,7 @@ impl Call<'_, '_> {
         Some((size.scaled(TRAVERSAL), Some(size)))
     }
 
-    fn contains(&self) -> Found {
+    fn contains(&self) -> CallEstimate {
         let mut sum = ADDRESS.plus(ADDRESS).scaled(TRAVERSAL);
         if self.function == "containsCIDR" {
             sum = sum.plus(ADDRESS.scaled(TRAVERSAL)).plus(ONE);
@@ -226,7 +226,7 @@ impl Call<'_, '_> {
         cost(sum)
     }
 
-    fn equal(&self) -> Found {
+    fn equal(&self) -> CallEstimate {
         let [one, other] = self.args else { return None };
         if one.kind != other.kind {
             return None;

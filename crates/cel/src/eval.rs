@@ -12,8 +12,8 @@ use crate::error::Error;
 use crate::library::{self, regex};
 use crate::plan::{Fold, Function, Node, NodeId, Operator, Program, empty_map, set_key};
 use crate::re2::Patterns;
-use crate::value::{Constructed, Entries, List, Map, Result, Text, Value};
-use crate::work::{self, Allowance, MADE, Meter, READ};
+use crate::value::{ConstructedObject, Entries, List, Map, Result, Text, Value};
+use crate::work::{self, Allowance, CREATED_BYTES_PER_STEP, Meter, READ_BYTES_PER_STEP};
 use crate::{nesting, ops};
 
 /// The result and cost of an evaluation.
@@ -67,27 +67,27 @@ struct Run<'a, 'p> {
 }
 
 /// The intermediate result of a chain of selections.
-enum Reached<'a> {
+enum SelectionResult<'a> {
     Plain(Value<'a>),
     /// Inside an optional that has a value.
     Optional(Value<'a>),
     Absent,
 }
 
-impl<'a> Reached<'a> {
-    fn from(value: Value<'a>) -> Reached<'a> {
+impl<'a> SelectionResult<'a> {
+    fn from(value: Value<'a>) -> SelectionResult<'a> {
         match value {
-            Value::Optional(None) => Reached::Absent,
-            Value::Optional(Some(inner)) => Reached::Optional((*inner).clone()),
-            other => Reached::Plain(other),
+            Value::Optional(None) => SelectionResult::Absent,
+            Value::Optional(Some(inner)) => SelectionResult::Optional((*inner).clone()),
+            other => SelectionResult::Plain(other),
         }
     }
 
     fn value(self) -> Value<'a> {
         match self {
-            Reached::Plain(value) => value,
-            Reached::Optional(value) => Value::some(value),
-            Reached::Absent => Value::Optional(None),
+            SelectionResult::Plain(value) => value,
+            SelectionResult::Optional(value) => Value::some(value),
+            SelectionResult::Absent => Value::Optional(None),
         }
     }
 }
@@ -157,7 +157,7 @@ impl<'a> Run<'a, '_> {
     fn selection(&mut self, id: NodeId) -> Result<Value<'a>> {
         let reached = self.resolve(id);
         if reached.as_ref().is_err_and(Error::is_final) {
-            return reached.map(Reached::value);
+            return reached.map(SelectionResult::value);
         }
         let free = match self.node(id) {
             Node::Select { conditional, .. } | Node::Index { conditional, .. } => *conditional,
@@ -167,30 +167,34 @@ impl<'a> Run<'a, '_> {
         if !free {
             self.charge(1)?;
         }
-        reached.map(Reached::value)
+        reached.map(SelectionResult::value)
     }
 
     /// Evaluates an expression as part of another's cost: selections are charged, but not their operand.
-    fn within(&mut self, id: NodeId) -> Result<Reached<'a>> {
+    fn within(&mut self, id: NodeId) -> Result<SelectionResult<'a>> {
         match self.node(id) {
-            Node::Variable { .. } | Node::Local(_) => self.named(id).map(Reached::from),
+            Node::Variable { .. } | Node::Local(_) => self.named(id).map(SelectionResult::from),
             Node::Select { .. } | Node::Index { .. } | Node::Has { .. } => self.resolve(id),
-            _ => self.eval(id).map(Reached::from),
+            _ => self.eval(id).map(SelectionResult::from),
         }
     }
 
     #[inline(never)]
-    fn resolve(&mut self, id: NodeId) -> Result<Reached<'a>> {
+    fn resolve(&mut self, id: NodeId) -> Result<SelectionResult<'a>> {
         match self.node(id) {
             Node::Select { operand, field, optional, .. } => {
                 let object = self.within(*operand)?;
-                let Some((object, optional)) = step(object, *optional) else { return Ok(Reached::Absent) };
+                let Some((object, optional)) = step(object, *optional) else {
+                    return Ok(SelectionResult::Absent);
+                };
                 let found = select(&object, field);
                 self.stepped(found, optional, || format!("no such key: {field}"))
             }
             Node::Index { operand, index, optional, .. } => {
                 let object = self.within(*operand)?;
-                let Some((object, optional)) = step(object, *optional) else { return Ok(Reached::Absent) };
+                let Some((object, optional)) = step(object, *optional) else {
+                    return Ok(SelectionResult::Absent);
+                };
                 let index = self.within(*index)?.value();
                 let found = at(&object, &index);
                 let list = matches!(object, Value::List(_));
@@ -200,16 +204,16 @@ impl<'a> Run<'a, '_> {
             }
             Node::Has { operand, field } => {
                 let (object, optional) = match self.within(*operand)? {
-                    Reached::Absent => return Ok(Reached::Plain(Value::Bool(false))),
-                    Reached::Plain(value) => (value, false),
-                    Reached::Optional(value) => (value, true),
+                    SelectionResult::Absent => return Ok(SelectionResult::Plain(Value::Bool(false))),
+                    SelectionResult::Plain(value) => (value, false),
+                    SelectionResult::Optional(value) => (value, true),
                 };
                 let present = present(&object, field);
                 // An optional step is charged only if it found a value.
                 if !optional || present != Ok(false) {
                     self.charge(1)?;
                 }
-                Ok(Reached::Plain(Value::Bool(present?)))
+                Ok(SelectionResult::Plain(Value::Bool(present?)))
             }
             _ => self.within(id),
         }
@@ -221,14 +225,14 @@ impl<'a> Run<'a, '_> {
         found: Result<Option<Value<'a>>>,
         optional: bool,
         missing: impl Fn() -> String,
-    ) -> Result<Reached<'a>> {
+    ) -> Result<SelectionResult<'a>> {
         if optional && matches!(found, Ok(None)) {
-            return Ok(Reached::Absent);
+            return Ok(SelectionResult::Absent);
         }
         self.charge(1)?;
         match found? {
-            Some(value) if optional => Ok(Reached::Optional(value)),
-            Some(value) => Ok(Reached::Plain(value)),
+            Some(value) if optional => Ok(SelectionResult::Optional(value)),
+            Some(value) => Ok(SelectionResult::Plain(value)),
             None => Err(Error::new(missing())),
         }
     }
@@ -240,7 +244,7 @@ impl<'a> Run<'a, '_> {
             Value::Bool(false) => parts[2],
             _ => return Err(Error::no_such_overload()),
         };
-        self.within(branch).map(Reached::value)
+        self.within(branch).map(SelectionResult::value)
     }
 
     /// A `true` decides `||`, and a `false` decides `&&`. An error is returned only if no operand decides.
@@ -326,7 +330,7 @@ impl<'a> Run<'a, '_> {
         }
         // Operators count their own steps, because they need not read both operands in full.
         if !matches!(function, Function::Operator(_)) {
-            work::spend(values.iter().map(Value::bulk).sum::<usize>() / READ)?;
+            work::spend(values.iter().map(Value::bulk).sum::<usize>() / READ_BYTES_PER_STEP)?;
         }
         let result = match function {
             Function::Operator(operator) => operate(*operator, values),
@@ -334,7 +338,7 @@ impl<'a> Run<'a, '_> {
             Function::Pattern(name) => regex::apply(name, self.patterns, values),
         };
         if let Ok(made @ (Value::String(_) | Value::Bytes(_))) = &result {
-            work::spend(made.bulk() / MADE)?;
+            work::spend(made.bulk() / CREATED_BYTES_PER_STEP)?;
         }
         if matches!(rule, Rule::Output | Rule::Joined) {
             self.charge(rule.cost(values, result.as_ref().ok()))?;
@@ -394,7 +398,7 @@ impl<'a> Run<'a, '_> {
             };
         }
         self.charge(OBJECT)?;
-        Ok(Value::Constructed(Arc::new(Constructed { name: name.clone(), fields: made })))
+        Ok(Value::Constructed(Arc::new(ConstructedObject { name: name.clone(), fields: made })))
     }
 
     #[inline(never)]
@@ -531,11 +535,11 @@ impl<'a> Run<'a, '_> {
 }
 
 /// The object to select from, or `None` if it is absent.
-fn step(object: Reached<'_>, optional: bool) -> Option<(Value<'_>, bool)> {
+fn step(object: SelectionResult<'_>, optional: bool) -> Option<(Value<'_>, bool)> {
     match object {
-        Reached::Plain(value) => Some((value, optional)),
-        Reached::Optional(value) => Some((value, true)),
-        Reached::Absent => None,
+        SelectionResult::Plain(value) => Some((value, optional)),
+        SelectionResult::Optional(value) => Some((value, true)),
+        SelectionResult::Absent => None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 /// Further errors are only counted.
 const LIMIT: usize = 100;
 /// Lines longer than this (bytes) are not printed.
-const LONGEST_SNIPPET: usize = 16_384;
+const MAX_SNIPPET_BYTES: usize = 16_384;
 
 /// A line (from 1) and a column (from 0), both -1 if there is no position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +83,7 @@ impl Issues {
             return Ok(());
         }
         let Some(text) = self.source.split('\n').nth(line as usize - 1) else { return Ok(()) };
-        if text.len() > LONGEST_SNIPPET {
+        if text.len() > MAX_SNIPPET_BYTES {
             return Ok(());
         }
         let text = text.replace('\t', " ");

@@ -3,7 +3,7 @@
 //!
 //! An expression is compiled against an [`Environment`], which declares the names that it can use.
 //! [`compile`] parses it, checks types and literals, and reports errors in upstream's format.
-//! [`Compiled::estimate`] bounds its cost. Its [`Program`] is evaluated against JSON, which is viewed through
+//! [`CompiledExpression::estimate`] bounds its cost. Its [`Program`] is evaluated against JSON, which is viewed through
 //! its declaration ([`DeclType`]) without being copied. Every evaluation has a budget.
 //!
 //! ```
@@ -67,26 +67,26 @@ pub use library::authz;
 pub use plan::Program;
 pub use time::Time;
 pub use types::Type;
-pub use value::{Constructed, List, Lookup, Map, Result, Text, Value};
+pub use value::{ConstructedObject, List, Lookup, Map, Result, Text, Value};
 pub use work::Allowance;
 
 /// A parsed and type-checked expression.
-pub struct Compiled {
-    checked: checker::Checked,
+pub struct CompiledExpression {
+    checked: checker::CheckedAst,
 }
 
 /// Parses and type-checks an expression.
 ///
 /// # Errors
 /// All compilation errors, with their positions.
-pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Compiled, Issues> {
+pub fn compile(source: &str, environment: &Environment) -> std::result::Result<CompiledExpression, Issues> {
     let ast = parser::parse(source, environment.binds())?;
     let checked = checker::check(ast, source, environment)?;
     validators::validate(&checked, source)?;
-    Ok(Compiled { checked })
+    Ok(CompiledExpression { checked })
 }
 
-impl Compiled {
+impl CompiledExpression {
     /// The type of its result.
     pub fn result(&self) -> &Type {
         self.checked.result()

@@ -15,7 +15,7 @@ pub const UNUSED: &str = "#unused";
 const SORT_INPUT: &str = "@__sortBy_input__";
 
 /// An error at an argument.
-type Fault = (Id, std::borrow::Cow<'static, str>);
+type MacroError = (Id, std::borrow::Cow<'static, str>);
 
 impl Parser<'_> {
     /// Expands a call, if it is a macro.
@@ -25,8 +25,8 @@ impl Parser<'_> {
         function: &str,
         target: Option<Id>,
         args: &[Id],
-    ) -> Option<Result<Id, Fault>> {
-        let mut make = Make { parser: self, offset };
+    ) -> Option<Result<Id, MacroError>> {
+        let mut make = MacroBuilder { parser: self, offset };
         let Some(target) = target else {
             return match (function, args) {
                 ("has", [arg]) => Some(make.has(*arg)),
@@ -73,12 +73,12 @@ impl Parser<'_> {
     }
 }
 
-struct Make<'p, 's> {
+struct MacroBuilder<'p, 's> {
     parser: &'p mut Parser<'s>,
     offset: u32,
 }
 
-impl Make<'_, '_> {
+impl MacroBuilder<'_, '_> {
     fn push(&mut self, expr: Expr) -> Id {
         self.parser.push(self.offset, expr)
     }
@@ -113,7 +113,7 @@ impl Make<'_, '_> {
         self.parser.call(self.offset, function, Some(target), args)
     }
 
-    fn has(&mut self, arg: Id) -> Result<Id, Fault> {
+    fn has(&mut self, arg: Id) -> Result<Id, MacroError> {
         match self.parser.expr(arg).clone() {
             Expr::Select { operand, field, .. } => {
                 Ok(self.push(Expr::Select { operand, field, test_only: true }))
@@ -122,7 +122,7 @@ impl Make<'_, '_> {
         }
     }
 
-    fn variable(&mut self, id: Id, otherwise: &'static str) -> Result<Arc<str>, Fault> {
+    fn variable(&mut self, id: Id, otherwise: &'static str) -> Result<Arc<str>, MacroError> {
         match self.parser.expr(id) {
             Expr::Ident(name) if **name == *ACCUMULATOR || **name == *FORMER_ACCUMULATOR => {
                 Err((id, "iteration variable overwrites accumulator variable".into()))
@@ -132,7 +132,7 @@ impl Make<'_, '_> {
         }
     }
 
-    fn variables(&mut self, first: Id, second: Id) -> Result<(Arc<str>, Arc<str>), Fault> {
+    fn variables(&mut self, first: Id, second: Id) -> Result<(Arc<str>, Arc<str>), MacroError> {
         let one = self.variable(first, "argument must be a simple name")?;
         let two = self.variable(second, "argument must be a simple name")?;
         if one == two {
@@ -225,7 +225,7 @@ impl Make<'_, '_> {
         self.call("_?_:_", vec![filter, step, same])
     }
 
-    fn map(&mut self, range: Id, variable: Id, filter: Option<Id>, transform: Id) -> Result<Id, Fault> {
+    fn map(&mut self, range: Id, variable: Id, filter: Option<Id>, transform: Id) -> Result<Id, MacroError> {
         let name = self.variable(variable, "argument is not an identifier")?;
         let init = self.list(Vec::new());
         let list = self.list(vec![transform]);
@@ -240,7 +240,7 @@ impl Make<'_, '_> {
         variables: (Id, Id),
         filter: Option<Id>,
         transform: Id,
-    ) -> Result<Id, Fault> {
+    ) -> Result<Id, MacroError> {
         let (first, second) = self.variables(variables.0, variables.1)?;
         let (init, step);
         if kind == "transformList" {
@@ -260,7 +260,7 @@ impl Make<'_, '_> {
         Ok(self.fold(range, first, Some(second), init, step))
     }
 
-    fn optional(&mut self, target: Id, variable: Id, mapped: Id, wrap: bool) -> Result<Id, Fault> {
+    fn optional(&mut self, target: Id, variable: Id, mapped: Id, wrap: bool) -> Result<Id, MacroError> {
         let Expr::Ident(name) = self.parser.expr(variable).clone() else {
             return Err((
                 variable,
@@ -300,7 +300,7 @@ impl Make<'_, '_> {
         })
     }
 
-    fn sort_by(&mut self, target: Id, variable: Id, key: Id) -> Result<Id, Fault> {
+    fn sort_by(&mut self, target: Id, variable: Id, key: Id) -> Result<Id, MacroError> {
         if matches!(self.parser.expr(target), Expr::Literal(_) | Expr::Map { .. } | Expr::Struct { .. }) {
             return Err((
                 target,

@@ -10,13 +10,13 @@ use crate::value::{List, Map, Result, Value};
 use crate::work;
 
 /// The maximum number of levels that an expression may add to its input.
-const DEEPEST: usize = 1000;
+const MAX_ADDED_DEPTH: usize = 1000;
 /// The maximum number of levels that a result may add to its input. The result can become a variable, which
 /// the next expression wraps again.
-const DEEPEST_RESULT: usize = 256;
+const MAX_RESULT_DEPTH: usize = 256;
 
 pub(crate) fn is_too_deep(ast: &Ast) -> bool {
-    added(ast) > DEEPEST
+    added(ast) > MAX_ADDED_DEPTH
 }
 
 /// The maximum number of levels that any part of an expression adds.
@@ -47,7 +47,7 @@ fn levels(value: &Value<'_>, above: usize, known: &mut BTreeMap<usize, usize>) -
         _ => return Ok(0),
     };
     let found = known.get(&address).copied();
-    if above + found.unwrap_or(1) > DEEPEST_RESULT {
+    if above + found.unwrap_or(1) > MAX_RESULT_DEPTH {
         return Err(Error::new("the result is nested too deeply"));
     }
     if let Some(found) = found {

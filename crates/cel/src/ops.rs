@@ -9,8 +9,8 @@ use tree::Value as Json;
 use crate::decl_type::{DeclType, Kind, ListType};
 use crate::error::Error;
 use crate::numbers;
-use crate::value::{LONGEST, List, Map, Result, Text, Value, pass, take};
-use crate::work::{self, MADE, READ};
+use crate::value::{List, MAX_LIST_ITEMS, Map, Result, Text, Value, pass, take};
+use crate::work::{self, CREATED_BYTES_PER_STEP, READ_BYTES_PER_STEP};
 
 /// The maximum number of nested comparisons in one operation. Lists can contain the same list many times
 /// over, so a short expression can build values that take forever to compare.
@@ -27,10 +27,10 @@ pub fn equal(one: &Value<'_>, other: &Value<'_>) -> Result<bool> {
 fn reading(one: &Value<'_>, other: &Value<'_>) -> usize {
     match (one, other) {
         (Value::String(_), Value::String(_)) | (Value::Bytes(_), Value::Bytes(_)) => {
-            one.bulk().min(other.bulk()) / READ
+            one.bulk().min(other.bulk()) / READ_BYTES_PER_STEP
         }
         (Value::String(_) | Value::Bytes(_), _) | (_, Value::String(_) | Value::Bytes(_)) => 0,
-        _ => (one.bulk() + other.bulk()) / READ,
+        _ => (one.bulk() + other.bulk()) / READ_BYTES_PER_STEP,
     }
 }
 
@@ -161,7 +161,7 @@ fn map_key(item: &Value<'_>, keys: &[String]) -> Result<String> {
     };
     let mut text = String::new();
     for key in keys {
-        work::spend(1 + key.len() / MADE)?;
+        work::spend(1 + key.len() / CREATED_BYTES_PER_STEP)?;
         let name = crate::escaping::escape(key);
         if let Some(value) = map.field(name.as_deref().unwrap_or(key))? {
             text.push_str(&serde_json::to_string(&value.to_json()?).unwrap_or_default());
@@ -198,7 +198,7 @@ fn maps_equal(one: &Map<'_>, other: &Map<'_>, left: &mut u32) -> Result<bool> {
     {
         let unknown = object.iter().filter(|(name, _)| !known.properties.contains_key(name.as_str()));
         for (name, value) in unknown {
-            take(left, name.as_str().len() / READ)?;
+            take(left, name.as_str().len() / READ_BYTES_PER_STEP)?;
             pass(value, left)?;
             if others.get(name).is_some_and(|it: &Json| it != value) {
                 return Ok(false);
@@ -264,7 +264,7 @@ fn concat<'a>(one: &List<'a>, other: &List<'a>) -> Result<Value<'a>> {
         }
         // Concatenation is charged almost nothing, so it must not copy.
         let length = one.len() + other.len();
-        if length > LONGEST {
+        if length > MAX_LIST_ITEMS {
             return Err(Error::CostExceeded);
         }
         return Ok(Value::List(List::Joined { parts: Arc::new((one.clone(), other.clone())), length }));
@@ -374,7 +374,9 @@ pub(crate) fn list_contains(list: &List<'_>, item: &Value<'_>) -> Result<bool> {
         let same = match (&it, item) {
             // These need no more than the step already counted for the item.
             (Value::Int(one), Value::Int(other)) => Ok(one == other),
-            (Value::String(one), Value::String(other)) if other.len() < READ => Ok(**one == **other),
+            (Value::String(one), Value::String(other)) if other.len() < READ_BYTES_PER_STEP => {
+                Ok(**one == **other)
+            }
             _ => equal(&it, item),
         };
         match same {

@@ -11,12 +11,12 @@ use crate::issues::{Issues, Location};
 use crate::lexer::{self, Lexeme, Token};
 
 /// The maximum length of an expression in code points.
-const LONGEST: usize = 100_000;
+const MAX_CODE_POINTS: usize = 100_000;
 /// The maximum recursion depth of one grammar rule.
-const DEEPEST: usize = 250;
+const MAX_RECURSION: usize = 250;
 /// The maximum depth of the tree after macro expansion, which all later stages recurse over. Within the other
 /// limits, only macros nested a hundred deep reach it.
-const DEEPEST_TREE: usize = 512;
+const MAX_TREE_DEPTH: usize = 512;
 
 const FIRST: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 const FIRST_OR_CLOSE: &str = "{'[', '{', '(', ')', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
@@ -26,7 +26,7 @@ const FIRST_IN_INDEX: &str = "{'[', '{', '(', '.', '-', '!', '?', 'true', 'false
 
 /// Parsing cannot continue. The error has been reported.
 struct Stop;
-type Parsed<T> = Result<T, Stop>;
+type ParseResult<T> = Result<T, Stop>;
 
 /// Parses an expression.
 ///
@@ -35,8 +35,9 @@ type Parsed<T> = Result<T, Stop>;
 pub fn parse(source: &str, binds: bool) -> Result<Ast, Issues> {
     let mut issues = Issues::new(source);
     let size = source.chars().count();
-    if size > LONGEST {
-        let message = format!("expression code point size exceeds limit: size: {size}, limit {LONGEST}");
+    if size > MAX_CODE_POINTS {
+        let message =
+            format!("expression code point size exceeds limit: size: {size}, limit {MAX_CODE_POINTS}");
         issues.report_at(Location::NONE, message);
         return Err(issues);
     }
@@ -53,7 +54,7 @@ pub fn parse(source: &str, binds: bool) -> Result<Ast, Issues> {
     let Parser { mut ast, mut issues, .. } = parser;
     if let Ok(root) = root {
         ast.root = root;
-        if issues.is_empty() && ast.depth() > DEEPEST_TREE {
+        if issues.is_empty() && ast.depth() > MAX_TREE_DEPTH {
             issues.report_at(Location::NONE, "max recursion depth exceeded");
         }
     }
@@ -114,7 +115,7 @@ impl<'s> Parser<'s> {
 
     /// Consumes a required symbol. One extraneous token before it is reported and skipped. A missing symbol
     /// is reported, and assumed if the following token would fit.
-    fn expect(&mut self, symbol: &'static str, expecting: &str) -> Parsed<Lexeme<'s>> {
+    fn expect(&mut self, symbol: &'static str, expecting: &str) -> ParseResult<Lexeme<'s>> {
         if let Some(lexeme) = self.accept(symbol) {
             return Ok(lexeme);
         }
@@ -136,7 +137,7 @@ impl<'s> Parser<'s> {
         Err(self.syntax(seen, format!("mismatched input '{}' expecting {expecting}", seen.text)))
     }
 
-    fn nested<T>(&mut self, rule: Rule, inner: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn nested<T>(&mut self, rule: Rule, inner: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         let before = self.depths[rule as usize];
         self.deeper(rule)?;
         let result = inner(self);
@@ -144,17 +145,17 @@ impl<'s> Parser<'s> {
         result
     }
 
-    fn deeper(&mut self, rule: Rule) -> Parsed<()> {
+    fn deeper(&mut self, rule: Rule) -> ParseResult<()> {
         self.depths[rule as usize] += 1;
-        if self.depths[rule as usize] > DEEPEST {
-            let message = format!("expression recursion limit exceeded: {DEEPEST}");
+        if self.depths[rule as usize] > MAX_RECURSION {
+            let message = format!("expression recursion limit exceeded: {MAX_RECURSION}");
             self.issues.report_at(Location::NONE, message);
             return Err(Stop);
         }
         Ok(())
     }
 
-    fn start(&mut self) -> Parsed<Id> {
+    fn start(&mut self) -> ParseResult<Id> {
         let root = self.expression(FIRST)?;
         let seen = self.peek();
         if seen.token != Token::End {
@@ -164,7 +165,7 @@ impl<'s> Parser<'s> {
         Ok(root)
     }
 
-    fn expression(&mut self, first: &str) -> Parsed<Id> {
+    fn expression(&mut self, first: &str) -> ParseResult<Id> {
         self.nested(Rule::Expr, |this| {
             let condition = this.or(first)?;
             let Some(mark) = this.accept("?") else { return Ok(condition) };
@@ -175,7 +176,7 @@ impl<'s> Parser<'s> {
         })
     }
 
-    fn or(&mut self, first: &str) -> Parsed<Id> {
+    fn or(&mut self, first: &str) -> ParseResult<Id> {
         let mut terms = vec![self.and(first)?];
         let mut marks = Vec::new();
         while let Some(mark) = self.accept("||") {
@@ -185,7 +186,7 @@ impl<'s> Parser<'s> {
         Ok(self.balanced("_||_", &terms, &marks))
     }
 
-    fn and(&mut self, first: &str) -> Parsed<Id> {
+    fn and(&mut self, first: &str) -> ParseResult<Id> {
         let mut terms = vec![self.nested(Rule::Relation, |this| this.relation(first))?];
         let mut marks = Vec::new();
         while let Some(mark) = self.accept("&&") {
@@ -206,7 +207,7 @@ impl<'s> Parser<'s> {
         self.call(marks[middle], function, None, vec![left, right])
     }
 
-    fn relation(&mut self, first: &str) -> Parsed<Id> {
+    fn relation(&mut self, first: &str) -> ParseResult<Id> {
         let mut left = self.nested(Rule::Calc, |this| this.calc(0, first))?;
         loop {
             let function = match self.peek().token {
@@ -226,7 +227,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn calc(&mut self, above: u8, first: &str) -> Parsed<Id> {
+    fn calc(&mut self, above: u8, first: &str) -> ParseResult<Id> {
         let mut left = self.unary(first)?;
         loop {
             let (function, level) = match self.peek().token {
@@ -247,7 +248,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn unary(&mut self, first: &str) -> Parsed<Id> {
+    fn unary(&mut self, first: &str) -> ParseResult<Id> {
         let mark = self.peek();
         let count = |this: &mut Self, symbol| {
             let mut count = 0;
@@ -292,7 +293,7 @@ impl<'s> Parser<'s> {
         self.member(first)
     }
 
-    fn member(&mut self, first: &str) -> Parsed<Id> {
+    fn member(&mut self, first: &str) -> ParseResult<Id> {
         self.nested(Rule::Member, |this| {
             let mut operand = this.primary(first)?;
             loop {
@@ -313,7 +314,7 @@ impl<'s> Parser<'s> {
         })
     }
 
-    fn after_dot(&mut self, operand: Id, dot: Lexeme<'s>) -> Parsed<Id> {
+    fn after_dot(&mut self, operand: Id, dot: Lexeme<'s>) -> ParseResult<Id> {
         let optional = self.accept("?").is_some();
         let name = self.peek();
         match name.token {
@@ -349,7 +350,7 @@ impl<'s> Parser<'s> {
     }
 
     /// Parses the arguments of a call, and the closing parenthesis.
-    fn arguments(&mut self) -> Parsed<Vec<Id>> {
+    fn arguments(&mut self) -> ParseResult<Vec<Id>> {
         let mut args = Vec::new();
         if self.accept(")").is_some() {
             return Ok(args);
@@ -368,7 +369,7 @@ impl<'s> Parser<'s> {
         Ok(args)
     }
 
-    fn primary(&mut self, first: &str) -> Parsed<Id> {
+    fn primary(&mut self, first: &str) -> ParseResult<Id> {
         if !starts_member(self.peek().token) {
             let seen = self.peek();
             if seen.token == Token::End || !starts_expression(self.ahead(1).token) {
@@ -410,7 +411,7 @@ impl<'s> Parser<'s> {
     }
 
     /// An identifier, a call of a function, or an object of a named type.
-    fn named(&mut self, name: Lexeme<'s>, dot: &str) -> Parsed<Id> {
+    fn named(&mut self, name: Lexeme<'s>, dot: &str) -> ParseResult<Id> {
         if let Some(length) = self.object_name() {
             let mut full = format!("{dot}{}", name.text);
             for step in 0..length {
@@ -449,7 +450,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn list(&mut self, offset: u32) -> Parsed<Id> {
+    fn list(&mut self, offset: u32) -> ParseResult<Id> {
         let (mut elements, mut optional) = (Vec::new(), Vec::new());
         if self.accept(",").is_some() {
             self.expect("]", "']'")?;
@@ -472,7 +473,7 @@ impl<'s> Parser<'s> {
         Ok(self.push(offset, Expr::List { elements, optional }))
     }
 
-    fn map(&mut self, offset: u32) -> Parsed<Id> {
+    fn map(&mut self, offset: u32) -> ParseResult<Id> {
         let mut entries = Vec::new();
         if self.accept(",").is_some() {
             self.expect("}", "'}'")?;
@@ -498,7 +499,7 @@ impl<'s> Parser<'s> {
         Ok(self.push(offset, Expr::Map { entries }))
     }
 
-    fn object(&mut self, offset: u32, name: &str) -> Parsed<Id> {
+    fn object(&mut self, offset: u32, name: &str) -> ParseResult<Id> {
         let mut fields = Vec::new();
         if self.accept(",").is_some() {
             self.expect("}", "'}'")?;

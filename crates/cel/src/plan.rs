@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::ast::{Comprehension, Expr, Id, Literal};
-use crate::checker::Checked;
+use crate::checker::CheckedAst;
 use crate::cost::Rule;
 use crate::environment::Environment;
 use crate::library::{self, Implementation};
@@ -17,10 +17,10 @@ pub(crate) type NodeId = u32;
 
 /// The maximum total weight of constant patterns, all of which one evaluation may have to compile. See
 /// [`re2::check`].
-const HEAVIEST: u64 = 1_000_000;
+const MAX_TOTAL_PATTERN_WEIGHT: u64 = 1_000_000;
 /// The maximum weight of one pattern. Nearly all heavier ones exceed the size limit when compiled, so their
 /// author gets the error now rather than at each evaluation.
-const HEAVIEST_ONE: u64 = 600_000;
+const MAX_PATTERN_WEIGHT: u64 = 600_000;
 
 /// Operators, and functions that are evaluated like them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Program {
 ///
 /// # Errors
 /// The conversion of a constant fails, or a constant pattern is invalid.
-pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Program, String> {
+pub(crate) fn plan(checked: &CheckedAst, environment: &Environment) -> Result<Program, String> {
     let mut planner = Planner {
         checked,
         environment,
@@ -162,7 +162,7 @@ pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Progr
 }
 
 struct Planner<'c> {
-    checked: &'c Checked,
+    checked: &'c CheckedAst,
     environment: &'c Environment,
     nodes: Vec<Node>,
     /// The nodes planned so far, because an expression can have two parents.
@@ -173,7 +173,7 @@ struct Planner<'c> {
     weight: u64,
 }
 
-type Planned = Result<NodeId, String>;
+type PlanResult = Result<NodeId, String>;
 
 impl Planner<'_> {
     fn push(&mut self, node: Node) -> NodeId {
@@ -192,7 +192,7 @@ impl Planner<'_> {
         ids.into_iter().map(|id| self.constant(id).cloned()).collect()
     }
 
-    fn plan(&mut self, id: Id) -> Planned {
+    fn plan(&mut self, id: Id) -> PlanResult {
         if let Some(done) = self.planned[id as usize] {
             return Ok(done);
         }
@@ -256,7 +256,7 @@ impl Planner<'_> {
         }
     }
 
-    fn list(&mut self, elements: &[Id], optional: &[bool]) -> Planned {
+    fn list(&mut self, elements: &[Id], optional: &[bool]) -> PlanResult {
         let elements = elements.iter().map(|it| self.plan(*it)).collect::<Result<Vec<_>, _>>()?;
         if !optional.contains(&true)
             && let Some(values) = self.constants(elements.iter().copied())
@@ -276,7 +276,7 @@ impl Planner<'_> {
         self.push(Node::Map { entries })
     }
 
-    fn call(&mut self, id: Id, name: &Arc<str>, ids: &[Id]) -> Planned {
+    fn call(&mut self, id: Id, name: &Arc<str>, ids: &[Id]) -> PlanResult {
         if let Some(node) = self.in_place(name, ids)? {
             return Ok(node);
         }
@@ -320,7 +320,7 @@ impl Planner<'_> {
                 if let Some(pattern) = args.get(1).and_then(|it| self.constant(*it)).and_then(Value::as_str) {
                     let weight = re2::check(pattern)?;
                     self.weight = self.weight.saturating_add(weight);
-                    if weight > HEAVIEST_ONE || self.weight > HEAVIEST {
+                    if weight > MAX_PATTERN_WEIGHT || self.weight > MAX_TOTAL_PATTERN_WEIGHT {
                         return Err("the regular expressions are too large".to_owned());
                     }
                 }
@@ -377,7 +377,7 @@ impl Planner<'_> {
         Some(Node::InSet { item, set })
     }
 
-    fn fold(&mut self, it: &Comprehension) -> Planned {
+    fn fold(&mut self, it: &Comprehension) -> PlanResult {
         let init = self.plan(it.init)?;
         let range = self.plan(it.range)?;
         // Every comprehension has its own slots, because its initial value can be evaluated inside another

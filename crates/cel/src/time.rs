@@ -22,7 +22,7 @@ pub struct Time {
 }
 
 /// A calendar date and time.
-pub(crate) struct Civil {
+pub(crate) struct CivilTime {
     pub year: i64,
     pub month: i64,
     pub day: i64,
@@ -118,11 +118,11 @@ impl Time {
         i64::try_from(nanos).map_err(|_| Error::new("integer overflow"))
     }
 
-    pub(crate) fn civil(&self, offset: i64) -> Civil {
+    pub(crate) fn civil(&self, offset: i64) -> CivilTime {
         let local = self.seconds + offset;
         let (days, rest) = (local.div_euclid(86_400), local.rem_euclid(86_400));
         let (year, month, day) = civil_from_days(days);
-        Civil {
+        CivilTime {
             year,
             month,
             day,

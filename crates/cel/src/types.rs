@@ -73,7 +73,7 @@ impl Type {
         matches!(self, Type::Dyn | Type::Error)
     }
 
-    /// What an optional holds.
+    /// The type inside an optional.
     pub fn unwrap_optional(&self) -> Option<&Type> {
         match self {
             Type::Opaque(name, Some(inner)) if **name == *OPTIONAL => Some(inner),

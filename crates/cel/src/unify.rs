@@ -7,9 +7,9 @@ use crate::types::Type;
 
 /// The maximum size of one type after substitution. Each step of an expression can double a type, or deepen
 /// it by hundreds of levels.
-const MOST_PARTS: usize = 512;
+const MAX_TYPE_PARTS: usize = 512;
 /// The maximum total size of an expression's types.
-const MOST_COPIED: usize = 1 << 20;
+const MAX_COPIED_PARTS: usize = 1 << 20;
 
 /// The current bindings of the type variables.
 #[derive(Default)]
@@ -64,7 +64,7 @@ impl Bindings {
     /// Counts one visited part of a type, and returns whether to continue.
     fn step(&self, parts: &mut usize) -> bool {
         *parts += 1;
-        if *parts > MOST_PARTS || self.copied.get() > MOST_COPIED {
+        if *parts > MAX_TYPE_PARTS || self.copied.get() > MAX_COPIED_PARTS {
             self.overflowed.set(true);
         }
         !self.has_overflowed()

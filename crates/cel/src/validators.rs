@@ -1,7 +1,7 @@
 //! Validators that run after type checking. They reject invalid literals, and lists and maps of mixed types.
 
 use crate::ast::{Expr, Id, Literal};
-use crate::checker::Checked;
+use crate::checker::CheckedAst;
 use crate::issues::Issues;
 use crate::library::{format_string, implementation};
 use crate::types::Type;
@@ -10,7 +10,7 @@ use crate::{nesting, re2};
 
 /// # Errors
 /// All validation errors.
-pub(crate) fn validate(checked: &Checked, source: &str) -> Result<(), Issues> {
+pub(crate) fn validate(checked: &CheckedAst, source: &str) -> Result<(), Issues> {
     let mut issues = Issues::new(source);
     if nesting::is_too_deep(&checked.ast) {
         issues.report(
@@ -26,7 +26,7 @@ pub(crate) fn validate(checked: &Checked, source: &str) -> Result<(), Issues> {
     if issues.is_empty() { Ok(()) } else { Err(issues) }
 }
 
-fn literal_argument(checked: &Checked, id: Id, issues: &mut Issues) {
+fn literal_argument(checked: &CheckedAst, id: Id, issues: &mut Issues) {
     let Expr::Call { function, args, .. } = checked.ast.expr(id) else { return };
     let Some(first) = args.first() else { return };
     let Expr::Literal(literal) = checked.ast.expr(*first) else { return };
@@ -65,7 +65,7 @@ fn equivalent(one: &Type, other: &Type) -> bool {
     }
 }
 
-fn mixed(checked: &Checked, issues: &mut Issues) {
+fn mixed(checked: &CheckedAst, issues: &mut Issues) {
     let exempt = formatted(checked);
     let mut report = |id: Id, wanted: &Type, found: &Type| {
         issues.report(checked.ast.offset(id), format!("expected type '{wanted}' but found '{found}'"));
@@ -106,7 +106,7 @@ fn mixed(checked: &Checked, issues: &mut Issues) {
 }
 
 /// Marks the nodes inside calls of `format`, which accepts mixed lists.
-fn formatted(checked: &Checked) -> Vec<bool> {
+fn formatted(checked: &CheckedAst) -> Vec<bool> {
     let mut exempt = vec![false; checked.ast.nodes.len()];
     // Parents come after their children, so going backwards passes it down.
     for id in (0..checked.ast.nodes.len()).rev() {

@@ -14,14 +14,14 @@ use crate::decl_type::{DeclType, Kind};
 use crate::error::Error;
 use crate::library::{authz, format::NamedFormat, ip, semver, url};
 use crate::time::Time;
-use crate::work::{self, MADE, MEASURED, READ};
+use crate::work::{self, CREATED_BYTES_PER_STEP, MEASURED_BYTES_PER_STEP, READ_BYTES_PER_STEP};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The maximum length of a created list. A request holds at most a million and a half items.
-pub(crate) const LONGEST: usize = 2_000_000;
+pub(crate) const MAX_LIST_ITEMS: usize = 2_000_000;
 /// The maximum size of a value in a message, in bytes.
-const SHOWN: usize = 64 << 10;
+const MAX_SHOWN_BYTES: usize = 64 << 10;
 /// The maximum number of parts in a value that is converted to JSON.
 const PARTS: u32 = 2_000_000;
 
@@ -62,7 +62,7 @@ pub trait Lookup: Sync {
 
 /// An object that an expression constructed: `Object{…}`, `JSONPatch{…}`.
 #[derive(Debug)]
-pub struct Constructed<'a> {
+pub struct ConstructedObject<'a> {
     pub name: Arc<str>,
     pub fields: BTreeMap<Arc<str>, Value<'a>>,
 }
@@ -91,7 +91,7 @@ pub enum Value<'a> {
     Semver(Arc<semver::Version>),
     Format(&'static NamedFormat),
     Authz(authz::Subject<'a>),
-    Constructed(Arc<Constructed<'a>>),
+    Constructed(Arc<ConstructedObject<'a>>),
     /// Data without a declared type, which can only be compared.
     Preserved(&'a Json),
 }
@@ -232,7 +232,7 @@ impl<'a> Value<'a> {
     }
 
     pub fn key(&self) -> Key<'a> {
-        work::count(self.bulk() / READ);
+        work::count(self.bulk() / READ_BYTES_PER_STEP);
         match self {
             Value::Bool(it) => Key::Bool(*it),
             Value::Int(it) => Key::Number((*it).into()),
@@ -277,7 +277,7 @@ impl<'a> Value<'a> {
     pub fn size(&self) -> u64 {
         match self {
             Value::String(text) => {
-                work::count(text.len() / MEASURED);
+                work::count(text.len() / MEASURED_BYTES_PER_STEP);
                 text.chars().count() as u64
             }
             Value::Bytes(bytes) => bytes.len() as u64,
@@ -314,7 +314,7 @@ impl<'a> Value<'a> {
     /// The value for messages, as `%v` would print it.
     pub fn show(&self) -> String {
         let shown = self.written();
-        work::count(shown.len() / MADE);
+        work::count(shown.len() / CREATED_BYTES_PER_STEP);
         shown
     }
 
@@ -349,13 +349,13 @@ impl<'a> Value<'a> {
 
     /// Stops at the size limit, because values can contain the same list many times over.
     fn show_into(&self, out: &mut String) {
-        if out.len() > SHOWN {
+        if out.len() > MAX_SHOWN_BYTES {
             return;
         }
         match self {
             Value::List(list) => {
                 out.push('[');
-                for (index, item) in list.iter().enumerate().take(SHOWN) {
+                for (index, item) in list.iter().enumerate().take(MAX_SHOWN_BYTES) {
                     if index > 0 {
                         out.push_str(", ");
                     }
@@ -368,7 +368,7 @@ impl<'a> Value<'a> {
             }
             Value::Map(map) => {
                 out.push('{');
-                for (index, key) in map.keys().iter().enumerate().take(SHOWN) {
+                for (index, key) in map.keys().iter().enumerate().take(MAX_SHOWN_BYTES) {
                     if index > 0 {
                         out.push_str(", ");
                     }
@@ -400,7 +400,7 @@ impl<'a> Value<'a> {
     }
 
     fn json_within(&self, left: &mut u32) -> Result<Json> {
-        take(left, 1 + self.bulk() / MADE)?;
+        take(left, 1 + self.bulk() / CREATED_BYTES_PER_STEP)?;
         Ok(match self {
             Value::Null => Json::Null,
             Value::Bool(it) => Json::Bool(*it),
@@ -435,7 +435,7 @@ impl<'a> Value<'a> {
                             key.type_name()
                         )));
                     };
-                    take(left, name.len() / MADE)?;
+                    take(left, name.len() / CREATED_BYTES_PER_STEP)?;
                     if let Some(value) = map.find(&key)? {
                         object.insert(name.to_string().into(), value.json_within(left)?);
                     }
@@ -468,7 +468,7 @@ pub(crate) fn take(left: &mut u32, parts: usize) -> Result<()> {
 
 /// Deducts the parts of data that is written or compared as a whole.
 pub(crate) fn pass(json: &Json, left: &mut u32) -> Result<()> {
-    take(left, 1 + json.as_str().map_or(0, str::len) / READ)?;
+    take(left, 1 + json.as_str().map_or(0, str::len) / READ_BYTES_PER_STEP)?;
     match json {
         Json::Array(items) => items.iter().try_for_each(|item| pass(item, left)),
         Json::Object(object) => pass_fields(object, left),
@@ -478,7 +478,7 @@ pub(crate) fn pass(json: &Json, left: &mut u32) -> Result<()> {
 
 fn pass_fields(object: &tree::Map, left: &mut u32) -> Result<()> {
     for (name, value) in object {
-        take(left, name.as_str().len() / READ)?;
+        take(left, name.as_str().len() / READ_BYTES_PER_STEP)?;
         pass(value, left)?;
     }
     Ok(())
@@ -534,7 +534,7 @@ impl<'a> List<'a> {
     /// # Errors
     /// Data that does not fit its declaration; more items than can be held.
     pub fn to_vec(&self) -> Result<Vec<Value<'a>>> {
-        if self.len() > LONGEST {
+        if self.len() > MAX_LIST_ITEMS {
             return Err(Error::CostExceeded);
         }
         self.iter().collect()
@@ -619,7 +619,7 @@ impl<'a> Map<'a> {
 
     /// The value of a key that is a string; identifiers of declared objects are unescaped.
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>> {
-        work::spend(name.len() / READ)?;
+        work::spend(name.len() / READ_BYTES_PER_STEP)?;
         match self {
             Map::Json { object, declared: None } => Ok(object.get(name).map(Value::json)),
             Map::Json { object, declared: Some(declared) } => crate::view::field(object, declared, name),

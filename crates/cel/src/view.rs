@@ -11,7 +11,7 @@ use crate::escaping::{escape, is_reserved, unescape};
 use crate::time::Time;
 use crate::types::Type;
 use crate::value::{List, Map, Result, Text, Value};
-use crate::work::{self, MADE};
+use crate::work::{self, CREATED_BYTES_PER_STEP};
 
 pub(crate) fn declared<'a>(json: &'a Json, declared: &'a DeclType) -> Result<Value<'a>> {
     if json.is_null() {
@@ -62,7 +62,7 @@ fn plain<'a>(json: &'a Json, kind: &Type) -> Result<Value<'a>> {
             let text = json.as_str().ok_or_else(|| unfit("string"))?;
             // The string is decoded on every access.
             if *kind != Type::String {
-                work::spend(text.len() / MADE)?;
+                work::spend(text.len() / CREATED_BYTES_PER_STEP)?;
             }
             match kind {
                 Type::Bytes => bytes(text)?,

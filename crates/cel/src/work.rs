@@ -19,11 +19,11 @@ const STEPS_PER_COST: u64 = 20;
 const FREE_STEPS: u64 = 1_000_000;
 
 /// Bytes per step for strings that are created or decoded.
-pub(crate) const MADE: usize = 16;
+pub(crate) const CREATED_BYTES_PER_STEP: usize = 16;
 /// Bytes per step for strings that are compared, searched or copied.
-pub(crate) const READ: usize = 64;
+pub(crate) const READ_BYTES_PER_STEP: usize = 64;
 /// Bytes per step for strings whose characters are only counted.
-pub(crate) const MEASURED: usize = 256;
+pub(crate) const MEASURED_BYTES_PER_STEP: usize = 256;
 
 /// The free work of the expressions that share a budget. If each had its own, millions of cheap expressions
 /// could each use it.

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use cel::authz::{self, Asker, Attributes, Authorizer, Check, Decision, Resource};
+use cel::authz::{self, Attributes, Authorizer, Check, CheckPrincipal, Decision, Resource};
 use cel::{Allowance, DeclType, Environment, Error, Lookup, Result, Type, Value};
 use tree::json;
 
@@ -233,12 +233,12 @@ fn zones_hold_on_the_last_day() {
 
 /// A fake authorizer that returns preset decisions, and records its checks.
 #[derive(Default)]
-struct Told {
+struct FakeAuthorizer {
     answers: Vec<(Check, Decision)>,
     asked: Mutex<Vec<Check>>,
 }
 
-impl Authorizer for Told {
+impl Authorizer for FakeAuthorizer {
     fn decide(&self, check: &Check) -> Option<Decision> {
         self.asked.lock().unwrap().push(check.clone());
         self.answers.iter().find(|(it, _)| it == check).map(|(_, decision)| decision.clone())
@@ -254,7 +254,7 @@ fn decisions_are_waited_for() {
     let compiled = cel::compile(source, &environment).unwrap();
     assert_eq!(compiled.estimate(&environment).max, 700_012);
     let program = compiled.program(&environment).unwrap();
-    let mut told = Told::default();
+    let mut told = FakeAuthorizer::default();
     loop {
         let said = {
             let variables = [Some(authz::authorizer(&told))];
@@ -280,13 +280,13 @@ fn decisions_are_waited_for() {
         name: "web".to_owned(),
         ..Resource::default()
     };
-    let asker = Asker::ServiceAccount { namespace: "ns".to_owned(), name: "sa".to_owned() };
+    let asker = CheckPrincipal::ServiceAccount { namespace: "ns".to_owned(), name: "sa".to_owned() };
     let first = Check { asker, verb: "update".to_owned(), attributes: Attributes::Resource(scale) };
     assert_eq!(told.answers[0].0, first);
     let second = &told.answers[1].0;
     assert_eq!(
         (&second.asker, &second.attributes),
-        (&Asker::Requester, &Attributes::Path("/healthz".to_owned()))
+        (&CheckPrincipal::Requester, &Attributes::Path("/healthz".to_owned()))
     );
 }
 
@@ -294,8 +294,8 @@ fn decisions_are_waited_for() {
 /// result.
 #[test]
 fn the_authorizer_library() {
-    struct Always(Decision);
-    impl Authorizer for Always {
+    struct FixedAuthorizer(Decision);
+    impl Authorizer for FixedAuthorizer {
         fn decide(&self, _: &Check) -> Option<Decision> {
             Some(self.0.clone())
         }
@@ -323,7 +323,7 @@ fn the_authorizer_library() {
         let estimate = compiled.estimate(&environment);
         assert_eq!((estimate.min, estimate.max), (cost, cost), "{source}");
         let program = compiled.program(&environment).unwrap();
-        let authorizer = Always(decision.clone());
+        let authorizer = FixedAuthorizer(decision.clone());
         let variables = [Some(authz::authorizer(&authorizer))];
         let outcome = program.evaluate(&variables, 1_000_000);
         assert_eq!(outcome.cost, cost, "{source}");

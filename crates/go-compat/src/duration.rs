@@ -1,4 +1,4 @@
-//! Go's `time.Duration` as text.
+//! Parses and formats Go's `time.Duration` strings.
 
 /// A string that is not a valid duration, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +19,7 @@ const UNITS: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// Reads `1h2m3.5s`, `-1.5h`, `300ms`, `0`; nanoseconds.
+/// Parses `1h2m3.5s`, `-1.5h`, `300ms` or `0` into nanoseconds.
 pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
     let fail = |reason: &str| DurationError { reason: reason.to_owned(), text: text.to_owned() };
     let invalid = || fail("invalid duration");

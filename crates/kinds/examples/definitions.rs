@@ -4,7 +4,7 @@
 
 use apiextensions::expressions::Rules;
 use apiextensions::structural;
-use apimachinery::codec::normal;
+use apimachinery::codec::normal_form;
 use apimachinery::field::{ErrorList, Path};
 use tree::{Map, Value};
 
@@ -18,7 +18,7 @@ fn main() {
     for file in std::env::args().skip(1) {
         let text = std::fs::read(&file).expect("a file");
         let mut object: Value = serde_json::from_slice(&text).expect("JSON");
-        normal::normalize(api::schema(), id, &mut object).expect("a definition");
+        normal_form::normalize(api::schema(), id, &mut object).expect("a definition");
         kinds::defaults::apply(id, &mut object);
         (strategy.prepare_for_create)(&mut object);
         let mut errors = ErrorList::new();

@@ -24,7 +24,7 @@ const COLUMN_FORMATS: [&str; 8] =
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 /// The maximum number of versions, of short names and of categories. Upstream has no limit, but each version
 /// is a resource that carries all the names, and is described from the whole CRD.
-pub const MOST_LISTED: usize = 128;
+pub const MAX_VERSIONS_OR_NAMES: usize = 128;
 
 mod schemas;
 use schemas::Schemas;
@@ -97,8 +97,8 @@ fn definition(new: &Value, old: Option<&Value>, errors: &mut ErrorList) {
         (&spec["names"], &before["names"], &at, "categories"),
     ] {
         let length = items(now, field).len();
-        if length > MOST_LISTED.max(items(before, field).len()) {
-            return errors.push(Error::too_many(&at.child(field), length, MOST_LISTED));
+        if length > MAX_VERSIONS_OR_NAMES.max(items(before, field).len()) {
+            return errors.push(Error::too_many(&at.child(field), length, MAX_VERSIONS_OR_NAMES));
         }
     }
     self::spec(spec, old, &path, errors);

@@ -47,7 +47,7 @@ pub struct Lookup<'a> {
 
 impl<'a> Lookup<'a> {
     /// Up to this many elements, a linear search is faster than an index.
-    const FEW: usize = 16;
+    const MAX_LINEAR_SEARCH: usize = 16;
 
     pub fn by(field: &'a str, list: &'a [Value]) -> Lookup<'a> {
         Lookup { list, field, index: OnceCell::new() }
@@ -57,7 +57,7 @@ impl<'a> Lookup<'a> {
     pub fn get(&self, wanted: &str) -> Option<&'a Value> {
         let mut all = self.list.iter().map(|element| (text(element, self.field), element));
         match self.list.len() {
-            ..=Lookup::FEW => all.find(|(own, _)| *own == wanted).map(|(_, element)| element),
+            ..=Lookup::MAX_LINEAR_SEARCH => all.find(|(own, _)| *own == wanted).map(|(_, element)| element),
             _ => self.index.get_or_init(|| all.rev().collect()).get(wanted).copied(),
         }
     }
@@ -177,14 +177,14 @@ pub fn qualified(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
 /// Validates the annotations of an object or template: qualified names in any letter case, and 256 KiB in
 /// total.
 pub fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    const MOST: usize = 256 * 1024;
+    const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
     let mut size = 0;
     for (key, value) in entries(metadata, "annotations") {
         messages(names::is_qualified_name(&key.to_lowercase()), key, path, errors);
         size += key.len() + value.as_str().unwrap_or_default().len();
     }
-    if size > MOST {
-        errors.push(Error::too_long(path, MOST));
+    if size > MAX_ANNOTATION_BYTES {
+        errors.push(Error::too_long(path, MAX_ANNOTATION_BYTES));
     }
 }
 

@@ -76,15 +76,15 @@ fn lease(lease: &Value, errors: &mut ErrorList) {
 }
 
 /// The only election strategy that the API server knows.
-pub const OLDEST: &str = "OldestEmulationVersion";
+pub const OLDEST_EMULATION_VERSION: &str = "OldestEmulationVersion";
 
 /// Validates the election strategy. Upstream's path repeats the field name.
 fn election(strategy: &str, errors: &mut ErrorList) {
     let path = SPEC.child("strategy.strategy");
     if strategy.contains('/') {
         qualified(strategy, &path, errors);
-    } else if strategy != OLDEST {
-        errors.push(Error::not_supported(&path, strategy, [OLDEST]));
+    } else if strategy != OLDEST_EMULATION_VERSION {
+        errors.push(Error::not_supported(&path, strategy, [OLDEST_EMULATION_VERSION]));
     }
 }
 
@@ -114,7 +114,7 @@ fn candidate(candidate: &Value, errors: &mut ErrorList) {
     match text(spec, "strategy") {
         "" => errors.push(Error::required(&SPEC.child("strategy"), "")),
         strategy => {
-            if strategy == OLDEST && emulation.compare(&Version::default()).is_eq() {
+            if strategy == OLDEST_EMULATION_VERSION && emulation.compare(&Version::default()).is_eq() {
                 let why = "must be specified when `strategy` is 'OldestEmulationVersion'";
                 errors.push(Error::required(&SPEC.child("emulationVersion"), why));
             }
@@ -207,7 +207,7 @@ mod tests {
             lease(&json!({"spec": spec}), &mut errors);
             errors.into_iter().map(|error| format!("{}: {:?}", error.field, error.kind)).collect::<Vec<_>>()
         };
-        assert_eq!(faults(json!({"strategy": OLDEST, "preferredHolder": "h"})), [""; 0]);
+        assert_eq!(faults(json!({"strategy": OLDEST_EMULATION_VERSION, "preferredHolder": "h"})), [""; 0]);
         assert_eq!(faults(json!({"preferredHolder": "h"})), ["spec.preferredHolder: Forbidden"]);
         assert_eq!(faults(json!({"strategy": "x"})), ["spec.strategy.strategy: NotSupported"]);
         assert_eq!(faults(json!({"strategy": "foo.com/bar/baz"})), ["spec.strategy.strategy: Invalid"]);
@@ -216,7 +216,7 @@ mod tests {
     /// `TestValidateLeaseCandidate`
     #[test]
     fn candidates() {
-        let spec = json!({"binaryVersion": "1.30.0", "emulationVersion": "1.30.0", "leaseName": "l", "strategy": OLDEST});
+        let spec = json!({"binaryVersion": "1.30.0", "emulationVersion": "1.30.0", "leaseName": "l", "strategy": OLDEST_EMULATION_VERSION});
         let good = json!({"metadata": {"name": "c", "namespace": "n"}, "spec": spec});
         let subject =
             Subject { group: "coordination.k8s.io", version: "v1beta1", kind: "LeaseCandidate", good };

@@ -2,7 +2,7 @@
 //! 1h30m`. The grammar and error messages are those of upstream's parser, the standard parser of
 //! `robfig/cron`.
 
-mod next;
+mod next_time;
 
 use jiff::tz::TimeZone;
 

@@ -17,7 +17,8 @@ const MAX_PORTS: usize = 20_000;
 const MAX_HINTS: usize = 8;
 
 /// Controllers that copy addresses from other objects, which get the warnings instead.
-const OURS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
+const BUILTIN_CONTROLLERS: [&str; 2] =
+    ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
@@ -217,7 +218,7 @@ fn warnings(new: &Value, old: Option<&Value>, _subresource: &str) -> Vec<String>
         warnings.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
     }
     let manager = &new["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"];
-    if manager.as_str().is_some_and(|manager| OURS.contains(&manager)) {
+    if manager.as_str().is_some_and(|manager| BUILTIN_CONTROLLERS.contains(&manager)) {
         return warnings;
     }
     let path = Path::new("endpoints");
@@ -357,7 +358,8 @@ mod tests {
         slice.warns(odd.clone(), &["endpoints[0].addresses[0]: IPv6 address \"2001:db8:0::1\" should be in RFC 5952 canonical format \
             (\"2001:db8::1\")"]);
         let mut managed = odd;
-        managed["metadata"] = json!({"labels": {"endpointslice.kubernetes.io/managed-by": OURS[0]}});
+        managed["metadata"] =
+            json!({"labels": {"endpointslice.kubernetes.io/managed-by": BUILTIN_CONTROLLERS[0]}});
         slice.warns(managed, &[]);
         let old = json!({"endpoints": [{"addresses": ["10.1.2.3"], "deprecatedTopology": {HOSTNAME: "n1"}}]});
         let mut new = json!({"endpoints": [{"addresses": ["10.1.2.4"], "deprecatedTopology": {HOSTNAME: "n1"}},

@@ -11,7 +11,7 @@ use crate::meta::{keep_all_for_status, texts};
 use crate::strategy::{GENERIC, Strategy};
 
 const HIGHEST_PRECEDENCE: i64 = 10_000;
-const MOST_QUEUES: i64 = 10_000_000;
+const MAX_QUEUES: i64 = 10_000_000;
 /// How many bits of the hash shuffle sharding may use.
 const HASH_BITS: i64 = 60;
 
@@ -392,8 +392,8 @@ fn queuing(queuing: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
     if queues <= 0 {
         errors.push(Error::invalid(&path.child("queues"), queues, "must be positive"));
-    } else if queues > MOST_QUEUES {
-        let why = format!("must not be greater than {MOST_QUEUES}");
+    } else if queues > MAX_QUEUES {
+        let why = format!("must not be greater than {MAX_QUEUES}");
         errors.push(Error::invalid(&path.child("queues"), queues, why));
     }
     let at = path.child("handSize");

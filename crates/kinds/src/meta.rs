@@ -229,7 +229,7 @@ pub fn secret_reference(reference: &Value, path: &Path<'_>, errors: &mut ErrorLi
     }
 }
 
-/// The texts of a list.
+/// The strings of a list field.
 pub fn texts<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
     items(value, field).iter().map(|item| item.as_str().unwrap_or_default())
 }

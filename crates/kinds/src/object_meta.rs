@@ -65,12 +65,12 @@ fn named(
 
 /// Validates the managers in an object's own managed fields, because a client can send its own entries.
 pub fn managers(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    const LONGEST_SUBRESOURCE: usize = 256;
+    const MAX_SUBRESOURCE_BYTES: usize = 256;
     for (index, entry) in metadata["managedFields"].as_array().into_iter().flatten().enumerate() {
         let (at, text) = (path.index(index), |field: &str| entry[field].as_str().unwrap_or_default());
         errors.extend(names::validate_field_manager(text("manager"), &at.child("manager")));
-        if text("subresource").len() > LONGEST_SUBRESOURCE {
-            errors.push(Error::too_long(&at.child("subresource"), LONGEST_SUBRESOURCE));
+        if text("subresource").len() > MAX_SUBRESOURCE_BYTES {
+            errors.push(Error::too_long(&at.child("subresource"), MAX_SUBRESOURCE_BYTES));
         }
     }
 }

@@ -22,7 +22,7 @@ impl Subject {
 
     fn default(&self, object: &mut Value) {
         let id = api::object_type(self.group, self.version, self.kind).expect("a built-in kind");
-        apimachinery::codec::normal::normalize(api::schema(), id, object)
+        apimachinery::codec::normal_form::normalize(api::schema(), id, object)
             .expect("an object that matches its type");
         crate::defaults::apply(id, object);
     }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The maximum number of warnings in a response. A check may stop at this many.
-pub const MOST_WARNINGS: usize = 256;
+pub const MAX_WARNINGS: usize = 256;
 
 /// Validates a name of a kind, and returns its errors. With `prefix`, the name is a `generateName`.
 pub type NameRule = fn(name: &str, prefix: bool) -> Vec<String>;
@@ -97,7 +97,7 @@ impl Strategy {
         let Some(pointer) = self.pod_spec else { return };
         let old = old.pointer(pointer).unwrap_or(&Value::Null);
         if let Some(spec) = new.pointer_mut(pointer).filter(|spec| !spec.is(old)) {
-            core::pod::disabled::spec(spec, old, enabled);
+            core::pod::disabled_fields::spec(spec, old, enabled);
         }
     }
 }
@@ -167,7 +167,7 @@ pub fn strategy(group: &str, kind: &str) -> &'static Strategy {
         "apiregistration.k8s.io" => apiregistration::strategy(kind),
         "apiextensions.k8s.io" => crate::apiextensions::strategy(kind),
         "authorization.k8s.io" => crate::authorization::strategy(kind),
-        "internal.apiserver.k8s.io" => crate::internal::strategy(kind),
+        "internal.apiserver.k8s.io" => crate::apiserverinternal::strategy(kind),
         "storagemigration.k8s.io" => crate::storagemigration::strategy(kind),
         "apps" => apps::strategy(kind),
         "batch" => batch::strategy(kind),

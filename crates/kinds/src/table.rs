@@ -24,7 +24,7 @@ impl Table {
     pub fn object(&self, patch: &Value) -> Value {
         let id = api::object_type(self.group, self.version, self.kind).expect("a built-in kind");
         let mut object = merge::apply(self.good.clone(), patch.clone()).expect("a merge patch");
-        apimachinery::codec::normal::normalize(api::schema(), id, &mut object)
+        apimachinery::codec::normal_form::normalize(api::schema(), id, &mut object)
             .expect("an object that matches its type");
         crate::defaults::apply(id, &mut object);
         object

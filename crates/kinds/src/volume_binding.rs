@@ -12,7 +12,7 @@ use crate::pod::AnyPod;
 use crate::pod::scheduling::{Labels, selector_matches};
 
 /// An in-tree volume plugin that has been migrated to CSI (KEP-625).
-pub struct Migrated {
+pub struct MigratedPlugin {
     /// Its field in a volume.
     pub source: &'static str,
     pub provisioner: &'static str,
@@ -21,9 +21,9 @@ pub struct Migrated {
 }
 
 /// All plugins that have a CSI replacement.
-pub const MIGRATED: [Migrated; 7] = {
-    const fn of(source: &'static str, provisioner: &'static str, driver: &'static str) -> Migrated {
-        Migrated { source, provisioner, driver }
+pub const MIGRATED: [MigratedPlugin; 7] = {
+    const fn of(source: &'static str, provisioner: &'static str, driver: &'static str) -> MigratedPlugin {
+        MigratedPlugin { source, provisioner, driver }
     }
     [
         of("awsElasticBlockStore", "kubernetes.io/aws-ebs", "ebs.csi.aws.com"),

@@ -31,7 +31,7 @@ pub use de::{Name, from_value};
 pub use index::Index;
 pub use list::List;
 #[doc(hidden)]
-pub use macros::{Any, Via};
+pub use macros::{MacroOperand, SerializeOperand};
 pub use map::Map;
 pub use ser::to_value;
 

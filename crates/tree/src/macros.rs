@@ -27,8 +27,8 @@ macro_rules! json {
         $crate::Value::Object(map)
     }};
     ($value:expr) => {{
-        use $crate::Any as _;
-        $crate::Via(&$value).value()
+        use $crate::SerializeOperand as _;
+        $crate::MacroOperand(&$value).value()
     }};
 }
 
@@ -92,26 +92,26 @@ macro_rules! name {
 
 /// Converts an expression in [`json!`]: a value is shared, and anything else goes through serde.
 #[doc(hidden)]
-pub struct Via<'a, T: ?Sized>(pub &'a T);
+pub struct MacroOperand<'a, T: ?Sized>(pub &'a T);
 
-impl Via<'_, Value> {
+impl MacroOperand<'_, Value> {
     pub fn value(&self) -> Value {
         self.0.clone()
     }
 }
 
-impl Via<'_, &Value> {
+impl MacroOperand<'_, &Value> {
     pub fn value(&self) -> Value {
         (*self.0).clone()
     }
 }
 
 #[doc(hidden)]
-pub trait Any {
+pub trait SerializeOperand {
     fn value(&self) -> Value;
 }
 
-impl<T: Serialize + ?Sized> Any for Via<'_, T> {
+impl<T: Serialize + ?Sized> SerializeOperand for MacroOperand<'_, T> {
     /// # Panics
     /// If it cannot be serialized as JSON, like a map with non-string keys.
     #[track_caller]

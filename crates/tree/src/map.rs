@@ -14,7 +14,7 @@ use crate::{Text, Value, same_name};
 #[derive(Clone)]
 pub struct Map(Fields);
 
-/// Up to [`FEW`] fields are a sorted vector. With more, inserting at the front would be quadratic, and a
+/// Up to [`MAX_VECTOR_FIELDS`] fields are a sorted vector. With more, inserting at the front would be quadratic, and a
 /// client can choose the order.
 #[derive(Clone)]
 enum Fields {
@@ -24,7 +24,7 @@ enum Fields {
 
 use Fields::{Few, Many};
 
-const FEW: usize = 64;
+const MAX_VECTOR_FIELDS: usize = 64;
 
 impl Map {
     pub const fn new() -> Map {
@@ -32,7 +32,7 @@ impl Map {
     }
 
     pub fn with_capacity(capacity: usize) -> Map {
-        Map(Few(EcoVec::with_capacity(capacity.min(FEW))))
+        Map(Few(EcoVec::with_capacity(capacity.min(MAX_VECTOR_FIELDS))))
     }
 
     pub fn len(&self) -> usize {
@@ -85,7 +85,7 @@ impl Map {
     /// Sets a field, and returns its previous value.
     pub fn insert(&mut self, name: Text, value: Value) -> Option<Value> {
         if let Few(fields) = &mut self.0
-            && fields.len() < FEW
+            && fields.len() < MAX_VECTOR_FIELDS
         {
             match place(fields, &name) {
                 Ok(at) => return Some(std::mem::replace(&mut fields.make_mut()[at].1, value)),
@@ -126,8 +126,8 @@ impl Map {
             },
         };
         match found {
-            Ok(at) => Entry::Occupied(Occupied { map: self, name, at }),
-            Err(at) => Entry::Vacant(Vacant { map: self, name, at }),
+            Ok(at) => Entry::Occupied(OccupiedEntry { map: self, name, at }),
+            Err(at) => Entry::Vacant(VacantEntry { map: self, name, at }),
         }
     }
 
@@ -212,8 +212,8 @@ fn place(fields: &[(Text, Value)], name: &str) -> Result<usize, usize> {
 }
 
 pub enum Entry<'a> {
-    Vacant(Vacant<'a>),
-    Occupied(Occupied<'a>),
+    Vacant(VacantEntry<'a>),
+    Occupied(OccupiedEntry<'a>),
 }
 
 impl<'a> Entry<'a> {
@@ -244,22 +244,22 @@ impl<'a> Entry<'a> {
 }
 
 /// A field that is not there.
-pub struct Vacant<'a> {
+pub struct VacantEntry<'a> {
     map: &'a mut Map,
     name: Text,
     /// The insertion point in the sorted vector.
     at: usize,
 }
 
-impl<'a> Vacant<'a> {
+impl<'a> VacantEntry<'a> {
     pub fn key(&self) -> &Text {
         &self.name
     }
 
     pub fn insert(self, value: Value) -> &'a mut Value {
-        let Vacant { map, name, at } = self;
+        let VacantEntry { map, name, at } = self;
         if let Few(fields) = &mut map.0
-            && fields.len() == FEW
+            && fields.len() == MAX_VECTOR_FIELDS
         {
             let fields = std::mem::take(fields);
             map.0 = Many(Arc::new(fields.into_iter().collect()));
@@ -275,14 +275,14 @@ impl<'a> Vacant<'a> {
 }
 
 /// A field that is there.
-pub struct Occupied<'a> {
+pub struct OccupiedEntry<'a> {
     map: &'a mut Map,
     name: Text,
     /// The index in the sorted vector.
     at: usize,
 }
 
-impl<'a> Occupied<'a> {
+impl<'a> OccupiedEntry<'a> {
     pub fn key(&self) -> &Text {
         &self.name
     }

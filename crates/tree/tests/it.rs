@@ -17,7 +17,7 @@ enum Shape {
 
 #[derive(Serialize, Deserialize, PartialEq, Debug, Default)]
 #[serde(rename_all = "camelCase", default)]
-struct All {
+struct AllTypes {
     number: i64,
     letter: char,
     texts: Vec<String>,
@@ -30,7 +30,7 @@ struct All {
 /// Round trips through a value, through text, and through `serde_json`'s value all agree.
 #[test]
 fn types_of_rust_and_back() {
-    let all = All {
+    let all = AllTypes {
         number: -3,
         letter: 'ß',
         texts: vec!["".into(), "a text that does not lie in place".into()],
@@ -44,8 +44,8 @@ fn types_of_rust_and_back() {
     assert_eq!(value.to_string(), theirs.to_string());
     assert_eq!(format!("{value:#}"), format!("{theirs:#}"));
     assert_eq!(value, value.to_string().parse::<Value>().unwrap());
-    assert_eq!(from_value::<All>(&value).unwrap(), all);
-    assert_eq!(All::deserialize(value).unwrap(), all);
+    assert_eq!(from_value::<AllTypes>(&value).unwrap(), all);
+    assert_eq!(AllTypes::deserialize(value).unwrap(), all);
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn texts_of_parts() {
 fn what_does_not_fit() {
     let check = |value: Value| {
         let theirs: serde_json::Value = value.to_string().parse().unwrap();
-        let theirs = serde_json::from_value::<All>(theirs).unwrap_err().to_string();
-        assert_eq!(from_value::<All>(value).unwrap_err().to_string(), theirs);
+        let theirs = serde_json::from_value::<AllTypes>(theirs).unwrap_err().to_string();
+        assert_eq!(from_value::<AllTypes>(value).unwrap_err().to_string(), theirs);
     };
     check(json!({"number": "1"}));
     check(json!({"number": null}));

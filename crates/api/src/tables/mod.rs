@@ -11,18 +11,18 @@ mod types;
 const TYPES: &str = include_str!("../../tables/types.txt");
 const RESOURCES: &str = include_str!("../../tables/resources.txt");
 
-struct Builtin {
+struct BuiltinTables {
     schema: Schema,
     resources: Resources,
     /// Sorted by (group, version, kind).
     kinds: Vec<((&'static str, &'static str, &'static str), TypeId)>,
 }
 
-static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| {
+static BUILTIN: LazyLock<BuiltinTables> = LazyLock::new(|| {
     let (schema, kinds) = types::parse(TYPES).expect("the committed type table is well-formed");
     let resources =
         resources::parse(RESOURCES, &schema).expect("the committed resource table is well-formed");
-    Builtin { schema, resources, kinds }
+    BuiltinTables { schema, resources, kinds }
 });
 
 /// Every type of the built-in API. Parsing on first use takes a few milliseconds, so call this at startup.

@@ -36,13 +36,13 @@
 use std::collections::HashMap;
 
 use apimachinery::schema::{
-    Field, List, ListType, Map, Member, Name, Named, NamedId, Omit, Schema, Shape, Type, TypeId,
+    Field, List, ListType, Map, Member, Name, NamedId, NamedString, Omit, Schema, Shape, Type, TypeId,
 };
 
 type Gvk = (&'static str, &'static str, &'static str);
 
 /// The unparsed lines of one type.
-struct Raw {
+struct RawType {
     id: TypeId,
     header: &'static str,
     lines: Vec<&'static str>,
@@ -50,7 +50,7 @@ struct Raw {
 
 struct Reader {
     schema: Schema,
-    raw: HashMap<&'static str, Raw>,
+    raw: HashMap<&'static str, RawType>,
     named: HashMap<&'static str, NamedId>,
 }
 
@@ -64,14 +64,14 @@ pub(super) fn parse(text: &'static str) -> Result<(Schema, Vec<(Gvk, TypeId)>), 
             raw.ok_or_else(|| bad(line))?.lines.push(rest);
         } else if let Some(rest) = line.strip_prefix("type ") {
             let name = rest.split(' ').next().unwrap_or_default();
-            let raw = Raw { id: reader.schema.reserve(name), header: rest, lines: Vec::new() };
+            let raw = RawType { id: reader.schema.reserve(name), header: rest, lines: Vec::new() };
             reader.raw.insert(name, raw);
             order.push(name);
         } else if let Some(rest) = line.strip_prefix("string ") {
             let (name, values) = rest.split_once(' ').unwrap_or((rest, ""));
             // The empty string counts as a value if it appears among others.
             let values = values.split(',').filter(|_| !values.is_empty()).map(Name::new_static).collect();
-            let id = reader.schema.add_named(Named { name: Name::new_static(name), values });
+            let id = reader.schema.add_named(NamedString { name: Name::new_static(name), values });
             reader.named.insert(name, id.ok_or_else(|| bad(line))?);
         } else {
             return Err(bad(line));
@@ -114,7 +114,13 @@ impl Reader {
         Ok((raw.id, ty))
     }
 
-    fn members(&self, name: &'static str, raw: &Raw, via: &str, depth: usize) -> Result<Vec<Member>, String> {
+    fn members(
+        &self,
+        name: &'static str,
+        raw: &RawType,
+        via: &str,
+        depth: usize,
+    ) -> Result<Vec<Member>, String> {
         if depth > 4 {
             return Err(format!("{name} is inlined too deep"));
         }

@@ -7,7 +7,7 @@ pub(super) const RULE_LIMIT: u64 = 10_000_000;
 /// The maximum estimated cost of all rules of a schema.
 const TOTAL_LIMIT: u64 = 100_000_000;
 /// How many rules the error names when the total is too high.
-const NAMED: usize = 4;
+const MAX_REPORTED_RULES: usize = 4;
 
 /// The accumulated cost of rules.
 #[derive(Default)]
@@ -24,9 +24,9 @@ impl Costs {
             return;
         }
         let at = self.most.partition_point(|(_, known)| *known >= cost);
-        if at < NAMED {
+        if at < MAX_REPORTED_RULES {
             self.most.insert(at, (path.text(), cost));
-            self.most.truncate(NAMED);
+            self.most.truncate(MAX_REPORTED_RULES);
         }
     }
 

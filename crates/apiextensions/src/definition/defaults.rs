@@ -24,7 +24,7 @@ pub(super) struct Defaults<'a> {
 struct Stop;
 
 /// The position of a node in the schema.
-struct At<'a> {
+struct Position<'a> {
     node: &'a Structural,
     /// The resource that contains the node, and the path from it.
     resource: &'a Structural,
@@ -40,15 +40,15 @@ impl<'a> Defaults<'a> {
 
     /// Validates every default in a resource's schema.
     pub fn check(mut self, root: &Structural, path: &Path<'_>, errors: &mut ErrorList) {
-        let at = At { node: root, resource: root, way: Vec::new(), within_meta: false };
+        let at = Position { node: root, resource: root, way: Vec::new(), within_meta: false };
         // If validation stopped early, the last error says so.
         let _ = self.node(at, path, errors);
     }
 
-    fn node(&mut self, mut at: At<'_>, path: &Path<'_>, errors: &mut ErrorList) -> Result<(), Stop> {
+    fn node(&mut self, mut at: Position<'_>, path: &Path<'_>, errors: &mut ErrorList) -> Result<(), Stop> {
         let node = at.node;
         if node.embedded {
-            at = At { node, resource: node, way: Vec::new(), within_meta: false };
+            at = Position { node, resource: node, way: Vec::new(), within_meta: false };
         }
         if let Some(default) = &node.default {
             let path = path.child("default");
@@ -63,7 +63,7 @@ impl<'a> Defaults<'a> {
         let below = |node, step: Step, within_meta| {
             let mut way = at.way.clone();
             way.push(step);
-            At { node, resource: at.resource, way, within_meta }
+            Position { node, resource: at.resource, way, within_meta }
         };
         if let Some(items) = &node.items {
             self.node(below(items, Step::Index, at.within_meta), &path.child("items"), errors)?;
@@ -81,7 +81,7 @@ impl<'a> Defaults<'a> {
     fn of_meta(
         &self,
         default: &Value,
-        at: &At<'_>,
+        at: &Position<'_>,
         path: &Path<'_>,
         errors: &mut ErrorList,
     ) -> Option<Value> {

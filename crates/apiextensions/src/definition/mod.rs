@@ -9,8 +9,8 @@ use tree::{List, Map, Value};
 
 use self::defaults::Defaults;
 use self::lists::{atomic_set, keyed_map, lists_and_maps};
-use self::rules::{Context, Expressions, Within, texts};
-use crate::structural::{self, Kind, MOST_FAULTS, Structural, compile};
+use self::rules::{Context, Expressions, RulePosition, texts};
+use crate::structural::{self, Kind, MAX_ERRORS, Structural, compile};
 
 mod costs;
 mod defaults;
@@ -92,7 +92,7 @@ pub fn any(schema: &Value, is_so: &dyn Fn(&Map) -> bool) -> bool {
 }
 
 /// The keywords that hold subschemas, in the order in which errors are reported.
-const BELOW: [&str; 11] = [
+const SUBSCHEMA_KEYWORDS: [&str; 11] = [
     "additionalProperties",
     "properties",
     "not",
@@ -108,7 +108,7 @@ const BELOW: [&str; 11] = [
 
 /// The direct subschemas of a node, with their positions.
 fn below(fields: &Map) -> impl Iterator<Item = (Place<'_>, &Value)> {
-    let given = BELOW.into_iter().filter_map(|field| Some((field, fields.get(field)?)));
+    let given = SUBSCHEMA_KEYWORDS.into_iter().filter_map(|field| Some((field, fields.get(field)?)));
     given.flat_map(|(field, value)| -> Vec<(Place<'_>, &Value)> {
         match (field, value) {
             ("items" | "not" | "additionalProperties" | "additionalItems", Value::Object(_)) => {
@@ -292,7 +292,7 @@ struct Walk<'w> {
 
 impl Walk<'_> {
     fn node(&mut self, fields: &Map, scope: Scope<'_>, is_root: bool, path: &Path<'_>) {
-        if self.errors.found() + self.expressions.errors.found() >= MOST_FAULTS {
+        if self.errors.found() + self.expressions.errors.found() >= MAX_ERRORS {
             return;
         }
         let before = self.errors.found();
@@ -352,7 +352,7 @@ impl Walk<'_> {
             && let Some(context) = scope.context
         {
             let within =
-                Within { limited: scope.strictness.rule_costs, uncorrelatable: scope.uncorrelatable };
+                RulePosition { limited: scope.strictness.rule_costs, uncorrelatable: scope.uncorrelatable };
             self.expressions.check(context, fields, within, path);
         }
     }

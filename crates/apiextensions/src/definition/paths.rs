@@ -3,7 +3,7 @@
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-use crate::structural::{Additional, Kind, Structural};
+use crate::structural::{AdditionalProperties, Kind, Structural};
 
 /// Validates selectable fields: each must be a path to a string, number or boolean outside metadata.
 /// `may_be_many` means that they already exceeded the limit and are unchanged.
@@ -14,7 +14,7 @@ pub fn selectable_fields(
     path: &Path<'_>,
     errors: &mut ErrorList,
 ) {
-    const MOST: usize = 8;
+    const MAX_SELECTABLE_FIELDS: usize = 8;
     let mut seen: Vec<String> = Vec::new();
     for (index, field) in fields.iter().enumerate() {
         let at = path.index(index);
@@ -46,8 +46,8 @@ pub fn selectable_fields(
             seen.push(found.text);
         }
     }
-    if seen.len() > MOST && !may_be_many {
-        errors.push(Error::too_many(path, seen.len(), MOST));
+    if seen.len() > MAX_SELECTABLE_FIELDS && !may_be_many {
+        errors.push(Error::too_many(path, seen.len(), MAX_SELECTABLE_FIELDS));
     }
 }
 
@@ -103,7 +103,7 @@ pub fn field_path<'s>(text: &str, schema: &'s Structural, subscripts: bool) -> R
                 told.push_str(&name);
                 Some(here.properties.get(&name).ok_or(NOWHERE)?)
             }
-            true if matches!(here.additional, Additional::Absent) => return Err(NOWHERE.into()),
+            true if matches!(here.additional, AdditionalProperties::Absent) => return Err(NOWHERE.into()),
             true => {
                 told.push_str(&format!("[{name}]"));
                 here.additional.schema()

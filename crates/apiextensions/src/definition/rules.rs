@@ -9,8 +9,8 @@ use tree::{Map, Value};
 
 use super::costs::{Costs, RULE_LIMIT};
 use super::list;
-use crate::expressions::compile::{self as expression, Compiled, Environments};
-use crate::structural::{Additional, Kind, Rule, Structural, compile};
+use crate::expressions::compile::{self as expression, CompiledRule, Environments};
+use crate::structural::{AdditionalProperties, Kind, Rule, Structural, compile};
 
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
@@ -145,7 +145,7 @@ fn elements(schema: &Structural) -> Option<u64> {
     let limits = schema.limits.as_deref();
     match schema.kind {
         Some(Kind::Array) => limit(limits?.max_items),
-        Some(Kind::Object) if !matches!(schema.additional, Additional::Absent) => {
+        Some(Kind::Object) if !matches!(schema.additional, AdditionalProperties::Absent) => {
             limit(limits?.max_properties)
         }
         _ => Some(1),
@@ -154,7 +154,7 @@ fn elements(schema: &Structural) -> Option<u64> {
 
 /// The properties of a rule's position in the schema.
 #[derive(Clone, Copy)]
-pub(super) struct Within<'a> {
+pub(super) struct RulePosition<'a> {
     /// The cost limit applies.
     pub limited: bool,
     pub uncorrelatable: Option<&'a Path<'a>>,
@@ -169,7 +169,7 @@ pub(super) struct Expressions {
 
 impl Expressions {
     /// Checks the rules of one node.
-    pub fn check(&mut self, context: &Context<'_>, fields: &Map, within: Within<'_>, path: &Path<'_>) {
+    pub fn check(&mut self, context: &Context<'_>, fields: &Map, within: RulePosition<'_>, path: &Path<'_>) {
         if context.schema.rules.is_empty() {
             return;
         }
@@ -193,9 +193,9 @@ impl Expressions {
         &mut self,
         rule: &Rule,
         given: &Value,
-        compiled: Compiled,
+        compiled: CompiledRule,
         times: u64,
-        within: Within<'_>,
+        within: RulePosition<'_>,
         path: &Path<'_>,
     ) {
         let at = path.child("rule");

@@ -64,7 +64,7 @@ impl Environments {
 
 /// The result of compiling a rule.
 #[derive(Default)]
-pub(crate) struct Compiled {
+pub(crate) struct CompiledRule {
     /// Upstream's message for why there is no program. An empty rule has neither an error nor a program.
     pub error: Option<String>,
     pub program: Option<Program>,
@@ -86,8 +86,8 @@ pub(crate) fn compile(
     schema: &Structural,
     environments: &mut Environments,
     estimated: bool,
-) -> Compiled {
-    let mut compiled = Compiled::default();
+) -> CompiledRule {
+    let mut compiled = CompiledRule::default();
     if rule.rule.trim().is_empty() {
         return compiled;
     }
@@ -130,7 +130,7 @@ fn message(
     source: &str,
     environment: &Environment,
     estimated: bool,
-    compiled: &mut Compiled,
+    compiled: &mut CompiledRule,
 ) -> Result<(), String> {
     let expression = cel::compile(source, environment)
         .map_err(|issues| format!("messageExpression compilation failed: {issues}"))?;

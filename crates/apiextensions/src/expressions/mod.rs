@@ -50,7 +50,7 @@ pub struct Findings {
 /// A schema node that has rules, or has descendants with rules.
 #[derive(Default)]
 struct Node {
-    own: Option<Box<Own>>,
+    own: Option<Box<NodeRules>>,
     /// Sorted by name.
     properties: Box<[(Arc<str>, Node)]>,
     items: Option<Box<Node>>,
@@ -58,23 +58,23 @@ struct Node {
 }
 
 /// The rules of one node.
-struct Own {
+struct NodeRules {
     /// The node is the root of a resource.
     root: bool,
-    ready: OnceLock<Ready>,
+    ready: OnceLock<CompiledRules>,
 }
 
-struct Ready {
+struct CompiledRules {
     /// The node's CEL type, if it has one.
     declared: Option<Arc<DeclType>>,
     /// One entry per rule in the schema.
-    rules: Box<[Prepared]>,
+    rules: Box<[RuleProgram]>,
     /// At least one rule uses `oldSelf`.
     use_old: bool,
 }
 
 /// A rule that can be evaluated.
-struct Prepared {
+struct RuleProgram {
     /// `None` if the rule is empty. The error says why it did not compile.
     program: Result<Option<Program>, Box<str>>,
     message: Option<Program>,
@@ -159,7 +159,7 @@ fn node(schema: &Structural, root: bool) -> Option<Node> {
     let below = |schema: &Structural| node(schema, schema.embedded).map(Box::new);
     let properties = schema.properties.iter().filter(|(_, property)| declare::is_declared(property));
     let node = Node {
-        own: (!schema.rules.is_empty()).then(|| Box::new(Own { root, ready: OnceLock::new() })),
+        own: (!schema.rules.is_empty()).then(|| Box::new(NodeRules { root, ready: OnceLock::new() })),
         properties: properties
             .filter_map(|(name, property)| Some((name.clone(), node(property, property.embedded)?)))
             .collect(),
@@ -173,10 +173,10 @@ fn node(schema: &Structural, root: bool) -> Option<Node> {
     has_some.then_some(node)
 }
 
-impl Own {
+impl NodeRules {
     /// The rules of `schema`, compiled on first use. `known` is the node's CEL type, if an ancestor has
     /// already built it.
-    fn ready(&self, schema: &Structural, known: Option<&Arc<DeclType>>) -> &Ready {
+    fn ready(&self, schema: &Structural, known: Option<&Arc<DeclType>>) -> &CompiledRules {
         self.ready.get_or_init(|| {
             let declared = known.cloned().or_else(|| compile::declare(schema, self.root));
             let rules = declared.as_ref().map_or_else(Box::default, |declared| {
@@ -184,7 +184,7 @@ impl Own {
                 schema.rules.iter().map(|rule| prepare(rule, schema, &mut environments)).collect()
             });
             let use_old = rules.iter().any(|rule| rule.uses_old);
-            Ready { declared, rules, use_old }
+            CompiledRules { declared, rules, use_old }
         })
     }
 }
@@ -193,9 +193,9 @@ fn prepare(
     rule: &crate::structural::Rule,
     schema: &Structural,
     environments: &mut compile::Environments,
-) -> Prepared {
+) -> RuleProgram {
     let compiled = compile::compile(rule, schema, environments, false);
-    Prepared {
+    RuleProgram {
         program: match compiled.error {
             Some(why) => Err(why.into()),
             None => Ok(compiled.program),

@@ -8,12 +8,12 @@ use cel::{Allowance, DeclType, Error as Failure, Program, Value as Data};
 use tree::Value;
 
 use super::correlate::{Pair, Ratchet};
-use super::{Findings, Node, Own, Prepared};
+use super::{Findings, Node, NodeRules, RuleProgram};
 use crate::structural::items::Items;
-use crate::structural::{Kind, MOST_FAULTS, Rule, Structural};
+use crate::structural::{Kind, MAX_ERRORS, Rule, Structural};
 
 /// The maximum length in bytes of a `messageExpression` result.
-const LONGEST_MESSAGE: usize = 5 * 1024;
+const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
@@ -30,7 +30,7 @@ pub(super) fn run(
 ) {
     let pair = old.filter(|_| ratchets).map(|old| Pair::new(value, old, schema));
     let ratchet = Ratchet { current: pair.as_ref(), parent: None };
-    let at = At { node, schema, declared: None, value, old, ratchet, path };
+    let at = Position { node, schema, declared: None, value, old, ratchet, path };
     let (budget, findings) = results;
     // If the walk stops early, the findings say why.
     let _ = Walk { budget, findings, allowance: Allowance::default() }.visit(at);
@@ -44,7 +44,7 @@ struct Walk<'w> {
 
 /// A position in an object.
 #[derive(Clone, Copy)]
-struct At<'a> {
+struct Position<'a> {
     node: &'a Node,
     schema: &'a Structural,
     /// The value's CEL type, if an ancestor has already built it.
@@ -61,11 +61,11 @@ struct Stop;
 impl Walk<'_> {
     /// Validates a node and then its children, even if the node is invalid. A null value is not checked
     /// against the rules of its own schema.
-    fn visit(&mut self, mut at: At<'_>) -> Result<(), Stop> {
+    fn visit(&mut self, mut at: Position<'_>) -> Result<(), Stop> {
         if at.value.is_null() {
             return Ok(());
         }
-        if self.findings.errors.found().max(self.findings.warnings.len()) >= MOST_FAULTS {
+        if self.findings.errors.found().max(self.findings.warnings.len()) >= MAX_ERRORS {
             return Err(Stop);
         }
         at.old = at.old.filter(|old| !old.is_null());
@@ -78,7 +78,7 @@ impl Walk<'_> {
                     let declared = at.declared.and_then(|it| super::compile::declared_element(it));
                     for (name, value) in fields {
                         let path = at.path.key(name);
-                        self.field(At { node, schema, declared, value, path: &path, ..at }, name)?;
+                        self.field(Position { node, schema, declared, value, path: &path, ..at }, name)?;
                     }
                 }
                 for (name, node) in &at.node.properties {
@@ -88,7 +88,7 @@ impl Walk<'_> {
                     };
                     let declared = at.declared.and_then(|it| super::compile::declared_property(it, name));
                     let path = at.path.child(name);
-                    self.field(At { node, schema, declared, value, path: &path, ..at }, name)?;
+                    self.field(Position { node, schema, declared, value, path: &path, ..at }, name)?;
                 }
             }
             Value::Array(items) => {
@@ -102,7 +102,7 @@ impl Walk<'_> {
                     let (pair, parent) = at.ratchet.item(value, old);
                     let ratchet = Ratchet { current: pair.as_ref(), parent };
                     let path = at.path.index(index);
-                    self.visit(At { node, schema, declared, value, old, ratchet, path: &path })?;
+                    self.visit(Position { node, schema, declared, value, old, ratchet, path: &path })?;
                 }
             }
             _ => {}
@@ -111,15 +111,19 @@ impl Walk<'_> {
     }
 
     /// Validates a field. `at` still carries the old value of the enclosing object.
-    fn field(&mut self, at: At<'_>, name: &str) -> Result<(), Stop> {
+    fn field(&mut self, at: Position<'_>, name: &str) -> Result<(), Stop> {
         let old = at.old.and_then(|old| old.get(name));
         let (pair, parent) = at.ratchet.field(name);
         let ratchet = Ratchet { current: pair.as_ref(), parent };
-        self.visit(At { old, ratchet, ..at })
+        self.visit(Position { old, ratchet, ..at })
     }
 
     /// Evaluates the rules of one node.
-    fn rules<'a>(&mut self, own: &'a Own, at: &At<'a>) -> Result<Option<&'a Arc<DeclType>>, Stop> {
+    fn rules<'a>(
+        &mut self,
+        own: &'a NodeRules,
+        at: &Position<'a>,
+    ) -> Result<Option<&'a Arc<DeclType>>, Stop> {
         let ready = own.ready(at.schema, at.declared);
         let Some(declared) = &ready.declared else {
             let why =
@@ -165,7 +169,7 @@ impl Walk<'_> {
     /// Whether the rule holds, or failed with an error that has already been reported.
     fn evaluate(
         &mut self,
-        at: &At<'_>,
+        at: &Position<'_>,
         rule: &Rule,
         program: &Program,
         variables: &[Option<Data<'_>>],
@@ -211,9 +215,9 @@ impl Walk<'_> {
     /// Reports a violated rule.
     fn broken(
         &mut self,
-        at: &At<'_>,
+        at: &Position<'_>,
         rule: &Rule,
-        prepared: &Prepared,
+        prepared: &RuleProgram,
         variables: &[Option<Data<'_>>],
     ) -> Result<(), Stop> {
         let of_field = at.path.child(&prepared.field_path);
@@ -247,7 +251,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn tell(&mut self, at: &At<'_>, prepared: &Prepared, error: Error) {
+    fn tell(&mut self, at: &Position<'_>, prepared: &RuleProgram, error: Error) {
         if !prepared.uses_old && at.ratchet.excuses() {
             self.findings.warnings.push(error.to_string());
         } else {
@@ -255,7 +259,7 @@ impl Walk<'_> {
         }
     }
 
-    fn stop<T>(&mut self, at: &At<'_>, why: String) -> Result<T, Stop> {
+    fn stop<T>(&mut self, at: &Position<'_>, why: String) -> Result<T, Stop> {
         self.findings.errors.push(whole(at, why));
         *self.budget = -1;
         Err(Stop)
@@ -268,7 +272,7 @@ fn left(budget: i64, cost: i64) -> Option<i64> {
 }
 
 /// An error that shows the node's type in place of its value.
-fn whole(at: &At<'_>, why: String) -> Error {
+fn whole(at: &Position<'_>, why: String) -> Error {
     Error::invalid(at.path, kind(at.schema), why)
 }
 
@@ -308,6 +312,6 @@ fn message(
     *budget = left;
     let Ok(Data::String(text)) = outcome.value else { return Ok(None) };
     let text = text.trim();
-    let is_good = !text.is_empty() && text.len() <= LONGEST_MESSAGE && !text.contains('\n');
+    let is_good = !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n');
     Ok(is_good.then(|| text.to_owned()))
 }

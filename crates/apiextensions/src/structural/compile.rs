@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use tree::{List, Map, Value};
 
-use super::{Additional, Kind, Limits, Rule, Structural};
+use super::{AdditionalProperties, Kind, Limits, Rule, Structural};
 use apimachinery::schema::ListType;
 
 /// A JSON Schema feature that structural schemas do not support.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unsupported {
+pub enum UnsupportedFeature {
     #[error("OpenAPIV3Schema '{0}' is not supported")]
     Field(&'static str),
     #[error("OpenAPIV3Schema 'items' must be a schema, but is an array")]
@@ -43,12 +43,12 @@ pub struct Compiler {
 /// them from the CRD.
 ///
 /// # Errors
-/// [`Unsupported`], with upstream's message.
-pub fn compile(schema: &Value) -> Result<Structural, Unsupported> {
+/// [`UnsupportedFeature`], with upstream's message.
+pub fn compile(schema: &Value) -> Result<Structural, UnsupportedFeature> {
     Compiler::default().compile(schema)
 }
 
-fn unsupported(fields: &Map) -> Result<(), Unsupported> {
+fn unsupported(fields: &Map) -> Result<(), UnsupportedFeature> {
     for (field, name) in UNSUPPORTED {
         let is_set = match fields.get(field) {
             None | Some(Value::Null) => false,
@@ -57,14 +57,14 @@ fn unsupported(fields: &Map) -> Result<(), Unsupported> {
             Some(_) => true,
         };
         if is_set {
-            return Err(Unsupported::Field(name));
+            return Err(UnsupportedFeature::Field(name));
         }
     }
     if fields.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
-        return Err(Unsupported::NotPreserving);
+        return Err(UnsupportedFeature::NotPreserving);
     }
     match fields.get("items") {
-        Some(Value::Array(_)) => Err(Unsupported::ListOfItems),
+        Some(Value::Array(_)) => Err(UnsupportedFeature::ListOfItems),
         _ => Ok(()),
     }
 }
@@ -73,18 +73,18 @@ impl Compiler {
     /// Like [`compile`].
     ///
     /// # Errors
-    /// [`Unsupported`], with upstream's message.
-    pub fn compile(&mut self, schema: &Value) -> Result<Structural, Unsupported> {
+    /// [`UnsupportedFeature`], with upstream's message.
+    pub fn compile(&mut self, schema: &Value) -> Result<Structural, UnsupportedFeature> {
         let empty = Map::new();
         let fields = schema.as_object().unwrap_or(&empty);
         unsupported(fields)?;
         let items = fields.get("items").filter(|items| !items.is_null());
         let items = items.map(|items| self.node(items)).transpose()?;
         let additional = match fields.get("additionalProperties") {
-            None | Some(Value::Null) => Additional::Absent,
-            Some(Value::Bool(true)) => Additional::Any,
-            Some(Value::Bool(false)) => Additional::Never,
-            Some(schema) => Additional::Schema(self.node(schema)?),
+            None | Some(Value::Null) => AdditionalProperties::Absent,
+            Some(Value::Bool(true)) => AdditionalProperties::Any,
+            Some(Value::Bool(false)) => AdditionalProperties::Never,
+            Some(schema) => AdditionalProperties::Schema(self.node(schema)?),
         };
         let properties = fields.get("properties").and_then(Value::as_object);
         let properties = properties
@@ -115,7 +115,7 @@ impl Compiler {
         })
     }
 
-    fn node(&mut self, schema: &Value) -> Result<Arc<Structural>, Unsupported> {
+    fn node(&mut self, schema: &Value) -> Result<Arc<Structural>, UnsupportedFeature> {
         let node = self.compile(schema)?;
         let alike = self.nodes.entry(self.state.hash_one(&node)).or_default();
         if let Some(known) = alike.iter().find(|known| ***known == node) {
@@ -135,7 +135,7 @@ impl Compiler {
         name
     }
 
-    fn limits(&mut self, fields: &Map) -> Result<Option<Limits>, Unsupported> {
+    fn limits(&mut self, fields: &Map) -> Result<Option<Limits>, UnsupportedFeature> {
         if !LIMITS.iter().any(|limit| fields.contains_key(*limit)) {
             return Ok(None);
         }

@@ -8,28 +8,28 @@ use super::{Structural, metadata, prune};
 use apimachinery::schema::{Schema, TypeId};
 
 /// The approximate memory, in bytes, that defaults may add to one object.
-const MOST: usize = 64 << 20;
+const MAX_ADDED_BYTES: usize = 64 << 20;
 
 /// Defaults multiply: they can make a short list of small objects very large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the object is too large after applying its schema's defaults")]
-pub struct TooLarge;
+pub struct DefaultsSizeError;
 
 /// Sets absent fields, and null fields that are not nullable, to the schema's default.
 ///
 /// # Errors
-/// [`TooLarge`]. The object is then only partly defaulted.
-pub fn default(value: &mut Value, schema: &Structural) -> Result<(), TooLarge> {
-    Filling { room: MOST }.walk(value, schema)
+/// [`DefaultsSizeError`]. The object is then only partly defaulted.
+pub fn default(value: &mut Value, schema: &Structural) -> Result<(), DefaultsSizeError> {
+    Defaulter { room: MAX_ADDED_BYTES }.walk(value, schema)
 }
 
-struct Filling {
+struct Defaulter {
     /// Bytes that may still be added.
     room: usize,
 }
 
-impl Filling {
-    fn walk(&mut self, value: &mut Value, schema: &Structural) -> Result<(), TooLarge> {
+impl Defaulter {
+    fn walk(&mut self, value: &mut Value, schema: &Structural) -> Result<(), DefaultsSizeError> {
         match value {
             Value::Object(fields) => {
                 for (name, property) in &schema.properties {
@@ -63,7 +63,7 @@ impl Filling {
         Ok(())
     }
 
-    fn fill(&mut self, value: &mut Value, schema: &Structural) -> Result<(), TooLarge> {
+    fn fill(&mut self, value: &mut Value, schema: &Structural) -> Result<(), DefaultsSizeError> {
         if value.is_null() && !schema.nullable {
             *value = match &schema.default {
                 Some(default) => self.take(default)?,
@@ -73,8 +73,8 @@ impl Filling {
         Ok(())
     }
 
-    fn take(&mut self, default: &Value) -> Result<Value, TooLarge> {
-        self.room = self.room.checked_sub(size(default)).ok_or(TooLarge)?;
+    fn take(&mut self, default: &Value) -> Result<Value, DefaultsSizeError> {
+        self.room = self.room.checked_sub(size(default)).ok_or(DefaultsSizeError)?;
         Ok(default.clone())
     }
 }
@@ -174,7 +174,7 @@ fn pruned(
     }
     let mut node = node.clone();
     if let Some(others) = others {
-        node.additional = super::Additional::Schema(others);
+        node.additional = super::AdditionalProperties::Schema(others);
     }
     if items.is_some() {
         node.items = items;

@@ -9,9 +9,9 @@ use regex::Regex;
 use super::Kind;
 use apimachinery::time;
 
-type Judge = fn(&str) -> bool;
+type FormatCheck = fn(&str) -> bool;
 
-const FORMATS: [(&str, Judge); 26] = [
+const FORMATS: [(&str, FormatCheck); 26] = [
     ("bsonobjectid", |text| text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit())),
     ("byte", |text| matches(&BASE64, text)),
     ("cidr", is_cidr),
@@ -43,7 +43,7 @@ const FORMATS: [(&str, Judge); 26] = [
     ("uuid5", |text| is_uuid(text, Some(b'5'))),
 ];
 
-fn judge(format: &str) -> Option<Judge> {
+fn judge(format: &str) -> Option<FormatCheck> {
     let format = format.replace('-', "");
     FORMATS.iter().find(|(name, _)| *name == format).map(|(_, judge)| *judge)
 }
@@ -65,32 +65,33 @@ pub fn is_valid(format: &str, text: &str) -> bool {
 }
 
 /// A regular expression that is compiled on first use.
-struct Lazy(OnceLock<Option<Regex>>, &'static str);
+struct LazyRegex(OnceLock<Option<Regex>>, &'static str);
 
-static BASE64: Lazy =
+static BASE64: LazyRegex =
     lazy(r"^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=|[A-Za-z0-9+/]{4})$");
-static RGB: Lazy = lazy(
+static RGB: LazyRegex = lazy(
     r"^rgb\(\s*(0|[1-9]\d?|1\d\d?|2[0-4]\d|25[0-5])\s*,\s*(0|[1-9]\d?|1\d\d?|2[0-4]\d|25[0-5])\s*,\s*(0|[1-9]\d?|1\d\d?|2[0-4]\d|25[0-5])\s*\)$",
 );
-static SSN: Lazy = lazy(r"^\d{3}[- ]?\d{2}[- ]?\d{4}$");
-static CREDIT_CARD: Lazy = lazy(
+static SSN: LazyRegex = lazy(r"^\d{3}[- ]?\d{2}[- ]?\d{4}$");
+static CREDIT_CARD: LazyRegex = lazy(
     r"^(?:4[0-9]{12}(?:[0-9]{3})?|5[1-5][0-9]{14}|6(?:011|5[0-9][0-9])[0-9]{12}|3[47][0-9]{13}|3(?:0[0-5]|[68][0-9])[0-9]{11}|(?:2131|1800|35\d{3})\d{11})$",
 );
-static NAME_CHARACTER: Lazy = lazy(r"^[a-zA-Z0-9\p{S}\p{L}]$");
-static DURATION: Lazy = lazy(r"(\d+)\s*([A-Za-zµ]+)");
-static DATE_TIME: Lazy = lazy(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$");
+static NAME_CHARACTER: LazyRegex = lazy(r"^[a-zA-Z0-9\p{S}\p{L}]$");
+static DURATION: LazyRegex = lazy(r"(\d+)\s*([A-Za-zµ]+)");
+static DATE_TIME: LazyRegex =
+    lazy(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$");
 
-const fn lazy(expression: &'static str) -> Lazy {
-    Lazy(OnceLock::new(), expression)
+const fn lazy(expression: &'static str) -> LazyRegex {
+    LazyRegex(OnceLock::new(), expression)
 }
 
-impl Lazy {
+impl LazyRegex {
     fn get(&self) -> Option<&Regex> {
         self.0.get_or_init(|| cel::re2::compile(self.1).ok()).as_ref()
     }
 }
 
-fn matches(expression: &Lazy, text: &str) -> bool {
+fn matches(expression: &LazyRegex, text: &str) -> bool {
     expression.get().is_some_and(|expression| expression.is_match(text))
 }
 

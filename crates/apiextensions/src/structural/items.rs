@@ -34,7 +34,7 @@ fn part<'a>(item: &'a Value, key: &str) -> Option<Part<'a>> {
 pub(crate) struct Items<'a> {
     keys: &'a [Box<str>],
     old: &'a [Value],
-    /// Built for lists longer than [`FEW`].
+    /// Built for lists longer than [`MAX_LINEAR_SEARCH`].
     index: OnceCell<HashMap<Vec<Part<'a>>, &'a Value>>,
     /// The number of calls to [`Items::in_turn`], and the addresses of the items it returned.
     asked: usize,
@@ -42,7 +42,7 @@ pub(crate) struct Items<'a> {
 }
 
 /// Up to this many items, a linear search is faster than an index.
-const FEW: usize = 8;
+const MAX_LINEAR_SEARCH: usize = 8;
 
 impl<'a> Items<'a> {
     pub fn new(schema: &'a Structural, old: Option<&'a List>) -> Items<'a> {
@@ -55,7 +55,7 @@ impl<'a> Items<'a> {
 
     /// The first old item with the keys of `item`.
     pub fn get(&self, item: &Value) -> Option<&'a Value> {
-        if self.old.len() > FEW {
+        if self.old.len() > MAX_LINEAR_SEARCH {
             let parts: Vec<Part<'_>> = self.keys.iter().map(|key| part(item, key)).collect::<Option<_>>()?;
             return self.index().get(&parts[..]).copied();
         }
@@ -69,7 +69,9 @@ impl<'a> Items<'a> {
     /// content.
     pub fn in_turn(&mut self, item: &Value) -> Option<&'a Value> {
         self.asked += 1;
-        self.get(item).filter(|old| self.asked <= FEW || self.given.insert(std::ptr::from_ref(*old).addr()))
+        self.get(item).filter(|old| {
+            self.asked <= MAX_LINEAR_SEARCH || self.given.insert(std::ptr::from_ref(*old).addr())
+        })
     }
 
     fn index(&self) -> &HashMap<Vec<Part<'a>>, &'a Value> {

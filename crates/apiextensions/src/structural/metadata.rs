@@ -4,7 +4,7 @@
 use tree::{Map, Value};
 
 use super::Structural;
-use apimachinery::codec::normal;
+use apimachinery::codec::normal_form;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::gvk;
 use apimachinery::names;
@@ -21,7 +21,7 @@ pub fn coerce(
     meta: (&Schema, TypeId),
     path: &Path<'_>,
 ) -> Result<Vec<String>, Error> {
-    const MOST_UNKNOWN: usize = 256;
+    const MAX_UNKNOWN_FIELDS: usize = 256;
     let mut unknown = Vec::new();
     walk(value, schema, path, &mut |object, path| {
         for field in ["apiVersion", "kind"] {
@@ -31,10 +31,10 @@ pub fn coerce(
         }
         let Some(metadata) = object.get_mut("metadata") else { return Ok(()) };
         let at = path.child("metadata");
-        match normal::conform(meta.0, meta.1, metadata.clone()) {
+        match normal_form::conform(meta.0, meta.1, metadata.clone()) {
             Ok(conforming) => {
                 let field = |said: &String| said.split('"').nth(1).unwrap_or_default().to_owned();
-                let told = conforming.unknown.iter().take(MOST_UNKNOWN - unknown.len());
+                let told = conforming.unknown.iter().take(MAX_UNKNOWN_FIELDS - unknown.len());
                 unknown.extend(told.map(|said| format!("{}.{}", at.text(), field(said))));
                 *metadata = without_time(conforming.value);
                 Ok(())
@@ -59,10 +59,10 @@ pub fn drop_malformed(value: &mut Value, schema: &Structural, meta: (&Schema, Ty
             if let Some(fields) = metadata.as_object_mut() {
                 fields.retain(|name, value| {
                     let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
-                    normal::conform(meta.0, meta.1, alone).is_ok()
+                    normal_form::conform(meta.0, meta.1, alone).is_ok()
                 });
             }
-            if let Ok(conforming) = normal::conform(meta.0, meta.1, metadata.clone()) {
+            if let Ok(conforming) = normal_form::conform(meta.0, meta.1, metadata.clone()) {
                 *metadata = without_time(conforming.value);
             }
         }

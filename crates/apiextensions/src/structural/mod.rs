@@ -29,7 +29,7 @@ pub mod prune;
 pub mod rules;
 pub mod validate;
 
-pub use compile::{Compiler, Unsupported, compile};
+pub use compile::{Compiler, UnsupportedFeature, compile};
 
 /// One node of a schema. Identical nodes are shared, because schemas are repetitive.
 ///
@@ -40,7 +40,7 @@ pub struct Structural {
     pub kind: Option<Kind>,
     pub items: Option<Arc<Structural>>,
     pub properties: Properties,
-    pub additional: Additional,
+    pub additional: AdditionalProperties,
     pub default: Option<Value>,
     pub nullable: bool,
     /// `x-kubernetes-int-or-string`
@@ -154,7 +154,7 @@ impl FromIterator<(Arc<str>, Arc<Structural>)> for Properties {
 
 /// `additionalProperties`
 #[derive(Clone, Debug, Default)]
-pub enum Additional {
+pub enum AdditionalProperties {
     /// Unset: other fields are unknown fields.
     #[default]
     Absent,
@@ -165,10 +165,10 @@ pub enum Additional {
     Schema(Arc<Structural>),
 }
 
-impl Additional {
+impl AdditionalProperties {
     pub fn schema(&self) -> Option<&Structural> {
         match self {
-            Additional::Schema(schema) => Some(schema),
+            AdditionalProperties::Schema(schema) => Some(schema),
             _ => None,
         }
     }
@@ -260,10 +260,10 @@ impl Structural {
             ListType::Map => 2,
         });
         let additional = match self.additional {
-            Additional::Absent => 0,
-            Additional::Any => 1,
-            Additional::Never => 2,
-            Additional::Schema(_) => 3,
+            AdditionalProperties::Absent => 0,
+            AdditionalProperties::Any => 1,
+            AdditionalProperties::Never => 2,
+            AdditionalProperties::Schema(_) => 3,
         };
         (self.kind, flags, list_type, additional, self.items.is_some())
     }
@@ -303,7 +303,7 @@ impl Structural {
 
 /// The maximum number of errors reported for one schema or object. The client sees the rest after fixing
 /// these.
-pub(crate) const MOST_FAULTS: usize = 1000;
+pub(crate) const MAX_ERRORS: usize = 1000;
 
 /// Fields that every resource has.
 pub(crate) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];

@@ -2,7 +2,7 @@
 
 use tree::Value;
 
-use super::{Additional, META_FIELDS, Structural};
+use super::{AdditionalProperties, META_FIELDS, Structural};
 
 /// Removes the fields that `schema` does not declare from a resource. Returns their sorted paths
 /// (`spec.a[0].b`), for strict field validation.
@@ -52,7 +52,7 @@ impl Walk {
     }
 
     fn record(&mut self, key: &str) {
-        if self.said >= apimachinery::codec::MOST_SAID {
+        if self.said >= apimachinery::codec::MAX_STRICT_ERROR_BYTES {
             return;
         }
         let mut path = self.path.clone();
@@ -78,15 +78,15 @@ impl Walk {
                                 walk.prune(value, Node::of(Some(property)));
                             });
                         }
-                        Some((None, Additional::Any | Additional::Never)) => {
+                        Some((None, AdditionalProperties::Any | AdditionalProperties::Never)) => {
                             self.under(&|path| append(path, key), |walk| walk.prune(value, Node::of(None)));
                         }
-                        Some((None, Additional::Schema(others))) => {
+                        Some((None, AdditionalProperties::Schema(others))) => {
                             self.under(&|path| append(path, key), |walk| {
                                 walk.prune(value, Node::of(Some(others)));
                             });
                         }
-                        Some((None, Additional::Absent)) | None => {
+                        Some((None, AdditionalProperties::Absent)) | None => {
                             let is_meta = META_FIELDS.contains(&key.as_str()) && self.path.is_empty();
                             gone.push((key.clone(), node.schema.is_none() || !is_meta));
                         }
@@ -120,7 +120,7 @@ impl Walk {
                     }
                     let below = match (schema.properties.get(key), &schema.additional) {
                         (Some(property), _) => Some(property),
-                        (None, Additional::Absent) => continue,
+                        (None, AdditionalProperties::Absent) => continue,
                         (None, additional) => additional.schema(),
                     };
                     self.under(&|path| append(path, key), |walk| walk.prune(value, Node::of(below)));

@@ -3,7 +3,7 @@
 
 use tree::{Map, Text, Value, json};
 
-use super::MOST_FAULTS;
+use super::MAX_ERRORS;
 use super::compile::{flag, list, text};
 use apimachinery::field::{Error, ErrorList, Path};
 
@@ -37,7 +37,7 @@ fn below<'a>(fields: &'a Map, field: &str) -> Option<&'a Map> {
 }
 
 fn node(fields: &Map, level: Level, path: &Path<'_>, errors: &mut ErrorList) {
-    if errors.found() >= MOST_FAULTS {
+    if errors.found() >= MAX_ERRORS {
         return;
     }
     let kind = text(fields, "type");
@@ -62,7 +62,10 @@ fn node(fields: &Map, level: Level, path: &Path<'_>, errors: &mut ErrorList) {
         }
     }
     extensions(fields, path, errors);
-    let skip = Skip { any_of: is_int_or_string(fields), first_all_of: first_all_of_is_int_or_string(fields) };
+    let skip = TypeExemptions {
+        any_of: is_int_or_string(fields),
+        first_all_of: first_all_of_is_int_or_string(fields),
+    };
     limits(fields, skip, path, errors);
 
     let embedded = flag(fields, "x-kubernetes-embedded-resource");
@@ -146,12 +149,12 @@ fn first_all_of_is_int_or_string(fields: &Map) -> bool {
 
 /// The two spellings of "an integer or a string", which may have types where types are otherwise forbidden.
 #[derive(Clone, Copy, Default)]
-struct Skip {
+struct TypeExemptions {
     any_of: bool,
     first_all_of: bool,
 }
 
-fn limits(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
+fn limits(fields: &Map, skip: TypeExemptions, path: &Path<'_>, errors: &mut ErrorList) {
     for (field, skipped) in [("anyOf", skip.any_of), ("allOf", false), ("oneOf", false)] {
         if skipped {
             continue;
@@ -160,12 +163,12 @@ fn limits(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
         for (index, schema) in list(fields, field).iter().enumerate() {
             let any_of = field == "allOf" && index == 0 && skip.first_all_of;
             if let Some(schema) = schema.as_object() {
-                nested(schema, Skip { any_of, first_all_of: false }, &at.index(index), errors);
+                nested(schema, TypeExemptions { any_of, first_all_of: false }, &at.index(index), errors);
             }
         }
     }
     if let Some(schema) = below(fields, "not") {
-        nested(schema, Skip::default(), &path.child("not"), errors);
+        nested(schema, TypeExemptions::default(), &path.child("not"), errors);
     }
     let pattern = text(fields, "pattern");
     if let Err(why) = cel::re2::check(pattern) {
@@ -189,17 +192,17 @@ const MUST_BE_UNSET: [(&str, &str); 11] = [
 ];
 
 /// Schemas under `allOf` and the like may only validate values, not define structure.
-fn nested(fields: &Map, skip: Skip, path: &Path<'_>, errors: &mut ErrorList) {
-    if errors.found() >= MOST_FAULTS {
+fn nested(fields: &Map, skip: TypeExemptions, path: &Path<'_>, errors: &mut ErrorList) {
+    if errors.found() >= MAX_ERRORS {
         return;
     }
     limits(fields, skip, path, errors);
     if let Some(items) = below(fields, "items") {
-        nested(items, Skip::default(), &path.child("items"), errors);
+        nested(items, TypeExemptions::default(), &path.child("items"), errors);
     }
     let all = path.child("properties");
     for (name, property) in properties(fields) {
-        nested(property, Skip::default(), &all.key(name), errors);
+        nested(property, TypeExemptions::default(), &all.key(name), errors);
     }
     let is_set = |value: &Value| match value {
         Value::Null | Value::Bool(false) => false,
@@ -252,7 +255,7 @@ fn complete_nested(
         errors.push(Error::required(path, format!("because it is defined in {}", limit.text())));
         return;
     };
-    if errors.found() >= MOST_FAULTS {
+    if errors.found() >= MAX_ERRORS {
         return;
     }
     complete(limiting, schema, path, limit, errors);

@@ -464,7 +464,7 @@ fn ratcheting() {
         let errors = validate::validate(
             &new,
             &built(&one(schema.clone())),
-            Some(validate::Old::Object(&old)),
+            Some(validate::OldValue::Object(&old)),
             &Path::NIL,
         );
         assert_eq!(told(&errors), sorted(expect), "{old} {new}");
@@ -494,7 +494,7 @@ fn ratcheting() {
     let list = json!({"type": "array", "items": short});
     check(&list, json!(["long"]), json!(["long"]), &[]);
     check(&list, json!(["long"]), json!(["long", "b"]), &["f[0]: Too long: may not be more than 2 bytes"]);
-    // What was missing is still missing.
+    // A missing required field is tolerated only while its object is unchanged.
     let needs = json!({"type": "object", "required": ["a"], "properties": {"a": short, "b": short}});
     check(&needs, json!({}), json!({}), &[]);
     check(&needs, json!({}), json!({"b": "x"}), &["f.a: Required value"]);

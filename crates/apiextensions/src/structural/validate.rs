@@ -9,12 +9,12 @@ use tree::{Number, Value};
 
 use super::formats;
 use super::items::{Items, unchanged};
-use super::{Additional, Kind, Limits, MOST_FAULTS, Structural};
+use super::{AdditionalProperties, Kind, Limits, MAX_ERRORS, Structural};
 use apimachinery::field::{self, Error, ErrorList, ErrorType};
 
 /// The old value that an update replaces.
 #[derive(Clone, Copy)]
-pub enum Old<'a> {
+pub enum OldValue<'a> {
     /// A whole object. Its parts can be ratcheted, but never the object itself: upstream treats only what the
     /// schema describes as unchanged, and no schema describes metadata.
     Object(&'a Value),
@@ -27,27 +27,27 @@ pub enum Old<'a> {
 pub fn validate(
     value: &Value,
     schema: &Structural,
-    old: Option<Old<'_>>,
+    old: Option<OldValue<'_>>,
     base: &field::Path<'_>,
 ) -> ErrorList {
     let patterns = Patterns::default();
-    let root = At { parent: None, step: Step::Root, patterns: &patterns };
+    let root = ValuePath { parent: None, step: Step::Root, patterns: &patterns };
     let mut outcome = match old {
         None => check(value, schema, None, &root),
-        Some(Old::Object(old)) => check(value, schema, Some(old), &root),
-        Some(Old::Part(old)) => ratchet(value, schema, old, &root),
+        Some(OldValue::Object(old)) => check(value, schema, Some(old), &root),
+        Some(OldValue::Part(old)) => ratchet(value, schema, old, &root),
     };
     // Checked here, where neither `not` nor ratcheting can turn it into a success.
     if patterns.is_spent() {
-        outcome.add(Fault::whole("validating it would need too many large patterns".to_owned()));
+        outcome.add(ValueError::whole("validating it would need too many large patterns".to_owned()));
     }
     outcome.faults.into_iter().map(|fault| fault.into_error(base)).collect()
 }
 
 /// The path of a node in the value, in the validator's notation: `spec.a[0].b`, empty at the root.
 #[derive(Clone, Copy)]
-struct At<'a> {
-    parent: Option<&'a At<'a>>,
+struct ValuePath<'a> {
+    parent: Option<&'a ValuePath<'a>>,
     step: Step<'a>,
     /// The patterns used for the whole value.
     patterns: &'a Patterns,
@@ -60,13 +60,13 @@ enum Step<'a> {
     Index(usize),
 }
 
-impl<'a> At<'a> {
-    fn name(&'a self, name: &'a str) -> At<'a> {
-        At { parent: Some(self), step: Step::Name(name), patterns: self.patterns }
+impl<'a> ValuePath<'a> {
+    fn name(&'a self, name: &'a str) -> ValuePath<'a> {
+        ValuePath { parent: Some(self), step: Step::Name(name), patterns: self.patterns }
     }
 
-    fn index(&'a self, index: usize) -> At<'a> {
-        At { parent: Some(self), step: Step::Index(index), patterns: self.patterns }
+    fn index(&'a self, index: usize) -> ValuePath<'a> {
+        ValuePath { parent: Some(self), step: Step::Index(index), patterns: self.patterns }
     }
 
     fn is_root(&self) -> bool {
@@ -75,23 +75,23 @@ impl<'a> At<'a> {
 }
 
 /// Truncated if too long for an error message.
-impl fmt::Display for At<'_> {
+impl fmt::Display for ValuePath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&field::cut(&Whole(self)))
+        f.write_str(&field::cut(&FullPath(self)))
     }
 }
 
-struct Whole<'a>(&'a At<'a>);
+struct FullPath<'a>(&'a ValuePath<'a>);
 
-impl fmt::Display for Whole<'_> {
+impl fmt::Display for FullPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let At { parent, step, .. } = self.0;
+        let ValuePath { parent, step, .. } = self.0;
         if let Some(parent) = parent {
-            Whole(parent).fmt(f)?;
+            FullPath(parent).fmt(f)?;
         }
         match step {
             Step::Root => Ok(()),
-            Step::Name(name) if parent.is_none_or(At::is_root) => f.write_str(name),
+            Step::Name(name) if parent.is_none_or(ValuePath::is_root) => f.write_str(name),
             Step::Name(name) => write!(f, ".{name}"),
             Step::Index(index) => write!(f, "[{index}]"),
         }
@@ -99,7 +99,7 @@ impl fmt::Display for Whole<'_> {
 }
 
 /// An error whose path is not yet prefixed with the value's position in the object.
-struct Fault {
+struct ValueError {
     kind: ErrorType,
     /// `None` reports the error on the whole value, wherever it was found.
     at: Option<String>,
@@ -107,13 +107,13 @@ struct Fault {
     detail: String,
 }
 
-impl Fault {
-    fn new(kind: ErrorType, at: &At<'_>, value: impl Into<Value>, detail: String) -> Fault {
-        Fault { kind, at: Some(at.to_string()), value: Some(value.into()), detail }
+impl ValueError {
+    fn new(kind: ErrorType, at: &ValuePath<'_>, value: impl Into<Value>, detail: String) -> ValueError {
+        ValueError { kind, at: Some(at.to_string()), value: Some(value.into()), detail }
     }
 
-    fn whole(detail: String) -> Fault {
-        Fault { kind: ErrorType::Invalid, at: None, value: Some("".into()), detail }
+    fn whole(detail: String) -> ValueError {
+        ValueError { kind: ErrorType::Invalid, at: None, value: Some("".into()), detail }
     }
 
     fn into_error(self, base: &field::Path<'_>) -> Error {
@@ -124,7 +124,7 @@ impl Fault {
         Error { kind: self.kind, field, bad_value: self.value, detail: self.detail }
     }
 
-    fn is_same(&self, other: &Fault) -> bool {
+    fn is_same(&self, other: &ValueError) -> bool {
         self.kind == other.kind && self.at == other.at && self.detail == other.detail
     }
 }
@@ -133,12 +133,12 @@ impl Fault {
 /// gives the best explanation.
 #[derive(Default)]
 struct Outcome {
-    faults: Vec<Fault>,
+    faults: Vec<ValueError>,
     matches: u32,
 }
 
 impl Outcome {
-    fn add(&mut self, fault: Fault) {
+    fn add(&mut self, fault: ValueError) {
         if !self.is_full() && !self.faults.iter().any(|known| known.is_same(&fault)) {
             self.faults.push(fault);
         }
@@ -155,12 +155,12 @@ impl Outcome {
 
     /// Whether the error limit is reached.
     fn is_full(&self) -> bool {
-        self.faults.len() >= MOST_FAULTS
+        self.faults.len() >= MAX_ERRORS
     }
 }
 
 /// Validates a value that is correlated with an old value.
-fn ratchet(value: &Value, schema: &Structural, old: &Value, at: &At<'_>) -> Outcome {
+fn ratchet(value: &Value, schema: &Structural, old: &Value, at: &ValuePath<'_>) -> Outcome {
     let mut outcome = check(value, schema, Some(old), at);
     // Under `allOf` and the like, a schema knows only some fields, and would treat all others as changed.
     if !outcome.is_valid() && (value == old || unchanged(value, old, Some(schema))) {
@@ -169,14 +169,14 @@ fn ratchet(value: &Value, schema: &Structural, old: &Value, at: &At<'_>) -> Outc
     outcome
 }
 
-fn below(value: &Value, schema: &Structural, old: Option<&Value>, at: &At<'_>) -> Outcome {
+fn below(value: &Value, schema: &Structural, old: Option<&Value>, at: &ValuePath<'_>) -> Outcome {
     match old {
         Some(old) => ratchet(value, schema, old, at),
         None => check(value, schema, None, at),
     }
 }
 
-fn check(value: &Value, schema: &Structural, old: Option<&Value>, at: &At<'_>) -> Outcome {
+fn check(value: &Value, schema: &Structural, old: Option<&Value>, at: &ValuePath<'_>) -> Outcome {
     let mut outcome = Outcome::default();
     let none = Limits::default();
     let limits = schema.limits.as_deref().unwrap_or(&none);
@@ -207,7 +207,7 @@ fn check(value: &Value, schema: &Structural, old: Option<&Value>, at: &At<'_>) -
             if !format.is_empty() && schema.kind.is_none_or(|kind| kind == Kind::String) {
                 if !formats::is_valid(format, text) {
                     let detail = format!("{at} in body must be of type {format}: {}", field::quote(text));
-                    outcome.add(Fault::new(ErrorType::TypeInvalid, at, text.as_str(), detail));
+                    outcome.add(ValueError::new(ErrorType::TypeInvalid, at, text.as_str(), detail));
                 }
                 outcome.matches += 1;
             }
@@ -240,9 +240,9 @@ fn names(schema: &Structural) -> String {
     }
 }
 
-fn wrong_type(at: &At<'_>, wanted: &str, given: &str) -> Fault {
+fn wrong_type(at: &ValuePath<'_>, wanted: &str, given: &str) -> ValueError {
     let detail = format!("{at} in body must be of type {wanted}: {}", field::quote(given));
-    Fault::new(ErrorType::TypeInvalid, at, given, detail)
+    ValueError::new(ErrorType::TypeInvalid, at, given, detail)
 }
 
 /// The JSON Schema type of a value and, for a number, its Go type.
@@ -258,7 +258,7 @@ fn kind_of(value: &Value) -> (Option<Kind>, &'static str) {
     }
 }
 
-fn type_fault(value: &Value, schema: &Structural, format: &str, at: &At<'_>) -> Option<Fault> {
+fn type_fault(value: &Value, schema: &Structural, format: &str, at: &ValuePath<'_>) -> Option<ValueError> {
     let takes = |kind: Kind| match schema.int_or_string {
         true => matches!(kind, Kind::Integer | Kind::String),
         false => schema.kind == Some(kind),
@@ -289,11 +289,11 @@ fn is_whole(number: f64) -> bool {
     number == number.trunc() || number != 0.0 && apart / most < 1e-9
 }
 
-fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, outcome: &mut Outcome) {
+fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &ValuePath<'_>, outcome: &mut Outcome) {
     if !limits.any_of.is_empty() {
         match furthest(value, &limits.any_of, old, at) {
             (0, best) => {
-                outcome.add(Fault::whole(format!(
+                outcome.add(ValueError::whole(format!(
                     "{} must validate at least one schema (anyOf)",
                     field::quote(&at.to_string())
                 )));
@@ -309,7 +309,7 @@ fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, ou
                 0 => "Found none valid".to_owned(),
                 many => format!("Found {many} valid alternatives"),
             };
-            outcome.add(Fault::whole(format!(
+            outcome.add(ValueError::whole(format!(
                 "{} must validate one and only one schema (oneOf). {found}",
                 field::quote(&at.to_string())
             )));
@@ -327,7 +327,7 @@ fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, ou
         }
         if valid != limits.all_of.len() {
             let none = if valid == 0 { ". None validated" } else { "" };
-            outcome.add(Fault::whole(format!(
+            outcome.add(ValueError::whole(format!(
                 "{} must validate all the schemas (allOf){none}",
                 field::quote(&at.to_string())
             )));
@@ -336,7 +336,7 @@ fn combined(value: &Value, limits: &Limits, old: Option<&Value>, at: &At<'_>, ou
     if let Some(not) = &limits.not
         && check(value, not, old, at).is_valid()
     {
-        outcome.add(Fault::whole(format!(
+        outcome.add(ValueError::whole(format!(
             "{} must not validate the schema (not)",
             field::quote(&at.to_string())
         )));
@@ -349,7 +349,7 @@ fn furthest(
     value: &Value,
     schemas: &[Structural],
     old: Option<&Value>,
-    at: &At<'_>,
+    at: &ValuePath<'_>,
 ) -> (usize, Option<Outcome>) {
     let (mut valid, mut best): (usize, Option<Outcome>) = (0, None);
     for schema in schemas {
@@ -366,17 +366,17 @@ fn furthest(
     (valid, best)
 }
 
-fn string(text: &tree::Text, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
+fn string(text: &tree::Text, limits: &Limits, at: &ValuePath<'_>, outcome: &mut Outcome) {
     let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
     if let Some(max) = limits.max_length.filter(|max| length() > *max) {
         let unit = if max == 1 { "byte" } else { "bytes" };
         let detail = format!("may not be more than {max} {unit}");
-        outcome.add(Fault { kind: ErrorType::TooLong, at: Some(at.to_string()), value: None, detail });
+        outcome.add(ValueError { kind: ErrorType::TooLong, at: Some(at.to_string()), value: None, detail });
         return;
     }
     if let Some(min) = limits.min_length.filter(|min| length() < *min) {
         let detail = format!("{at} in body should be at least {min} chars long");
-        outcome.add(Fault::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
+        outcome.add(ValueError::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
         return;
     }
     let Some(pattern) = &limits.pattern else { return };
@@ -387,10 +387,10 @@ fn string(text: &tree::Text, limits: &Limits, at: &At<'_>, outcome: &mut Outcome
         Err(why) => format!("{pattern}, but pattern is invalid: {why}"),
     };
     let detail = format!("{at} in body should match '{told}'");
-    outcome.add(Fault::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
+    outcome.add(ValueError::new(ErrorType::Invalid, at, Value::String(text.clone()), detail));
 }
 
-fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
+fn number(number: &Number, schema: &Structural, limits: &Limits, at: &ValuePath<'_>, outcome: &mut Outcome) {
     let kind = if schema.int_or_string { None } else { schema.kind };
     let format = match kind {
         Some(kind @ (Kind::Integer | Kind::Number)) if formats::is_known(Some(kind), &limits.format) => {
@@ -398,7 +398,7 @@ fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, ou
         }
         _ => "",
     };
-    let fits = |value: f64, exact: Option<i64>, what: &str| -> Result<(), Fault> {
+    let fits = |value: f64, exact: Option<i64>, what: &str| -> Result<(), ValueError> {
         let good = match (kind, format) {
             (Some(Kind::Integer), "int32") => exact.is_some_and(|exact| i32::try_from(exact).is_ok()),
             (Some(Kind::Integer), _) => exact.is_some(),
@@ -408,12 +408,12 @@ fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, ou
         let name = kind.map_or("", Kind::name);
         match (good, format) {
             (true, _) => Ok(()),
-            (false, "") => {
-                Err(Fault::whole(format!("{what} value must be of type {name} (default format) in {at}")))
-            }
-            (false, _) => {
-                Err(Fault::whole(format!("{what} value must be of type {name} with format {format} in {at}")))
-            }
+            (false, "") => Err(ValueError::whole(format!(
+                "{what} value must be of type {name} (default format) in {at}"
+            ))),
+            (false, _) => Err(ValueError::whole(format!(
+                "{what} value must be of type {name} with format {format} in {at}"
+            ))),
         }
     };
     let (value, whole) = (number.as_f64().unwrap_or_default(), number.as_i64());
@@ -423,7 +423,7 @@ fn number(number: &Number, schema: &Structural, limits: &Limits, at: &At<'_>, ou
     }
     let told = Value::Number(number.clone());
     let say = |outcome: &mut Outcome, what: String| {
-        outcome.add(Fault::new(
+        outcome.add(ValueError::new(
             ErrorType::Invalid,
             at,
             told.clone(),
@@ -485,7 +485,7 @@ fn array(
     schema: &Structural,
     limits: &Limits,
     old: Option<&Value>,
-    at: &At<'_>,
+    at: &ValuePath<'_>,
     outcome: &mut Outcome,
 ) {
     if let Some(element) = &schema.items {
@@ -500,20 +500,20 @@ fn array(
     let size = i64::try_from(items.len()).unwrap_or(i64::MAX);
     if let Some(min) = limits.min_items.filter(|min| size < *min) {
         let detail = format!("{at} in body should have at least {min} items");
-        outcome.add(Fault::new(ErrorType::Invalid, at, size, detail));
+        outcome.add(ValueError::new(ErrorType::Invalid, at, size, detail));
     }
     if let Some(max) = limits.max_items.filter(|max| size > *max) {
         outcome.add(too_many(at, size, max));
     }
     if limits.unique_items && items.iter().enumerate().any(|(index, item)| items[..index].contains(item)) {
         let detail = format!("{at} in body shouldn't contain duplicates");
-        outcome.add(Fault::new(ErrorType::Invalid, at, "", detail));
+        outcome.add(ValueError::new(ErrorType::Invalid, at, "", detail));
     }
 }
 
-fn too_many(at: &At<'_>, size: i64, max: i64) -> Fault {
+fn too_many(at: &ValuePath<'_>, size: i64, max: i64) -> ValueError {
     let unit = if max == 1 { "item" } else { "items" };
-    Fault::new(ErrorType::TooMany, at, size, format!("must have at most {max} {unit}"))
+    ValueError::new(ErrorType::TooMany, at, size, format!("must have at most {max} {unit}"))
 }
 
 fn object(
@@ -521,14 +521,14 @@ fn object(
     schema: &Structural,
     limits: &Limits,
     old: Option<&Value>,
-    at: &At<'_>,
+    at: &ValuePath<'_>,
     outcome: &mut Outcome,
 ) {
     let Some(fields) = value.as_object() else { return };
     let size = i64::try_from(fields.len()).unwrap_or(i64::MAX);
     if let Some(min) = limits.min_properties.filter(|min| size < *min) {
         let detail = format!("{at} in body should have at least {min} properties");
-        outcome.add(Fault::new(ErrorType::Invalid, at, size, detail));
+        outcome.add(ValueError::new(ErrorType::Invalid, at, size, detail));
     }
     if let Some(max) = limits.max_properties.filter(|max| size > *max) {
         outcome.add(too_many(at, size, max));
@@ -540,13 +540,13 @@ fn object(
     };
     let is_other = |name: &str| !schema.properties.contains_key(name);
     match &schema.additional {
-        Additional::Never => {
-            for name in fields.keys().filter(|name| is_other(name)).take(MOST_FAULTS) {
+        AdditionalProperties::Never => {
+            for name in fields.keys().filter(|name| is_other(name)).take(MAX_ERRORS) {
                 let detail = format!("{at}.{name} in body is a forbidden property");
-                outcome.add(Fault::new(ErrorType::Invalid, at, name.as_str(), detail));
+                outcome.add(ValueError::new(ErrorType::Invalid, at, name.as_str(), detail));
             }
         }
-        Additional::Schema(others) => {
+        AdditionalProperties::Schema(others) => {
             for (name, value) in fields.iter().filter(|(name, _)| is_other(name)) {
                 if outcome.is_full() {
                     break;
@@ -554,7 +554,7 @@ fn object(
                 outcome.merge(below(value, others, before(name), &at.name(name)));
             }
         }
-        Additional::Absent | Additional::Any => {}
+        AdditionalProperties::Absent | AdditionalProperties::Any => {}
     }
     for (name, property) in &schema.properties {
         if let Some(value) = fields.get(&**name) {
@@ -565,11 +565,11 @@ fn object(
     }
     for name in limits.required.iter().filter(|name| !fields.contains_key(&***name)) {
         let at = Some(at.name(name).to_string());
-        outcome.add(Fault { kind: ErrorType::Required, at, value: None, detail: String::new() });
+        outcome.add(ValueError { kind: ErrorType::Required, at, value: None, detail: String::new() });
     }
 }
 
-fn values(value: &Value, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
+fn values(value: &Value, limits: &Limits, at: &ValuePath<'_>, outcome: &mut Outcome) {
     let allowed = &limits.one_of_values;
     // As in Go, a number is converted to the type of the value that it is compared with.
     let same = |allowed: &Value| match (allowed, value) {
@@ -592,5 +592,5 @@ fn values(value: &Value, limits: &Limits, at: &At<'_>, outcome: &mut Outcome) {
     let mut all: Vec<String> = allowed.iter().map(shown).take_while(fits).collect();
     all.extend((all.len() < allowed.len()).then(|| "...".to_owned()));
     let detail = format!("supported values: {}", all.join(", "));
-    outcome.add(Fault::new(ErrorType::NotSupported, at, value.clone(), detail));
+    outcome.add(ValueError::new(ErrorType::NotSupported, at, value.clone(), detail));
 }

@@ -23,7 +23,7 @@ const ENTRY: usize = size_of::<(Text, Value)>();
 const ELEMENT: usize = size_of::<Value>();
 
 /// The capacity that a map or list may get with its first entry.
-pub(super) const FIRST_ROOM: usize = 4;
+pub(super) const INITIAL_CAPACITY: usize = 4;
 
 /// The wire encoding of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) fn room(length: usize) -> usize {
 /// The object exceeds its memory budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("takes too much memory")]
-pub(super) struct Exhausted;
+pub(super) struct BudgetError;
 
 /// The remaining memory for one object.
 #[derive(Clone, Copy, Debug)]
@@ -79,28 +79,28 @@ impl Budget {
         Budget { left }
     }
 
-    fn spend(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        self.left = self.left.checked_sub(bytes).ok_or(Exhausted)?;
+    fn spend(&mut self, bytes: usize) -> Result<(), BudgetError> {
+        self.left = self.left.checked_sub(bytes).ok_or(BudgetError)?;
         Ok(())
     }
 
     /// Charges for one more entry in a map that has `before` entries.
-    pub(super) fn entry(&mut self, before: usize) -> Result<(), Exhausted> {
+    pub(super) fn entry(&mut self, before: usize) -> Result<(), BudgetError> {
         self.grow(before, ENTRY)
     }
 
     /// Charges for one more element in a list that has `before` elements.
-    pub(super) fn element(&mut self, before: usize) -> Result<(), Exhausted> {
+    pub(super) fn element(&mut self, before: usize) -> Result<(), BudgetError> {
         self.grow(before, ELEMENT)
     }
 
     /// During reallocation each item counts once in the old buffer and twice in the new one.
-    fn grow(&mut self, before: usize, size: usize) -> Result<(), Exhausted> {
-        self.spend(if before == 0 { FIRST_ROOM * size } else { 3 * size })
+    fn grow(&mut self, before: usize, size: usize) -> Result<(), BudgetError> {
+        self.spend(if before == 0 { INITIAL_CAPACITY * size } else { 3 * size })
     }
 
     /// Charges for the contents of an existing value.
-    pub(super) fn within(&mut self, value: &Value) -> Result<(), Exhausted> {
+    pub(super) fn within(&mut self, value: &Value) -> Result<(), BudgetError> {
         match value {
             Value::Object(map) => map.values().enumerate().try_for_each(|(at, inner)| {
                 self.entry(at)?;

@@ -1,8 +1,8 @@
 //! The JSON, YAML and protobuf codecs. All are driven by the field plan, and convert to and from the same
 //! values.
 //!
-//! A value in *normal form* is what Go would write after reading it. The rules are in [`normal`]. Decoding
-//! from any encoding yields normal form, and [`normal::normalize`] converts a value to it. **Invariant:**
+//! A value in *normal form* is what Go would write after reading it. The rules are in [`normal_form`]. Decoding
+//! from any encoding yields normal form, and [`normal_form::normalize`] converts a value to it. **Invariant:**
 //! `decode(encode(v)) == v` for every value in normal form, in every encoding.
 //!
 //! | from | to | with |
@@ -15,18 +15,19 @@
 //! | normal form, typed struct | protobuf bytes | [`protobuf::encode`], [`protobuf::to_vec`] |
 //!
 //! Writes avoid repeated work. An applied configuration shares the parts that equal the live object
-//! ([`json::parse_like`]), and unchanged parts are not encoded ([`protobuf::Earlier`]), transcoded
-//! ([`protobuf::Transcoded`]) or parsed ([`json::Parts`]) again.
+//! ([`json::parse_like`]), and unchanged parts are not encoded ([`protobuf::EarlierMessage`]), transcoded
+//! ([`protobuf::TranscodedMessage`]) or parsed ([`json::Parts`]) again. Merging, defaulting and validation
+//! still cover the whole object, except on a hit in the API server's write cache.
 //!
 //! Nothing here panics on malicious input: nesting is limited to [`MAX_DEPTH`], lengths are checked against
 //! the input before anything is allocated, and a decoded request body fits in 64 MiB ([`budget`]).
 
 mod budget;
 pub mod json;
-pub mod normal;
+pub mod normal_form;
 mod parts;
 pub mod protobuf;
-pub mod whole;
+pub mod whole_numbers;
 pub mod yaml;
 
 /// How deep objects, lists and messages may nest. Go allows 10,000, on a stack that grows; custom resource
@@ -35,7 +36,7 @@ pub const MAX_DEPTH: usize = 192;
 
 /// The limit in bytes on messages about unknown and duplicate fields, repetitions included. A single path can
 /// be as long as the request body.
-pub const MOST_SAID: usize = 64 << 10;
+pub const MAX_STRICT_ERROR_BYTES: usize = 64 << 10;
 
 pub use budget::{Encoding, is_readable};
 
@@ -63,7 +64,7 @@ fn place(field: Option<&str>) -> String {
 /// Both lists hold finished messages (`unknown field "spec.foo"`, `duplicate field "spec.replicas"`) in
 /// document order, without repetition, and at most 100 in total.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Decoded {
+pub struct DecodedObject {
     pub value: tree::Value,
     pub unknown: Vec<String>,
     pub duplicates: Vec<String>,
@@ -71,7 +72,7 @@ pub struct Decoded {
     pub strict: Vec<String>,
 }
 
-impl Decoded {
+impl DecodedObject {
     /// `strict decoding error: unknown field "spec.foo", duplicate field "spec.x"`, or `None` if there are no
     /// such errors.
     pub fn strict_error(&self) -> Option<String> {

@@ -4,14 +4,14 @@ use std::ops::Deref;
 
 use tree::Value;
 
-use super::{Error, ErrorType, Path, Room};
+use super::{Error, ErrorBudget, ErrorType, Path};
 
-/// Validation errors in the order found, until their messages exhaust the [`Room`]. A final error then says
+/// Validation errors in the order found, until their messages exhaust the [`ErrorBudget`]. A final error then says
 /// that there are more.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ErrorList {
     told: Vec<Error>,
-    room: Room,
+    room: ErrorBudget,
     untold: usize,
     /// See [`ErrorList::unless_passed`].
     pub passed: Option<Value>,
@@ -19,7 +19,7 @@ pub struct ErrorList {
 
 impl ErrorList {
     pub const fn new() -> ErrorList {
-        ErrorList { told: Vec::new(), room: Room::new(), untold: 0, passed: None }
+        ErrorList { told: Vec::new(), room: ErrorBudget::new(), untold: 0, passed: None }
     }
 
     pub fn push(&mut self, error: Error) {
@@ -28,7 +28,7 @@ impl ErrorList {
             return;
         }
         if self.untold == 0 {
-            self.told.push(Error::new(ErrorType::TooMany, &Path::NIL, None, Room::UNTOLD));
+            self.told.push(Error::new(ErrorType::TooMany, &Path::NIL, None, ErrorBudget::OMITTED_MESSAGE));
         }
         self.untold += 1;
     }

@@ -33,7 +33,7 @@ pub enum Operator {
 }
 
 /// The operators of `matchExpressions`, by name.
-const NAMED: [(&str, Operator); 4] = [
+const OPERATOR_NAMES: [(&str, Operator); 4] = [
     ("In", Operator::In),
     ("NotIn", Operator::NotIn),
     ("Exists", Operator::Exists),
@@ -43,12 +43,12 @@ const NAMED: [(&str, Operator); 4] = [
 impl Operator {
     /// Parses a `matchExpressions` operator: `In`, `NotIn`, `Exists` or `DoesNotExist`.
     pub fn named(name: &str) -> Option<Operator> {
-        NAMED.into_iter().find(|(known, _)| *known == name).map(|(_, operator)| operator)
+        OPERATOR_NAMES.into_iter().find(|(known, _)| *known == name).map(|(_, operator)| operator)
     }
 
     /// The name in `matchExpressions`. `None` for operators that exist only in string form.
     pub fn name(self) -> Option<&'static str> {
-        NAMED.into_iter().find(|(_, known)| *known == self).map(|(name, _)| name)
+        OPERATOR_NAMES.into_iter().find(|(_, known)| *known == self).map(|(name, _)| name)
     }
 
     /// As in messages: `in`, `=`, `gt`.

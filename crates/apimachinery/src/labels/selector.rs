@@ -38,7 +38,7 @@ pub struct Validation {
 }
 
 impl LabelSelector {
-    /// From JSON; `None` for `null`, absent (`Value::Null`) or something of another shape.
+    /// Converts from JSON. `None` if the value is null, absent or not a selector.
     pub fn from_value(value: &Value) -> Option<LabelSelector> {
         if value.is_null() {
             return None;

@@ -8,25 +8,25 @@ use tree::{Text, Value};
 
 use super::check::faults;
 use super::compare::{compare, set_of};
-use super::configured::{Configured, fields_of};
+use super::configuration_fields::{ConfigurationFields, fields_of};
 use super::conflict::{Conflict, conflicts, status};
 use super::entries::{Entry, Operation};
-use super::merge::{Merged, merge};
-use super::recorded::same_set;
+use super::merge::{MergeResult, merge};
+use super::recorded_fields::same_set;
 use super::remove::{prune, remove, with_named};
 use super::set::FieldSet;
 use super::slot::{Slot, into_values};
-use super::update::{Others, into_list};
+use super::update::{VersionDiffs, into_list};
 use super::{Reset, UNOWNED, Writer, equal_but_for_owners, last_applied, take_managed};
 use crate::gvk;
 use crate::status::Status;
 
 /// The manager of all fields that existed before the object's fields were tracked.
-const BEFORE: &str = "before-first-apply";
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// The result of an apply.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Applied {
+pub struct ApplyOutput {
     /// The object without its `managedFields`. Values from the configuration are copied as written, so the
     /// object may not be in normal form, and is not defaulted.
     pub object: Value,
@@ -37,7 +37,7 @@ pub struct Applied {
     /// The object is known to be in normal form.
     pub normal: bool,
     /// For [`Writer::apply_after`].
-    pub configured: Option<Configured>,
+    pub configured: Option<ConfigurationFields>,
 }
 
 /// Why an apply failed.
@@ -66,7 +66,7 @@ impl ApplyError {
 }
 
 /// The fields that this manager owned after its previous apply.
-struct Last {
+struct PreviousApply {
     fields: FieldSet,
     api_version: String,
 }
@@ -82,7 +82,7 @@ impl Writer<'_> {
         config: &Value,
         kind: &str,
         force: bool,
-    ) -> Result<Applied, ApplyError> {
+    ) -> Result<ApplyOutput, ApplyError> {
         self.apply_after(live, config, kind, force, None)
     }
 
@@ -94,15 +94,15 @@ impl Writer<'_> {
         config: &Value,
         kind: &str,
         force: bool,
-        earlier: Option<&Configured>,
-    ) -> Result<Applied, ApplyError> {
+        earlier: Option<&ConfigurationFields>,
+    ) -> Result<ApplyOutput, ApplyError> {
         self.check(config, kind)?;
         let mut object = live.cloned().unwrap_or_else(|| Value::Object(Default::default()));
         let entries = into_list(take_managed(&mut object).unwrap_or_default());
         super::entries::check(&entries)
             .map_err(|why| ApplyError::Other(format!("failed to decode managed fields: {why}")))?;
         let entries = match entries.is_empty() && live.is_some() {
-            true => Writer { manager: BEFORE, ..*self }.record(None, &object, entries),
+            true => Writer { manager: BEFORE_FIRST_APPLY, ..*self }.record(None, &object, entries),
             false => entries,
         };
         let mut slots: Vec<Slot> = entries.into_iter().map(Slot::new).collect();
@@ -116,9 +116,10 @@ impl Writer<'_> {
         }
 
         let contained = earlier.map_or(&[][..], |earlier| &earlier.contained);
-        let Merged { changed, mut normal, contained } =
+        let MergeResult { changed, mut normal, contained } =
             merge(self.schema, self.ty, &mut object, config, contained);
-        let configured = fields.clone().map(|fields| Configured::new(self, config, fields, contained));
+        let configured =
+            fields.clone().map(|fields| ConfigurationFields::new(self, config, fields, contained));
         let mut changed = changed || live.is_none();
         normal &= live.is_some();
         let entry = |fields, time| Entry {
@@ -167,7 +168,7 @@ impl Writer<'_> {
         }
         let entries = into_values(slots);
         let managed = (!entries.is_empty()).then_some(Value::Array(entries));
-        Ok(Applied { object, managed, changed, normal: normal || !changed, configured })
+        Ok(ApplyOutput { object, managed, changed, normal: normal || !changed, configured })
     }
 
     /// The checks on a configuration that do not depend on the live object.
@@ -196,7 +197,12 @@ impl Writer<'_> {
 
     /// The FieldsV1 that a configuration owns. `None` if it might not match the type, or a field set is
     /// needed to compute them.
-    fn fields_of(&self, config: &Value, earlier: Option<&Configured>, before: Option<&Slot>) -> Option<Text> {
+    fn fields_of(
+        &self,
+        config: &Value,
+        earlier: Option<&ConfigurationFields>,
+        before: Option<&Slot>,
+    ) -> Option<Text> {
         let Reset::Fields(reset) = self.reset else { return None };
         let text = match earlier.filter(|earlier| earlier.is_like(self, config)) {
             Some(earlier) => earlier.fields.clone(),
@@ -216,7 +222,7 @@ impl Writer<'_> {
     }
 
     /// The previously applied fields, if some of them are no longer applied.
-    fn last(&self, slot: &mut Slot, mine: &FieldSet) -> Option<Last> {
+    fn last(&self, slot: &mut Slot, mine: &FieldSet) -> Option<PreviousApply> {
         let api_version = slot.text("apiVersion").to_owned();
         let same = api_version == self.api_version;
         let (ty, _) = match same {
@@ -225,12 +231,12 @@ impl Writer<'_> {
         };
         let fields = std::mem::take(slot.fields(self.schema, ty));
         let all_there = fields.is_empty() || same && fields.is_subset(mine);
-        (!all_there).then_some(Last { fields, api_version })
+        (!all_there).then_some(PreviousApply { fields, api_version })
     }
 
     /// Prunes the fields that the manager applied last time but no longer does, unless another manager owns
     /// them.
-    fn take_back(&self, object: &mut Value, last: Last, mine: &FieldSet, slots: &mut [Slot]) {
+    fn take_back(&self, object: &mut Value, last: PreviousApply, mine: &FieldSet, slots: &mut [Slot]) {
         let ours = |slot: &Slot| slot.text("apiVersion") == self.api_version;
         if last.api_version == self.api_version && slots.iter().all(ours) {
             let theirs = slots.iter_mut().map(|slot| slot.fields(self.schema, self.ty).clone());
@@ -246,7 +252,7 @@ impl Writer<'_> {
     fn take_back_between(
         &self,
         object: &Value,
-        last: &Last,
+        last: &PreviousApply,
         mine: &FieldSet,
         slots: &mut [Slot],
     ) -> Option<Value> {
@@ -316,7 +322,7 @@ impl Writer<'_> {
         }
         let diff = self.reset.filter_all(compare(self.schema, self.ty, Some(live), object));
         let changed = diff.modified.union(diff.added);
-        let mut others = Others::default();
+        let mut others = VersionDiffs::default();
         let mut found = Vec::new();
         for slot in slots.iter_mut().filter(|_| !force) {
             let (ty, changed) = match slot.text("apiVersion") == self.api_version {

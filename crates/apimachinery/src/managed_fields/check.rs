@@ -7,14 +7,14 @@ use tree::Value;
 
 use super::plan::Walk;
 use super::set::PathElement;
-use crate::field::{Room, quote};
-use crate::patch::strategic::go_print;
+use crate::field::{ErrorBudget, quote};
+use crate::patch::strategic_merge::go_print;
 use crate::schema::{List, ListType, Schema, Shape, Type, TypeId};
 
 /// The errors in an object of type `ty`, or `None` if it is valid. Associative lists may have duplicates only
 /// if `duplicates` is set.
 pub(super) fn faults(schema: &Schema, ty: TypeId, object: &Value, duplicates: bool) -> Option<String> {
-    if (Fit { walk: Walk { schema }, duplicates }).message(&schema[ty], object) {
+    if (FastCheck { walk: Walk { schema }, duplicates }).message(&schema[ty], object) {
         return None;
     }
     let mut check = Check {
@@ -22,7 +22,7 @@ pub(super) fn faults(schema: &Schema, ty: TypeId, object: &Value, duplicates: bo
         duplicates,
         path: Vec::new(),
         found: Vec::new(),
-        room: Some(Room::new()),
+        room: Some(ErrorBudget::new()),
     };
     check.message(&schema[ty], object);
     match check.found.as_slice() {
@@ -38,7 +38,7 @@ struct Check<'a> {
     path: Vec<PathElement>,
     found: Vec<String>,
     /// `None` once the size limit has been hit and further errors are omitted.
-    room: Option<Room>,
+    room: Option<ErrorBudget>,
 }
 
 impl<'a> Check<'a> {
@@ -48,7 +48,7 @@ impl<'a> Check<'a> {
         let what = what.as_ref();
         let mut fault = if path.is_empty() { what.to_owned() } else { format!("{path}: {what}") };
         if !room.admits(|| fault.len()) {
-            (fault, self.room) = (Room::UNTOLD.to_owned(), None);
+            (fault, self.room) = (ErrorBudget::OMITTED_MESSAGE.to_owned(), None);
         }
         self.found.push(fault);
     }
@@ -144,12 +144,12 @@ impl<'a> Check<'a> {
 
 /// A fast validity check that builds no messages, since nearly all input is valid. It passes only if
 /// [`Check`] would find nothing.
-pub(super) struct Fit<'a> {
+pub(super) struct FastCheck<'a> {
     pub walk: Walk<'a>,
     pub duplicates: bool,
 }
 
-impl<'a> Fit<'a> {
+impl<'a> FastCheck<'a> {
     fn message(&self, ty: &'a Type, value: &Value) -> bool {
         match value {
             Value::Null => true,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::entries::Operation;
 use super::set::{FieldSet, PathElement};
 use super::slot::Slot;
-use crate::field::Room;
+use crate::field::ErrorBudget;
 use crate::status::{Cause, Status, cause};
 
 /// One field and one of its owners.
@@ -48,7 +48,7 @@ fn name(slot: &Slot) -> String {
 
 /// The 409 response. It counts all conflicts, and lists as many as fit the size limit.
 pub(super) fn status(conflicts: &[Conflict]) -> Status {
-    let mut room = Room::new();
+    let mut room = ErrorBudget::new();
     let told: Vec<(&str, String)> = conflicts
         .iter()
         .map(|conflict| (&*conflict.manager, conflict.field()))

@@ -13,18 +13,18 @@ use super::set::PathElement;
 use crate::schema::{List, Name, Schema, Shape, Type, TypeId};
 
 /// The outcome of a merge.
-pub(super) struct Merged {
+pub(super) struct MergeResult {
     pub changed: bool,
     /// Only strings changed, so an object that was in normal form still is.
     pub normal: bool,
     /// A cache for the next merge.
-    pub contained: Vec<Contained>,
+    pub contained: Vec<ContainedPart>,
 }
 
 /// A large part of a configuration, and a value that merging it leaves unchanged. The two are rarely equal,
 /// because the value has defaults.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Contained {
+pub(super) struct ContainedPart {
     /// The name of their type. Like a [`TypeId`], it is unique only within a schema.
     ty: Name,
     object: Map,
@@ -32,9 +32,9 @@ pub(super) struct Contained {
 }
 
 /// A part with fewer fields, counting nested ones, is faster to merge than to cache.
-const FEWEST_FIELDS: usize = 16;
+const MIN_CACHED_FIELDS: usize = 16;
 /// The maximum number of cached parts. It is small because lookups are linear.
-const MOST_CONTAINED: usize = 16;
+const MAX_CACHED_PARTS: usize = 16;
 
 /// Merges `config`, whose lists have no duplicate keys, into `object`. Both are of type `ty`. Parts cached by
 /// an `earlier` merge under the same schema are skipped.
@@ -43,8 +43,8 @@ pub(super) fn merge(
     ty: TypeId,
     object: &mut Value,
     config: &Value,
-    earlier: &[Contained],
-) -> Merged {
+    earlier: &[ContainedPart],
+) -> MergeResult {
     let (normal, fields, contained) = (Cell::new(true), Cell::new(0), RefCell::default());
     let merge = Merge { walk: Walk { schema }, normal, fields, earlier, contained };
     let merged = merge.merge(Plan::Struct(&schema[ty]), object, config);
@@ -52,19 +52,19 @@ pub(super) fn merge(
     if let Some(merged) = merged {
         *object = merged;
     }
-    Merged { changed, normal: merge.normal.get(), contained: merge.contained.into_inner() }
+    MergeResult { changed, normal: merge.normal.get(), contained: merge.contained.into_inner() }
 }
 
 /// The two lists do not have the same elements in the same order.
-struct Unlike;
+struct ListMismatch;
 
 struct Merge<'a> {
     walk: Walk<'a>,
     normal: Cell<bool>,
     /// The number of fields visited.
     fields: Cell<usize>,
-    earlier: &'a [Contained],
-    contained: RefCell<Vec<Contained>>,
+    earlier: &'a [ContainedPart],
+    contained: RefCell<Vec<ContainedPart>>,
 }
 
 impl<'a> Merge<'a> {
@@ -89,7 +89,7 @@ impl<'a> Merge<'a> {
             (Plan::List(list), Value::Array(into), Value::Array(from)) => {
                 let merged = match self.merge_pairs(list, into, from) {
                     Ok(merged) => merged,
-                    Err(Unlike) => {
+                    Err(ListMismatch) => {
                         self.normal.set(false);
                         Some(self.merge_lists(list, into, from)).filter(|merged| merged != into)
                     }
@@ -110,7 +110,7 @@ impl<'a> Merge<'a> {
     fn merge_structs(&self, ty: &'a Type, into: &Map, from: &Map) -> Option<Map> {
         let (fields, outside) = (self.fields.get(), self.contained.borrow().len());
         match self.earlier.iter().any(|it| it.object.is(into) && it.config.is(from) && it.ty == ty.name) {
-            true => self.fields.set(fields + FEWEST_FIELDS),
+            true => self.fields.set(fields + MIN_CACHED_FIELDS),
             false => {
                 let merged = self.merge_maps(Plan::Struct(ty), into, from);
                 if merged.is_some() {
@@ -118,10 +118,10 @@ impl<'a> Merge<'a> {
                 }
             }
         }
-        if self.fields.get() - fields >= FEWEST_FIELDS && outside < MOST_CONTAINED {
+        if self.fields.get() - fields >= MIN_CACHED_FIELDS && outside < MAX_CACHED_PARTS {
             let mut contained = self.contained.borrow_mut();
             contained.truncate(outside);
-            contained.push(Contained { ty: ty.name.clone(), object: into.clone(), config: from.clone() });
+            contained.push(ContainedPart { ty: ty.name.clone(), object: into.clone(), config: from.clone() });
         }
         None
     }
@@ -151,10 +151,10 @@ impl<'a> Merge<'a> {
         list: &'a List,
         into: &tree::List,
         from: &[Value],
-    ) -> Result<Option<tree::List>, Unlike> {
+    ) -> Result<Option<tree::List>, ListMismatch> {
         let same = |(a, b): (&Value, &Value)| self.walk.compare_elements(list, a, b) == Some(Ordering::Equal);
         if into.len() != from.len() || !into.iter().zip(from).all(same) {
-            return Err(Unlike);
+            return Err(ListMismatch);
         }
         let plan = self.walk.plan(&list.element);
         let mut merged = None;
@@ -182,8 +182,8 @@ impl<'a> Merge<'a> {
         let mut out = Vec::with_capacity(names.len().max(config.len()));
         for next in order(&left, &right) {
             match next {
-                Next::Left(at) => out.extend(values.get_mut(at).and_then(Option::take).cloned()),
-                Next::Right(at) => {
+                MergeSource::Left(at) => out.extend(values.get_mut(at).and_then(Option::take).cloned()),
+                MergeSource::Right(at) => {
                     let Some((name, wanted)) = config.get(at) else { continue };
                     // A duplicated element is ambiguous.
                     let there = left.only(name).and_then(|at| values.get_mut(at)).and_then(Option::take);
@@ -231,7 +231,7 @@ impl<'n> Places<'n> {
     }
 }
 
-enum Next {
+enum MergeSource {
     /// An element that only the object has, or the first of several.
     Left(usize),
     /// An element of the configuration, merged with its counterpart.
@@ -239,7 +239,7 @@ enum Next {
 }
 
 /// The order of the elements in the merge of two lists.
-fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<Next> {
+fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<MergeSource> {
     let mut order = Vec::with_capacity(left.names.len().max(right.names.len()));
     let mut shared = right.names.iter().filter(|name| left.first(name).is_some()).peekable();
     let mut done = vec![false; right.names.len()];
@@ -248,7 +248,7 @@ fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<Next> {
         if let (Some(mine), Some(theirs)) = (left.names.get(l), right.names.get(r)) {
             if mine == theirs {
                 done[r] = true;
-                order.push(Next::Right(r));
+                order.push(MergeSource::Right(r));
                 (l, r) = (l + 1, r + 1);
                 shared.next();
                 continue;
@@ -262,7 +262,7 @@ fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<Next> {
         if let Some(mine) = left.names.get(l) {
             match right.first(mine) {
                 None => {
-                    order.push(Next::Left(l));
+                    order.push(MergeSource::Left(l));
                     l += 1;
                     continue;
                 }
@@ -272,7 +272,7 @@ fn order(left: &Places<'_>, right: &Places<'_>) -> Vec<Next> {
         }
         if let Some(theirs) = right.names.get(r) {
             done[r] = true;
-            order.push(Next::Right(r));
+            order.push(MergeSource::Right(r));
             if shared.peek().is_some_and(|next| *next == theirs) {
                 shared.next();
             }

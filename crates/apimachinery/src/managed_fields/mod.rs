@@ -15,21 +15,21 @@
 mod apply;
 mod check;
 mod compare;
-mod configured;
+mod configuration_fields;
 mod conflict;
 mod entries;
 mod last_applied;
 mod merge;
 mod overlay;
 mod plan;
-mod recorded;
+mod recorded_fields;
 mod remove;
 pub mod scale;
 mod set;
 mod slot;
+mod strip;
 mod text;
 mod update;
-mod without;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -41,14 +41,14 @@ use crate::codec::json;
 use crate::field::is_print;
 use crate::schema::{Name, Schema, TypeId};
 
-pub use apply::{Applied, ApplyError, unreadable};
+pub use apply::{ApplyError, ApplyOutput, unreadable};
 pub use compare::{Comparison, compare, set_of};
-pub use configured::Configured;
+pub use configuration_fields::ConfigurationFields;
 pub use conflict::Conflict;
 pub use entries::{Entry, Error, Operation, decode, encode};
 pub use overlay::overlay;
 pub use set::{FieldSet, PathElement};
-pub use without::without_managed_fields;
+pub use strip::without_managed_fields;
 
 /// Fields that never have an owner, besides apiVersion and kind.
 const UNOWNED_METADATA: [&str; 9] = [

@@ -13,14 +13,14 @@ use crate::schema::{Schema, TypeId};
 /// (including the applier's new one).
 pub(super) fn prune(schema: &Schema, ty: TypeId, object: &mut Value, last: &FieldSet, owned: &FieldSet) {
     let walk = Walk { schema };
-    walk.prune(Plan::Struct(&schema[ty]), object, last, Some(owned), Above::default());
+    walk.prune(Plan::Struct(&schema[ty]), object, last, Some(owned), AncestorState::default());
 }
 
 /// Removes the members of `set` and everything under them. A container that only loses its contents stays,
 /// empty.
 pub(super) fn remove(schema: &Schema, ty: TypeId, object: &mut Value, set: &FieldSet) {
     let walk = Walk { schema };
-    walk.prune(Plan::Struct(&schema[ty]), object, set, None, Above::default());
+    walk.prune(Plan::Struct(&schema[ty]), object, set, None, AncestorState::default());
 }
 
 /// The set, plus every declared field that has a member under it.
@@ -36,7 +36,7 @@ pub(super) fn with_named(schema: &Schema, ty: TypeId, set: &FieldSet) -> FieldSe
 
 /// The state inherited from a field's ancestors.
 #[derive(Clone, Copy, Default)]
-struct Above {
+struct AncestorState {
     /// The applier owned this field or an ancestor.
     was_owned: bool,
     /// In addition, this field or one between it and that ancestor no longer has an owner.
@@ -50,7 +50,7 @@ impl<'a> Walk<'a> {
         value: &mut Value,
         last: &FieldSet,
         owned: Option<&FieldSet>,
-        above: Above,
+        above: AncestorState,
     ) {
         match (plan, value) {
             (Plan::Struct(_) | Plan::Map(_) | Plan::Free, Value::Object(map)) => {
@@ -85,7 +85,7 @@ impl<'a> Walk<'a> {
         (element, was, named): (&PathElement, bool, bool),
         last: &FieldSet,
         owned: Option<&FieldSet>,
-        above: Above,
+        above: AncestorState,
     ) -> bool {
         let Some(owned) = owned else {
             if !was {
@@ -97,7 +97,8 @@ impl<'a> Walk<'a> {
         let is_owned = own.is_some_and(|own| own.member || named);
         let counted = !named || self.has_members(plan, value);
         let was_owned = above.was_owned || was;
-        let here = Above { was_owned, abandoned: above.abandoned || (counted && was_owned && !is_owned) };
+        let here =
+            AncestorState { was_owned, abandoned: above.abandoned || (counted && was_owned && !is_owned) };
         if was && counted && here.abandoned {
             return false;
         }

@@ -221,8 +221,8 @@ pub(super) struct Child<'s> {
     pub children: &'s FieldSet,
 }
 
-/// What [`FieldSet::make_whole`] finds at an element.
-pub(super) enum Inside<T> {
+/// How [`FieldSet::make_whole`] treats an element.
+pub(super) enum ElementKind<T> {
     Whole,
     More(T),
     Unknown,
@@ -371,12 +371,12 @@ impl FieldSet {
 
     /// Collapses the paths under atomic fields into those fields. For each element, `whole` returns the state
     /// for its children, or says that it is atomic.
-    pub(super) fn make_whole<T: Copy>(&mut self, at: T, whole: &impl Fn(T, &PathElement) -> Inside<T>) {
+    pub(super) fn make_whole<T: Copy>(&mut self, at: T, whole: &impl Fn(T, &PathElement) -> ElementKind<T>) {
         for node in &mut self.nodes {
             match whole(at, &node.element) {
-                Inside::Whole => (node.member, node.children) = (true, FieldSet::new()),
-                Inside::More(inside) => node.children.make_whole(inside, whole),
-                Inside::Unknown => {}
+                ElementKind::Whole => (node.member, node.children) = (true, FieldSet::new()),
+                ElementKind::More(inside) => node.children.make_whole(inside, whole),
+                ElementKind::Unknown => {}
             }
         }
     }

@@ -6,8 +6,8 @@ use tree::{Text, Value};
 
 use super::entries::{Entry, Operation, time};
 use super::plan::{Plan, Walk};
-use super::recorded;
-use super::set::{FieldSet, Inside, PathElement};
+use super::recorded_fields;
+use super::set::{ElementKind, FieldSet, PathElement};
 use crate::schema::{Schema, TypeId};
 
 pub(super) struct Slot {
@@ -81,7 +81,7 @@ impl Slot {
     pub fn may_own(&self, set: &FieldSet) -> bool {
         match &self.fields {
             Some(fields) => fields.intersects(set),
-            None => recorded::intersects(self.recorded(), set),
+            None => recorded_fields::intersects(self.recorded(), set),
         }
     }
 
@@ -92,7 +92,7 @@ impl Slot {
                 continue;
             }
             if self.fields.is_none()
-                && let Some(rest) = recorded::subtract(self.recorded(), set)
+                && let Some(rest) = recorded_fields::subtract(self.recorded(), set)
             {
                 self.value["fieldsV1"] = Value::String(rest.into());
                 continue;
@@ -135,9 +135,9 @@ fn reconcile(schema: &Schema, ty: TypeId, fields: &mut FieldSet) {
     fields.make_whole(Plan::Struct(&schema[ty]), &|plan, element: &PathElement| match walk
         .inside(plan, element)
     {
-        Some((Plan::Leaf, _)) => Inside::Whole,
-        Some((plan @ (Plan::Struct(_) | Plan::Map(_) | Plan::List(_)), _)) => Inside::More(plan),
-        _ => Inside::Unknown,
+        Some((Plan::Leaf, _)) => ElementKind::Whole,
+        Some((plan @ (Plan::Struct(_) | Plan::Map(_) | Plan::List(_)), _)) => ElementKind::More(plan),
+        _ => ElementKind::Unknown,
     });
 }
 

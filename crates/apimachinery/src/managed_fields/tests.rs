@@ -357,14 +357,14 @@ proptest::proptest! {
         proptest::prop_assert_eq!(&both, &b.clone().union(a.clone()));
         let shared = a.intersection(&b);
         proptest::prop_assert_eq!(!shared.is_empty(), a.intersects(&b));
-        proptest::prop_assert!(!a.intersects(&b) || recorded::intersects(&b.to_json(), &a));
+        proptest::prop_assert!(!a.intersects(&b) || recorded_fields::intersects(&b.to_json(), &a));
         proptest::prop_assert!(shared.is_subset(&a) && shared.is_subset(&b));
         proptest::prop_assert_eq!(a.is_subset(&b), shared == a);
         proptest::prop_assert_eq!(both.len() + shared.len(), a.len() + b.len());
         let mut rest = a.clone();
         rest.subtract(&b);
         proptest::prop_assert!(!rest.intersects(&b));
-        if let Some(left) = recorded::subtract(&a.to_text(), &b) {
+        if let Some(left) = recorded_fields::subtract(&a.to_text(), &b) {
             proptest::prop_assert_eq!(left, rest.to_text());
         }
         proptest::prop_assert_eq!(rest.union(shared), a.clone());

@@ -125,7 +125,7 @@ struct Children<'x, 't> {
 }
 
 /// The maximum number of children that are searched linearly.
-const FEW: usize = 64;
+const MAX_LINEAR_SEARCH: usize = 64;
 
 impl<'x, 't> Children<'x, 't> {
     fn of(tree: &'x Tree<'t>, at: usize) -> Children<'x, 't> {
@@ -135,7 +135,7 @@ impl<'x, 't> Children<'x, 't> {
 
     fn find(&mut self, name: &str) -> Option<usize> {
         let tree = self.tree;
-        let found = if self.count <= FEW {
+        let found = if self.count <= MAX_LINEAR_SEARCH {
             // Search forwards, then from the start: most lists are nearly in order.
             let onwards = |at: usize, end: usize| {
                 let step = |at: &usize| Some(tree.next(*at));
@@ -173,14 +173,14 @@ fn escaped<'n>(plain: &'n str, room: &'n mut Vec<u8>) -> &'n str {
 }
 
 /// Rewrites the text without some of its elements.
-pub(super) struct Cut<'x, 't> {
+pub(super) struct TextEditor<'x, 't> {
     pub tree: &'x Tree<'t>,
     pub out: String,
 }
 
-impl Cut<'_, '_> {
+impl TextEditor<'_, '_> {
     /// Writes the children of `at` as an object. `member` says whether the element itself stays a member.
-    /// [`Cut::element`] decides what is removed from the children in [`cuts`].
+    /// [`TextEditor::element`] decides what is removed from the children in [`cuts`].
     ///
     /// # Returns
     /// Whether any child remains.

@@ -68,7 +68,7 @@ impl Writer<'_> {
         let manager = if self.manager.is_empty() { "unknown" } else { self.manager };
         let is_own = |slot: &Slot| slot.is_of(manager, Operation::Update, self.api_version, self.subresource);
         let owns_more = !mine.is_subset(&UNOWNED);
-        let mut others = Others::default();
+        let mut others = VersionDiffs::default();
         slots.retain_mut(|slot| {
             if slot.text("apiVersion") == self.api_version {
                 // The entry has to be parsed anyway, and subtracting from a set is faster than from text.
@@ -107,7 +107,7 @@ impl Writer<'_> {
 }
 
 /// The changes of a write in another API version.
-pub(super) struct Other {
+pub(super) struct VersionDiff {
     api_version: String,
     pub ty: crate::schema::TypeId,
     /// Added or modified.
@@ -117,9 +117,9 @@ pub(super) struct Other {
 
 /// The changes in other versions, each computed once.
 #[derive(Default)]
-pub(super) struct Others(Vec<Other>);
+pub(super) struct VersionDiffs(Vec<VersionDiff>);
 
-impl Others {
+impl VersionDiffs {
     /// `None` if the version is not served. Its entries are then dropped.
     pub fn of(
         &mut self,
@@ -127,7 +127,7 @@ impl Others {
         version: &str,
         live: Option<&Value>,
         new: &Value,
-    ) -> Option<&Other> {
+    ) -> Option<&VersionDiff> {
         let at = match self.0.iter().position(|other| other.api_version == version) {
             Some(at) => at,
             None => {
@@ -135,7 +135,7 @@ impl Others {
                 let (ty, new) = convert(new)?;
                 let live = live.and_then(convert).map(|(_, live)| live);
                 let diff = writer.reset.filter_all(compare(writer.schema, ty, live.as_ref(), &new));
-                self.0.push(Other {
+                self.0.push(VersionDiff {
                     api_version: version.to_owned(),
                     ty,
                     changed: diff.modified.union(diff.added),

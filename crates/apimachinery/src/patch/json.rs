@@ -7,7 +7,7 @@
 use tree::{Map, Value};
 
 use super::Error;
-use crate::codec::{self, MAX_DEPTH, normal::kind_of};
+use crate::codec::{self, MAX_DEPTH, normal_form::kind_of};
 use crate::field::quote;
 
 /// How many operations one patch may have.
@@ -15,7 +15,7 @@ pub const MAX_OPERATIONS: usize = 10_000;
 /// How many bytes of JSON the copy operations of one patch may add.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
 /// How many bytes of memory the copies may take. Empty objects take far more than their JSON.
-const MAX_HELD: usize = 32 << 20;
+const MAX_COPIED_MEMORY: usize = 32 << 20;
 /// How many values one patch may shift in lists, copy and visit. This takes well under a second.
 const MAX_WORK: usize = 50_000_000;
 
@@ -69,7 +69,7 @@ impl Patch {
 
     /// Applies the operations in order. If one fails, none takes effect.
     pub fn apply(&self, mut object: Value) -> Result<Value, Error> {
-        let mut account = Account { depth: Size::of(&object).depth, ..Account::default() };
+        let mut account = PatchCost { depth: Size::of(&object).depth, ..PatchCost::default() };
         for operation in &self.operations {
             apply(&mut object, operation, &mut account).map_err(Error::Unprocessable)?;
             account.settle(&object).map_err(Error::Unprocessable)?;
@@ -81,7 +81,7 @@ impl Patch {
 /// The resources that a patch has used so far. Without limits, a few operations could nest an object deeply
 /// enough to overflow the stack, grow it until memory runs out, or keep a CPU busy for minutes.
 #[derive(Default)]
-struct Account {
+struct PatchCost {
     /// The bytes of JSON copied. `held` is the memory that they take.
     copied: usize,
     held: usize,
@@ -90,7 +90,7 @@ struct Account {
     depth: usize,
 }
 
-impl Account {
+impl PatchCost {
     fn work(&mut self, values: usize) -> Result<(), String> {
         self.work = self.work.saturating_add(values);
         if self.work > MAX_WORK {
@@ -103,7 +103,7 @@ impl Account {
         let size = Size::of(value);
         self.copied += value.to_string().len();
         self.held += size.held;
-        if self.copied > MAX_COPIED || self.held > MAX_HELD {
+        if self.copied > MAX_COPIED || self.held > MAX_COPIED_MEMORY {
             return Err(format!(
                 "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit \
                  {MAX_COPIED}",
@@ -174,7 +174,7 @@ fn parts(path: &str) -> usize {
     path.bytes().filter(|b| *b == b'/').count()
 }
 
-fn apply(object: &mut Value, operation: &Value, account: &mut Account) -> Result<(), String> {
+fn apply(object: &mut Value, operation: &Value, account: &mut PatchCost) -> Result<(), String> {
     let text = |name: &str| {
         operation[name].as_str().ok_or_else(|| format!("operation missing {name} field: missing value"))
     };
@@ -299,7 +299,7 @@ fn get<'a>(container: &'a Value, key: &str) -> Result<Option<&'a Value>, String>
     }
 }
 
-fn add(container: &mut Value, key: &str, value: Value, account: &mut Account) -> Result<(), String> {
+fn add(container: &mut Value, key: &str, value: Value, account: &mut PatchCost) -> Result<(), String> {
     match container {
         Value::Array(list) if key == "-" => list.push(value),
         Value::Array(list) => {
@@ -315,7 +315,7 @@ fn add(container: &mut Value, key: &str, value: Value, account: &mut Account) ->
     Ok(())
 }
 
-fn remove(container: &mut Value, key: &str, account: &mut Account) -> Result<Value, String> {
+fn remove(container: &mut Value, key: &str, account: &mut PatchCost) -> Result<Value, String> {
     match container {
         Value::Array(list) => {
             let at = index(key, list.len())?;

@@ -1,4 +1,4 @@
-//! The three patch types: [`json`] (RFC 6902), [`merge`] (RFC 7386) and [`strategic`] (Kubernetes' own, which
+//! The three patch types: [`json`] (RFC 6902), [`merge`] (RFC 7386) and [`strategic_merge`] (Kubernetes' own, which
 //! knows how lists merge).
 //!
 //! All of them work on values, and leave validation and defaulting of the result to the caller. Server-side
@@ -6,7 +6,7 @@
 
 pub mod json;
 pub mod merge;
-pub mod strategic;
+pub mod strategic_merge;
 
 use crate::status::{Status, reason};
 

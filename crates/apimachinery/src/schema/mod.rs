@@ -38,7 +38,7 @@ pub enum Shape {
     Bytes,
     /// `resource.Quantity`: text or a number in JSON, canonical text when written.
     Quantity,
-    /// `intstr.IntOrString`: an int32 or a text in JSON.
+    /// `intstr.IntOrString`: an int32 or a string in JSON.
     IntOrString,
     /// `metav1.Time`: RFC 3339, UTC, whole seconds; zero is `null`.
     Time,
@@ -227,14 +227,14 @@ pub struct NamedId(u16);
 
 /// A named string type: `io.k8s.api.core.v1.Protocol`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct NamedString {
     pub name: Name,
     /// The constants that upstream declares, in its order. Validation decides whether other values are
     /// allowed.
     pub values: Vec<Name>,
 }
 
-impl Named {
+impl NamedString {
     /// As Go prints it: `v1.Protocol`.
     pub fn go_name(&self) -> &str {
         go_name(&self.name)
@@ -398,7 +398,7 @@ fn go_name(name: &str) -> &str {
 pub struct Schema {
     base: Option<&'static Schema>,
     types: Vec<Type>,
-    named: Vec<Named>,
+    named: Vec<NamedString>,
     by_name: HashMap<Name, TypeId>,
 }
 
@@ -437,14 +437,14 @@ impl Schema {
     }
 
     /// Adds a named string type. `None` if there are more than 65,535.
-    pub fn add_named(&mut self, named: Named) -> Option<NamedId> {
+    pub fn add_named(&mut self, named: NamedString) -> Option<NamedId> {
         let id = u16::try_from(self.named.len()).ok()?;
         self.named.push(named);
         Some(NamedId(id))
     }
 
     /// The named string type of a field of this schema.
-    pub fn named(&self, id: NamedId) -> Option<&Named> {
+    pub fn named(&self, id: NamedId) -> Option<&NamedString> {
         self.named.get(id.0 as usize).or_else(|| self.base.and_then(|base| base.named(id)))
     }
 
@@ -460,7 +460,7 @@ impl Schema {
     }
 
     /// Every named string type of this schema.
-    pub fn named_types(&self) -> impl Iterator<Item = (NamedId, &Named)> {
+    pub fn named_types(&self) -> impl Iterator<Item = (NamedId, &NamedString)> {
         self.named.iter().enumerate().map(|(at, named)| (NamedId(at as u16), named))
     }
 

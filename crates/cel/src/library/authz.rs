@@ -13,7 +13,7 @@ use crate::value::{Result, Value};
 
 /// The subject of a check: the request's user, or a service account.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Asker {
+pub enum CheckPrincipal {
     Requester,
     ServiceAccount { namespace: String, name: String },
 }
@@ -21,7 +21,7 @@ pub enum Asker {
 /// An authorization check. Identical checks are made only once per request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Check {
-    pub asker: Asker,
+    pub asker: CheckPrincipal,
     pub verb: String,
     pub attributes: Attributes,
 }
@@ -62,10 +62,10 @@ pub trait Authorizer: Sync {
 /// The values of the library.
 #[derive(Clone)]
 pub enum Subject<'a> {
-    Authorizer { authorizer: &'a dyn Authorizer, asker: Asker },
-    Path { authorizer: &'a dyn Authorizer, asker: Asker, path: Arc<str> },
-    Group { authorizer: &'a dyn Authorizer, asker: Asker, group: Arc<str> },
-    Resource { authorizer: &'a dyn Authorizer, asker: Asker, resource: Arc<Resource> },
+    Authorizer { authorizer: &'a dyn Authorizer, asker: CheckPrincipal },
+    Path { authorizer: &'a dyn Authorizer, asker: CheckPrincipal, path: Arc<str> },
+    Group { authorizer: &'a dyn Authorizer, asker: CheckPrincipal, group: Arc<str> },
+    Resource { authorizer: &'a dyn Authorizer, asker: CheckPrincipal, resource: Arc<Resource> },
     Decision(Arc<Decision>),
 }
 
@@ -101,13 +101,13 @@ impl Subject<'_> {
 
 /// The value of the variable `authorizer`.
 pub fn authorizer(authorizer: &dyn Authorizer) -> Value<'_> {
-    Value::Authz(Subject::Authorizer { authorizer, asker: Asker::Requester })
+    Value::Authz(Subject::Authorizer { authorizer, asker: CheckPrincipal::Requester })
 }
 
 /// The value of the variable `authorizer.requestResource`.
 pub fn request_resource(authorizer: &dyn Authorizer, resource: Resource) -> Value<'_> {
     let resource = Arc::new(resource);
-    Value::Authz(Subject::Resource { authorizer, asker: Asker::Requester, resource })
+    Value::Authz(Subject::Resource { authorizer, asker: CheckPrincipal::Requester, resource })
 }
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
@@ -167,7 +167,7 @@ fn service_account<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     if !apimachinery::names::is_dns1123_label(namespace).is_empty() {
         return Err(Error::new("Invalid service account namespace"));
     }
-    let asker = Asker::ServiceAccount { namespace: namespace.to_owned(), name: name.to_owned() };
+    let asker = CheckPrincipal::ServiceAccount { namespace: namespace.to_owned(), name: name.to_owned() };
     Ok(Value::Authz(Subject::Authorizer { authorizer: *authorizer, asker }))
 }
 

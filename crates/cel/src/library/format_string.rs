@@ -2,22 +2,22 @@
 //! string and the list are literals.
 
 use crate::ast::{Expr, Id, Literal};
-use crate::checker::Checked;
+use crate::checker::CheckedAst;
 use crate::error::Error;
 use crate::issues::Issues;
 use crate::library::convert;
 use crate::numbers;
 use crate::types::Type;
 use crate::value::{List, Map, Result, Value};
-use crate::work::{self, MADE};
+use crate::work::{self, CREATED_BYTES_PER_STEP};
 use apimachinery::field::quote;
 
 /// The default number of fractional digits.
 const PRECISION: usize = 6;
 /// The maximum precision. More digits add no information, and cost memory.
-const MOST_PRECISE: usize = 1000;
+const MAX_PRECISION: usize = 1000;
 /// The maximum size of a result in bytes. A list can contain the same list many times over.
-const LONGEST: usize = 4 << 20;
+const MAX_RESULT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
 enum Clause {
@@ -89,7 +89,7 @@ fn read_clause(rest: &str) -> std::result::Result<(Clause, &str), String> {
         })?;
         rest = &after[digits..];
     }
-    let precision = precision.min(MOST_PRECISE);
+    let precision = precision.min(MAX_PRECISION);
     let letter = rest.chars().next().unwrap_or_default();
     let clause = match letter {
         's' => Clause::String,
@@ -129,9 +129,9 @@ pub(super) fn format<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
 
 /// Adds a part to the output `length`, and checks the limit.
 fn counted(part: String, length: &mut usize) -> Result<String> {
-    work::spend(part.len() / MADE)?;
+    work::spend(part.len() / CREATED_BYTES_PER_STEP)?;
     *length += part.len();
-    if *length > LONGEST { Err(Error::CostExceeded) } else { Ok(part) }
+    if *length > MAX_RESULT_BYTES { Err(Error::CostExceeded) } else { Ok(part) }
 }
 
 fn one(clause: Clause, value: &Value<'_>) -> Result<String> {
@@ -277,7 +277,7 @@ fn in_map(map: &Map<'_>) -> Result<String> {
 }
 
 /// Checks the calls in which both the text and the list are literals.
-pub(crate) fn validate(checked: &Checked, issues: &mut Issues) {
+pub(crate) fn validate(checked: &CheckedAst, issues: &mut Issues) {
     for id in 0..checked.ast.nodes.len() as Id {
         let Expr::Call { function, target: Some(target), args } = checked.ast.expr(id) else { continue };
         let (Expr::Literal(Literal::String(text)), [list]) = (checked.ast.expr(*target), args.as_slice())
@@ -316,7 +316,7 @@ pub(crate) fn validate(checked: &Checked, issues: &mut Issues) {
 }
 
 /// The subexpression whose type does not match the clause.
-fn misfit(checked: &Checked, clause: Clause, id: Id) -> Option<Id> {
+fn misfit(checked: &CheckedAst, clause: Clause, id: Id) -> Option<Id> {
     let kind = checked.kind(id);
     let suits = match clause {
         Clause::String => !matches!(kind, Type::Struct(_) | Type::Opaque(..) | Type::Error),

@@ -6,8 +6,8 @@ use crate::error::Error;
 use crate::library::{Implementation, int};
 use crate::numbers::is_nan;
 use crate::ops;
-use crate::value::{LONGEST, List, Result, Value};
-use crate::work::{self, READ};
+use crate::value::{List, MAX_LIST_ITEMS, Result, Value};
+use crate::work::{self, READ_BYTES_PER_STEP};
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
     Some(match name {
@@ -124,7 +124,7 @@ fn slice<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     if list.len() < to {
         return fail(format!("list is length {}", list.len()));
     }
-    if to - from > LONGEST {
+    if to - from > MAX_LIST_ITEMS {
         return Err(Error::CostExceeded);
     }
     Ok(Value::list((from..to).map(|index| list.at(index)).collect::<Result<_>>()?))
@@ -147,7 +147,7 @@ fn flatten<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
                 Value::List(inner) => flat.extend(inner.to_vec()?),
                 other => flat.push(other),
             }
-            if flat.len() > LONGEST {
+            if flat.len() > MAX_LIST_ITEMS {
                 return Err(Error::CostExceeded);
             }
         }
@@ -171,7 +171,7 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
         return Err(Error::new("list elements must have the same type"));
     }
     // Charge in advance, because a sort cannot be interrupted.
-    let round: usize = keys.iter().map(|key| 1 + key.bulk() / READ).sum();
+    let round: usize = keys.iter().map(|key| 1 + key.bulk() / READ_BYTES_PER_STEP).sum();
     work::spend(round.saturating_mul(keys.len().ilog2() as usize))?;
     let mut order: Vec<usize> = (0..keys.len()).collect();
     // Sorting needs a total order, so NaN comes last.
@@ -184,7 +184,7 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
 
 fn range<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let end = int(args, 0)?;
-    if end > LONGEST as i64 {
+    if end > MAX_LIST_ITEMS as i64 {
         return Err(Error::CostExceeded);
     }
     Ok(Value::list((0..end).map(Value::Int).collect()))

@@ -13,21 +13,21 @@ use apimachinery::field::quote;
 pub struct Version {
     /// Major, minor, patch.
     numbers: [u64; 3],
-    pre: Vec<Pre>,
+    pre: Vec<PreRelease>,
     build: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Pre {
+enum PreRelease {
     Number(u64),
     Text(String),
 }
 
-impl fmt::Display for Pre {
+impl fmt::Display for PreRelease {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Pre::Number(it) => write!(out, "{it}"),
-            Pre::Text(it) => out.write_str(it),
+            PreRelease::Number(it) => write!(out, "{it}"),
+            PreRelease::Text(it) => out.write_str(it),
         }
     }
 }
@@ -49,9 +49,9 @@ impl fmt::Display for Version {
 impl Version {
     /// Its approximate size in bytes.
     pub(crate) fn bulk(&self) -> usize {
-        let length = |part: &Pre| match part {
-            Pre::Number(_) => 0,
-            Pre::Text(text) => text.len(),
+        let length = |part: &PreRelease| match part {
+            PreRelease::Number(_) => 0,
+            PreRelease::Text(text) => text.len(),
         };
         let lengths = self.pre.iter().map(length).chain(self.build.iter().map(String::len));
         lengths.map(|length| length + size_of::<String>()).sum()
@@ -65,10 +65,10 @@ impl Version {
             (false, true) => Ordering::Less,
             (false, false) => {
                 let each = self.pre.iter().zip(&other.pre).map(|(one, other)| match (one, other) {
-                    (Pre::Number(one), Pre::Number(other)) => one.cmp(other),
-                    (Pre::Number(_), Pre::Text(_)) => Ordering::Less,
-                    (Pre::Text(_), Pre::Number(_)) => Ordering::Greater,
-                    (Pre::Text(one), Pre::Text(other)) => one.cmp(other),
+                    (PreRelease::Number(one), PreRelease::Number(other)) => one.cmp(other),
+                    (PreRelease::Number(_), PreRelease::Text(_)) => Ordering::Less,
+                    (PreRelease::Text(_), PreRelease::Number(_)) => Ordering::Greater,
+                    (PreRelease::Text(one), PreRelease::Text(other)) => one.cmp(other),
                 });
                 let first = each.into_iter().find(|it| it.is_ne());
                 first.unwrap_or_else(|| self.pre.len().cmp(&other.pre.len()))
@@ -137,7 +137,7 @@ fn word(text: &str) -> bool {
     text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
 }
 
-fn read_pre(text: &str) -> std::result::Result<Pre, String> {
+fn read_pre(text: &str) -> std::result::Result<PreRelease, String> {
     if text.is_empty() {
         return Err("Prerelease is empty".to_owned());
     }
@@ -150,11 +150,11 @@ fn read_pre(text: &str) -> std::result::Result<Pre, String> {
         }
         return text
             .parse()
-            .map(Pre::Number)
+            .map(PreRelease::Number)
             .map_err(|_| format!("strconv.ParseUint: parsing {}: value out of range", quote(text)));
     }
     if word(text) {
-        Ok(Pre::Text(text.to_owned()))
+        Ok(PreRelease::Text(text.to_owned()))
     } else {
         Err(format!("Invalid character(s) found in prerelease {}", quote(text)))
     }

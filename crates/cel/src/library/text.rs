@@ -9,7 +9,7 @@ use crate::value::{List, Result, Value};
 
 /// The maximum size in bytes of a created string. It exceeds what any budget allows for functions that are
 /// charged by size.
-const LONGEST_TEXT: usize = 64 << 20;
+const MAX_STRING_BYTES: usize = 64 << 20;
 
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
     Some(match name {
@@ -116,7 +116,7 @@ fn last_index_of<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
 fn replace<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let (text, old, new) = (string(args, 0)?, string(args, 1)?, string(args, 2)?);
     // The cost depends only on the input, however large the result.
-    if text.matches(old).count().saturating_mul(new.len()) > LONGEST_TEXT {
+    if text.matches(old).count().saturating_mul(new.len()) > MAX_STRING_BYTES {
         return Err(Error::CostExceeded);
     }
     if args.len() < 4 {
@@ -177,7 +177,7 @@ fn join_list(list: &List<'_>, separator: &str) -> Result<String> {
         if index > 0 {
             out.push_str(separator);
         }
-        if out.len() > LONGEST_TEXT {
+        if out.len() > MAX_STRING_BYTES {
             return Err(Error::CostExceeded);
         }
         match item? {

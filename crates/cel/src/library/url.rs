@@ -16,7 +16,7 @@ pub struct Url {
     pub scheme: String,
     opaque: String,
     user: Option<String>,
-    /// With the port.
+    /// The host, including the port.
     pub host: String,
     path: String,
     raw_path: String,
@@ -24,14 +24,14 @@ pub struct Url {
     fragment: String,
 }
 
-type Fault = String;
+type UrlError = String;
 
 /// Parses a request URI: an absolute URL or an absolute path. A fragment is part of the path.
-pub(crate) fn parse_request_uri(text: &str) -> std::result::Result<Url, Fault> {
+pub(crate) fn parse_request_uri(text: &str) -> std::result::Result<Url, UrlError> {
     parse(text, true).map_err(|fault| format!("parse {}: {fault}", quote(text)))
 }
 
-fn parse_any(text: &str) -> std::result::Result<Url, Fault> {
+fn parse_any(text: &str) -> std::result::Result<Url, UrlError> {
     let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
     let mut url = parse(rest, false).map_err(|fault| format!("parse {}: {fault}", quote(rest)))?;
     url.fragment =
@@ -39,7 +39,7 @@ fn parse_any(text: &str) -> std::result::Result<Url, Fault> {
     Ok(url)
 }
 
-fn parse(text: &str, request: bool) -> std::result::Result<Url, Fault> {
+fn parse(text: &str, request: bool) -> std::result::Result<Url, UrlError> {
     if text.bytes().any(|it| it < 0x20 || it == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
@@ -82,7 +82,7 @@ fn parse(text: &str, request: bool) -> std::result::Result<Url, Fault> {
     Ok(url)
 }
 
-fn split_scheme(text: &str) -> std::result::Result<(&str, &str), Fault> {
+fn split_scheme(text: &str) -> std::result::Result<(&str, &str), UrlError> {
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' => {}
@@ -95,7 +95,7 @@ fn split_scheme(text: &str) -> std::result::Result<(&str, &str), Fault> {
     Ok(("", text))
 }
 
-fn set_authority(url: &mut Url, authority: &str) -> std::result::Result<(), Fault> {
+fn set_authority(url: &mut Url, authority: &str) -> std::result::Result<(), UrlError> {
     let (user, host) = match authority.rsplit_once('@') {
         Some((user, host)) => (Some(user), host),
         None => (None, authority),
@@ -112,7 +112,7 @@ fn set_authority(url: &mut Url, authority: &str) -> std::result::Result<(), Faul
     Ok(())
 }
 
-fn host_of(host: &str) -> std::result::Result<String, Fault> {
+fn host_of(host: &str) -> std::result::Result<String, UrlError> {
     let port = if host.starts_with('[') {
         let close = host.rfind(']').ok_or("missing ']' in host")?;
         &host[close + 1..]
@@ -135,7 +135,7 @@ enum Part {
     Fragment,
 }
 
-fn unescape(text: &str, part: Part) -> std::result::Result<String, Fault> {
+fn unescape(text: &str, part: Part) -> std::result::Result<String, UrlError> {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;

@@ -5,34 +5,34 @@
 //! rejected. Repetition is limited to a thousand, as in RE2, and a pattern that compiles to more than sixteen
 //! megabytes is rejected.
 
-mod ahead;
-mod kept;
+mod cache;
+mod overrun;
 mod weight;
 
 use regex::{Regex, RegexBuilder};
 
-pub use kept::{Pattern, Patterns};
+pub use cache::{Pattern, Patterns};
 
 /// The maximum repetition count: `a{1000}`.
-const MOST_REPETITIONS: u32 = 1000;
+const MAX_REPETITIONS: u32 = 1000;
 /// The maximum size of a compiled pattern in bytes.
-const MOST_BYTES: usize = 16 << 20;
+const MAX_COMPILED_BYTES: usize = 16 << 20;
 /// The size in bytes of a search's state cache: this base, plus an amount per unit of weight. With the right
 /// input, even the shortest pattern fills whatever it is given.
 const STATES: usize = 64 << 10;
 const STATES_PER_WEIGHT: usize = 128;
 /// The maximum length of a pattern in bytes.
-const LONGEST: usize = 64 << 10;
+const MAX_PATTERN_BYTES: usize = 64 << 10;
 /// Heavier patterns would exceed the size limit, and are not compiled at all. See [`check`].
-const HEAVIEST: u64 = 4_000_000;
+const MAX_WEIGHT: u64 = 4_000_000;
 
 /// A well-formed pattern, in the `regex` crate's syntax.
-struct Read {
+struct ParsedPattern {
     translated: String,
     measure: weight::Measure,
 }
 
-impl Read {
+impl ParsedPattern {
     /// The pattern with non-capturing groups, because a search's memory grows with groups times states.
     fn without_groups(&self) -> String {
         let (mut out, mut from) = (String::new(), 0);
@@ -57,12 +57,12 @@ pub fn compile(expression: &str) -> Result<Regex, String> {
 
 fn build(expression: &str, translated: &str, weight: u64) -> Result<Regex, String> {
     let too_large = || format!("expression is too large: `{expression}`");
-    if weight > HEAVIEST {
+    if weight > MAX_WEIGHT {
         return Err(too_large());
     }
-    let states = (STATES + weight as usize * STATES_PER_WEIGHT).min(MOST_BYTES);
+    let states = (STATES + weight as usize * STATES_PER_WEIGHT).min(MAX_COMPILED_BYTES);
     let mut builder = RegexBuilder::new(translated);
-    builder.size_limit(MOST_BYTES).dfa_size_limit(states).nest_limit(weight::DEEPEST);
+    builder.size_limit(MAX_COMPILED_BYTES).dfa_size_limit(states).nest_limit(weight::MAX_NESTING);
     builder.build().map_err(|why| match why {
         regex::Error::CompiledTooBig(_) => too_large(),
         why => reason(&why.to_string(), expression),
@@ -134,15 +134,17 @@ pub fn check(expression: &str) -> Result<u64, String> {
     read(expression).map(|read| read.measure.weight)
 }
 
-fn read(expression: &str) -> Result<Read, String> {
-    if expression.len() > LONGEST {
-        return Err(format!("error parsing regexp: expression too large: more than {LONGEST} bytes"));
+fn read(expression: &str) -> Result<ParsedPattern, String> {
+    if expression.len() > MAX_PATTERN_BYTES {
+        return Err(format!(
+            "error parsing regexp: expression too large: more than {MAX_PATTERN_BYTES} bytes"
+        ));
     }
     let translated = translate(expression)?;
     let measure = weight::of(&translated).map_err(|why| reason(&why, expression))?;
     match nested_repetition(expression) {
         Some(part) => Err(fault("invalid nested repetition operator", part)),
-        None => Ok(Read { translated, measure }),
+        None => Ok(ParsedPattern { translated, measure }),
     }
 }
 
@@ -316,7 +318,7 @@ fn repetition<'a>(rest: &'a str, out: &mut String) -> Result<(&'a str, bool), St
     match (inner, counts) {
         (Some(inner), Some((least, most))) if number(least) && (most.is_empty() || number(most)) => {
             let within =
-                |text: &str| text.is_empty() || text.parse().is_ok_and(|n: u32| n <= MOST_REPETITIONS);
+                |text: &str| text.is_empty() || text.parse().is_ok_and(|n: u32| n <= MAX_REPETITIONS);
             let ordered = most.is_empty() || least.parse::<u32>().ok() <= most.parse::<u32>().ok();
             if !within(least) || !within(most) || !ordered {
                 return Err(fault("invalid repeat count", &format!("{{{inner}}}")));

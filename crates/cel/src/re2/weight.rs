@@ -8,7 +8,7 @@ use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, RepetitionKind, Repet
 use regex_syntax::hir::{Class, HirKind};
 
 /// The maximum nesting of groups and classes.
-pub(super) const DEEPEST: u32 = 200;
+pub(super) const MAX_NESTING: u32 = 200;
 /// The weight of a class of all but a few characters, in UTF-8.
 const WIDE: u64 = 8;
 /// The approximate maximum number of ranges in a union of Unicode classes.
@@ -26,9 +26,9 @@ pub(super) struct Measure {
 
 /// Measures a pattern in the `regex` crate's syntax. Errors are that crate's messages.
 pub(super) fn of(expression: &str) -> Result<Measure, String> {
-    let mut parser = ast::parse::ParserBuilder::new().nest_limit(DEEPEST).build();
+    let mut parser = ast::parse::ParserBuilder::new().nest_limit(MAX_NESTING).build();
     let tree = parser.parse(expression).map_err(|why| why.to_string())?;
-    let mut found = Found { expression, ..Found::default() };
+    let mut found = Measurer { expression, ..Measurer::default() };
     let repeated = found.weigh(&tree);
     if let Some(why) = found.named.into_values().find_map(Result::err) {
         return Err(why);
@@ -59,7 +59,7 @@ fn times(repetition: &ast::Repetition) -> u32 {
 }
 
 #[derive(Default)]
-struct Found<'a> {
+struct Measurer<'a> {
     expression: &'a str,
     /// The number of ranges in each Unicode class, cached because the syntax tree does not resolve their
     /// names.
@@ -72,7 +72,7 @@ struct Found<'a> {
     groups: Vec<Range<usize>>,
 }
 
-impl Found<'_> {
+impl Measurer<'_> {
     fn weigh(&mut self, tree: &Ast) -> u64 {
         let mut all = |parts: &[Ast]| parts.iter().map(|part| self.weigh(part)).fold(1, u64::saturating_add);
         match tree {

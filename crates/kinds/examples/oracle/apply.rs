@@ -1,12 +1,12 @@
 //! Oracle cases in which several managers write one object: field ownership, and the results of server-side
 //! apply.
 
-use apimachinery::codec::{json as codec, normal};
+use apimachinery::codec::{json as codec, normal_form};
 use apimachinery::managed_fields::{Reset, Writer};
 use apimachinery::schema::TypeId;
 use tree::{List, Value, json};
 
-use crate::random::Random;
+use crate::random_generator::RandomGenerator;
 use crate::{Case, Difference, Gvk, same, text};
 
 pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
@@ -21,7 +21,7 @@ pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     }
     let mut cases = Vec::new();
     for n in 0..count {
-        let mut random = Random::new(seed.wrapping_add(n), &gvk.kind);
+        let mut random = RandomGenerator::new(seed.wrapping_add(n), &gvk.kind);
         random.nulls = false;
         let mut steps = List::new();
         for _ in 0..2 + random.below(4) {
@@ -94,7 +94,7 @@ fn sorted(text: &str) -> String {
 }
 
 /// Keeps most existing values unchanged.
-fn keep(object: &mut Value, before: &Value, random: &mut Random) {
+fn keep(object: &mut Value, before: &Value, random: &mut RandomGenerator) {
     match (object, before) {
         (Value::Object(object), Value::Object(before)) => {
             for (key, value) in before {
@@ -136,7 +136,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
                 .map_err(|e| e.to_status().message)
                 .and_then(|applied| {
                     let mut object = applied.object;
-                    normal::normalize(schema, ty, &mut object).map_err(|e| e.to_string())?;
+                    normal_form::normalize(schema, ty, &mut object).map_err(|e| e.to_string())?;
                     kinds::defaults::apply(ty, &mut object);
                     if let Some(managed) = applied.managed {
                         object["metadata"]["managedFields"] = managed;
@@ -145,7 +145,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
                 }),
             false => {
                 let mut object = step["object"].clone();
-                normal::normalize(schema, ty, &mut object).map_err(|e| e.to_string()).map(|()| {
+                normal_form::normalize(schema, ty, &mut object).map_err(|e| e.to_string()).map(|()| {
                     kinds::defaults::apply(ty, &mut object);
                     if let Some(managed) =
                         live.as_ref().and_then(|live| live["metadata"].get("managedFields"))
@@ -160,7 +160,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
         let theirs = match (answer["json"].as_str(), answer["jsonError"].as_str()) {
             (Some(text), _) => {
                 let mut theirs: Value = serde_json::from_str(text).unwrap_or_default();
-                let _ = normal::normalize(schema, ty, &mut theirs);
+                let _ = normal_form::normalize(schema, ty, &mut theirs);
                 String::from_utf8(codec::to_vec(schema, ty, &theirs)).unwrap_or_default()
             }
             (None, error) => error.unwrap_or_default().to_owned(),
@@ -172,7 +172,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
                     for entry in shown["metadata"]["managedFields"].as_array_mut().into_iter().flatten() {
                         entry.as_object_mut().map(|entry| entry.remove("time"));
                     }
-                    let _ = normal::normalize(schema, ty, &mut shown);
+                    let _ = normal_form::normalize(schema, ty, &mut shown);
                     String::from_utf8(codec::to_vec(schema, ty, &shown)).unwrap_or_default()
                 };
                 live = Some(std::mem::take(&mut object));

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tree::{Value, json as value};
 
-use crate::made::{How, object};
-use crate::random::Random;
+use crate::generator::{Fullness, object};
+use crate::random_generator::RandomGenerator;
 use crate::{Case, Difference, Gvk, same, text};
 
 /// Zero, empty, sparse and full objects, and `count` random ones.
@@ -17,12 +17,12 @@ fn objects(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> tree::List {
     let message = Shape::Message(ty);
     let mut objects = vec![
         value!({}),
-        object(schema, &message, How::Empty, 0),
-        object(schema, &message, How::Sparse, 0),
-        object(schema, &message, How::Full, 0),
+        object(schema, &message, Fullness::Empty, 0),
+        object(schema, &message, Fullness::Sparse, 0),
+        object(schema, &message, Fullness::Full, 0),
     ];
     for n in 0..count {
-        let mut random = Random::new(seed.wrapping_add(n), &gvk.kind);
+        let mut random = RandomGenerator::new(seed.wrapping_add(n), &gvk.kind);
         objects.push(random.object(schema, ty, 60));
     }
     for object in &mut objects {
@@ -135,7 +135,7 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
 pub fn write_broken(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     let mut cases = Vec::new();
     for n in 0..count {
-        let mut random = Random::new(seed.wrapping_add(n), &gvk.kind);
+        let mut random = RandomGenerator::new(seed.wrapping_add(n), &gvk.kind);
         let mut object = random.object(api::schema(), ty, 30);
         gvk.stamp(&mut object);
         for _ in 0..1 + random.below(2) {
@@ -152,7 +152,7 @@ pub fn write_broken(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     cases
 }
 
-fn break_one(value: &mut Value, random: &mut Random, depth: usize) {
+fn break_one(value: &mut Value, random: &mut RandomGenerator, depth: usize) {
     let keys: Vec<String> = match value {
         Value::Object(map) => {
             map.keys().filter(|k| *k != "kind" && *k != "apiVersion").map(ToString::to_string).collect()

@@ -1,17 +1,17 @@
 //! Oracle cases for defaulting.
 
-use apimachinery::codec::{json, normal};
+use apimachinery::codec::{json, normal_form};
 use apimachinery::schema::TypeId;
 use tree::json as value;
 
-use crate::random::Random;
+use crate::random_generator::RandomGenerator;
 use crate::{Case, Difference, Gvk, same, text};
 
 pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     let schema = api::schema();
     let mut objects = vec![value!({}), value!({"spec": {}})];
     for n in 0..count {
-        let mut random = Random::new(seed.wrapping_add(n), &gvk.kind);
+        let mut random = RandomGenerator::new(seed.wrapping_add(n), &gvk.kind);
         random.nulls = false;
         let size = *random.pick(&[5, 20, 60, 120]);
         objects.push(random.object(schema, ty, size));
@@ -29,12 +29,12 @@ pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
     let mut ours = read.value;
     kinds::defaults::apply(ty, &mut ours);
     let mut normal = ours.clone();
-    if let Err(e) = normal::normalize(schema, ty, &mut normal) {
+    if let Err(e) = normal_form::normalize(schema, ty, &mut normal) {
         return same("normal form", "", &e.to_string()).into_iter().collect();
     }
     let written = |v: &tree::Value| String::from_utf8(json::to_vec(schema, ty, v)).unwrap_or_default();
     let theirs = serde_json::from_str(text(answer, "json")).unwrap_or_default();
-    let theirs = match normal::conform(schema, ty, theirs) {
+    let theirs = match normal_form::conform(schema, ty, theirs) {
         Ok(theirs) => written(&theirs.value),
         Err(e) => e.to_string(),
     };

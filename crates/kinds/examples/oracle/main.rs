@@ -11,11 +11,11 @@
 mod apply;
 mod codec;
 mod defaults;
-mod random;
-mod strategic;
+mod random_generator;
+mod strategic_merge;
 
-#[path = "../../../api/tests/made/mod.rs"]
-mod made;
+#[path = "../../../api/tests/generator/mod.rs"]
+mod generator;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -40,7 +40,7 @@ const SUBJECTS: &[Subject] = &[
     Subject { name: "codec", write: codec::write, compare: codec::compare },
     Subject { name: "strict", write: codec::write_broken, compare: codec::compare_broken },
     Subject { name: "defaults", write: defaults::write, compare: defaults::compare },
-    Subject { name: "strategic", write: strategic::write, compare: strategic::compare },
+    Subject { name: "strategic", write: strategic_merge::write, compare: strategic_merge::compare },
     Subject { name: "apply", write: apply::write, compare: apply::compare },
 ];
 

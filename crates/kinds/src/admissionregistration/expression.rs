@@ -13,7 +13,7 @@ pub const MATCH_CONDITIONS_BUDGET: u64 = 2_500_000;
 
 /// The optional declarations that an expression may use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Declared {
+pub struct OptionalDeclarations {
     /// `params`: the policy has a `paramKind`.
     pub params: bool,
     /// `authorizer` and `authorizer.requestResource`.
@@ -24,7 +24,7 @@ pub struct Declared {
 
 /// The required result type of an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ResultType {
     /// Conditions and validations.
     Bool,
     /// A message.
@@ -39,15 +39,15 @@ pub enum Wanted {
     Patches,
 }
 
-impl Wanted {
+impl ResultType {
     fn types(self) -> Vec<Type> {
         match self {
-            Wanted::Bool => vec![Type::Bool],
-            Wanted::String => vec![Type::String],
-            Wanted::StringOrNull => vec![Type::String, Type::Null],
-            Wanted::Anything => Vec::new(),
-            Wanted::Object => vec![Type::structure("Object")],
-            Wanted::Patches => vec![Type::list(Type::structure("JSONPatch"))],
+            ResultType::Bool => vec![Type::Bool],
+            ResultType::String => vec![Type::String],
+            ResultType::StringOrNull => vec![Type::String, Type::Null],
+            ResultType::Anything => Vec::new(),
+            ResultType::Object => vec![Type::structure("Object")],
+            ResultType::Patches => vec![Type::list(Type::structure("JSONPatch"))],
         }
     }
 }
@@ -140,7 +140,7 @@ fn namespace() -> Arc<DeclType> {
 
 /// The static types of objects, where known. They are used only for warnings, because evaluation is dynamic.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Typed<'a> {
+pub struct ObjectTypes<'a> {
     pub object: Option<&'a Arc<DeclType>>,
     pub params: Option<&'a Arc<DeclType>>,
 }
@@ -148,7 +148,11 @@ pub struct Typed<'a> {
 /// Builds the environment for an expression. Values are passed in this order, and an expression with fewer
 /// declarations sees a prefix of it: `object`, `oldObject`, `namespaceObject`, `request`, `variables` (in a
 /// policy), `params`, `authorizer`, `authorizer.requestResource`.
-pub fn environment(declared: Declared, variables: Option<&Variables>, typed: Typed<'_>) -> Environment {
+pub fn environment(
+    declared: OptionalDeclarations,
+    variables: Option<&Variables>,
+    typed: ObjectTypes<'_>,
+) -> Environment {
     static TYPES: LazyLock<(Arc<DeclType>, Arc<DeclType>)> = LazyLock::new(|| (request(), namespace()));
     let (request, namespace) = &*TYPES;
     let or_dynamic =
@@ -219,7 +223,11 @@ fn without_objects(kind: &Type) -> Type {
 ///
 /// # Errors
 /// Upstream's message for the compilation error.
-pub fn compile(source: &str, environment: &Environment, wanted: Wanted) -> Result<(Program, Type), String> {
+pub fn compile(
+    source: &str,
+    environment: &Environment,
+    wanted: ResultType,
+) -> Result<(Program, Type), String> {
     let compiled =
         cel::compile(source, environment).map_err(|issues| format!("compilation failed: {issues}"))?;
     let kind = compiled.result().clone();
@@ -257,9 +265,10 @@ mod tests {
         let mut variables = Variables::default();
         let first = Arc::as_ptr(&variables.declaration);
         for (name, source) in [("a", "1"), ("b", "variables.a + 1"), ("c", "variables.b + 1")] {
-            let within = environment(Declared::default(), Some(&variables), Typed::default());
+            let within =
+                environment(OptionalDeclarations::default(), Some(&variables), ObjectTypes::default());
             assert_eq!(Arc::as_ptr(within.variable("variables").unwrap()), first);
-            let (_program, kind) = compile(source, &within, Wanted::Anything).unwrap();
+            let (_program, kind) = compile(source, &within, ResultType::Anything).unwrap();
             drop(within);
             variables.add(name, Some(&kind));
         }
@@ -268,14 +277,14 @@ mod tests {
     /// Result types, and the errors for unexpected ones.
     #[test]
     fn expressions() {
-        let all = Declared { params: true, authorizer: true, mutation: true };
-        let full = environment(all, None, Typed::default());
-        let bare = environment(Declared::default(), None, Typed::default());
+        let all = OptionalDeclarations { params: true, authorizer: true, mutation: true };
+        let full = environment(all, None, ObjectTypes::default());
+        let bare = environment(OptionalDeclarations::default(), None, ObjectTypes::default());
         let mut variables = Variables::default();
         variables.add("list", Some(&Type::list(Type::structure("kubernetes.Quantity"))));
         variables.add("broken", None);
-        let composed = environment(all, Some(&variables), Typed::default());
-        let check = |environment: &Environment, source: &str, wanted: Wanted, expect: &str| {
+        let composed = environment(all, Some(&variables), ObjectTypes::default());
+        let check = |environment: &Environment, source: &str, wanted: ResultType, expect: &str| {
             let got = match compile(source, environment, wanted) {
                 Ok((_, kind)) => kind.to_string(),
                 Err(why) => why,
@@ -283,34 +292,34 @@ mod tests {
             assert_eq!(got, expect, "{source}");
         };
         for (source, wanted, expect) in [
-            ("object.a.b == params.c", Wanted::Bool, "bool"),
-            ("authorizer.requestResource.check('get').allowed()", Wanted::Bool, "bool"),
-            ("authorizer.group('').resource('pods').check('get').allowed()", Wanted::Bool, "bool"),
-            ("request.userInfo.groups", Wanted::Anything, "list(string)"),
-            ("namespaceObject.metadata.labels", Wanted::Anything, "map(string, string)"),
-            ("Object{spec: Object.spec{replicas: 1}}", Wanted::Object, "Object"),
-            ("[JSONPatch{op: 'remove', path: '/a'}]", Wanted::Patches, "list(JSONPatch)"),
-            ("request.name", Wanted::Bool, "must evaluate to bool but got string"),
-            ("1", Wanted::StringOrNull, "must evaluate to one of [string null_type] but got int"),
-            ("null", Wanted::StringOrNull, "null"),
-            ("null", Wanted::String, "must evaluate to string but got null_type"),
-            ("Object.spec{}", Wanted::Object, "must evaluate to Object but got Object.spec"),
-            ("[]", Wanted::Patches, "must evaluate to list(JSONPatch) but got list(dyn)"),
+            ("object.a.b == params.c", ResultType::Bool, "bool"),
+            ("authorizer.requestResource.check('get').allowed()", ResultType::Bool, "bool"),
+            ("authorizer.group('').resource('pods').check('get').allowed()", ResultType::Bool, "bool"),
+            ("request.userInfo.groups", ResultType::Anything, "list(string)"),
+            ("namespaceObject.metadata.labels", ResultType::Anything, "map(string, string)"),
+            ("Object{spec: Object.spec{replicas: 1}}", ResultType::Object, "Object"),
+            ("[JSONPatch{op: 'remove', path: '/a'}]", ResultType::Patches, "list(JSONPatch)"),
+            ("request.name", ResultType::Bool, "must evaluate to bool but got string"),
+            ("1", ResultType::StringOrNull, "must evaluate to one of [string null_type] but got int"),
+            ("null", ResultType::StringOrNull, "null"),
+            ("null", ResultType::String, "must evaluate to string but got null_type"),
+            ("Object.spec{}", ResultType::Object, "must evaluate to Object but got Object.spec"),
+            ("[]", ResultType::Patches, "must evaluate to list(JSONPatch) but got list(dyn)"),
         ] {
             check(&full, source, wanted, expect);
         }
-        check(&composed, "variables.list", Wanted::Anything, "list(dyn)");
-        check(&composed, "variables.broken + 1", Wanted::Anything, "int");
+        check(&composed, "variables.list", ResultType::Anything, "list(dyn)");
+        check(&composed, "variables.broken + 1", ResultType::Anything, "int");
         check(
             &composed,
             "variables.none",
-            Wanted::Anything,
+            ResultType::Anything,
             "compilation failed: ERROR: <input>:1:10: undefined field 'none'\n | variables.none\n | .........^",
         );
         check(
             &bare,
             "params == null",
-            Wanted::Bool,
+            ResultType::Bool,
             "compilation failed: ERROR: <input>:1:1: undeclared reference to 'params' (in container '')\n | params == \
              null\n | ^",
         );

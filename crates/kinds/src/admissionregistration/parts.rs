@@ -6,7 +6,7 @@ use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
 
-use super::expression::{Declared, Typed, Variables, Wanted, compile, environment};
+use super::expression::{ObjectTypes, OptionalDeclarations, ResultType, Variables, compile, environment};
 use crate::check::{items, messages, one_of_if_set, present, qualified, text};
 use crate::meta::{selector, texts};
 
@@ -14,17 +14,17 @@ pub const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
 pub const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 pub const REINVOCATION_POLICIES: [&str; 2] = ["IfNeeded", "Never"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
-const MOST_CONDITIONS: usize = 64;
+const MAX_CONDITIONS: usize = 64;
 
 /// The environment in which an object's expressions are compiled.
-pub struct Language {
+pub struct ExpressionCompiler {
     /// The variables so far, if variables are allowed.
     variables: Option<Variables>,
     /// The policy has a `paramKind`.
     pub params: bool,
 }
 
-impl Language {
+impl ExpressionCompiler {
     pub fn new(params: bool, composes: bool) -> Self {
         Self { variables: composes.then(Variables::default), params }
     }
@@ -33,7 +33,7 @@ impl Language {
     pub fn expression(
         &self,
         (object, field, missing): (&Value, &str, &str),
-        (declared, wanted): (Declared, Wanted),
+        (declared, wanted): (OptionalDeclarations, ResultType),
         path: &Path<'_>,
         errors: &mut ErrorList,
     ) -> Option<cel::Type> {
@@ -49,12 +49,12 @@ impl Language {
     pub fn compile(
         &self,
         (source, shown): (&str, &str),
-        (declared, wanted): (Declared, Wanted),
+        (declared, wanted): (OptionalDeclarations, ResultType),
         path: &Path<'_>,
         errors: &mut ErrorList,
     ) -> Option<cel::Type> {
-        let declared = Declared { params: self.params, ..declared };
-        let environment = environment(declared, self.variables.as_ref(), Typed::default());
+        let declared = OptionalDeclarations { params: self.params, ..declared };
+        let environment = environment(declared, self.variables.as_ref(), ObjectTypes::default());
         match compile(source, &environment, wanted) {
             Ok((_, kind)) => Some(kind),
             Err(why) => {
@@ -76,7 +76,7 @@ impl Language {
                 errors.push(Error::invalid(&at.child("name"), name, "must be a valid CEL identifier"));
             }
             let given = (variable, "expression", "expression is not specified");
-            let kind = self.expression(given, (ASKING, Wanted::Anything), &at, errors);
+            let kind = self.expression(given, (WITH_AUTHORIZER, ResultType::Anything), &at, errors);
             if !text(variable, "expression").trim().is_empty()
                 && let Some(variables) = &mut self.variables
             {
@@ -87,7 +87,8 @@ impl Language {
 }
 
 /// The declarations of most expressions.
-pub const ASKING: Declared = Declared { params: false, authorizer: true, mutation: false };
+pub const WITH_AUTHORIZER: OptionalDeclarations =
+    OptionalDeclarations { params: false, authorizer: true, mutation: false };
 
 /// Whether a name is a CEL identifier and not a reserved word.
 fn is_identifier(name: &str) -> bool {
@@ -211,11 +212,11 @@ fn named_rule(rule: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// Validates the match conditions of a webhook or policy. `params` is set for a policy with a `paramKind`.
 pub fn match_conditions(object: &Value, params: bool, path: &Path<'_>, errors: &mut ErrorList) {
-    let language = Language::new(params, false);
+    let language = ExpressionCompiler::new(params, false);
     let list = path.child("matchConditions");
     let conditions = items(object, "matchConditions");
-    if conditions.len() > MOST_CONDITIONS {
-        errors.push(Error::too_many(&list, conditions.len(), MOST_CONDITIONS));
+    if conditions.len() > MAX_CONDITIONS {
+        errors.push(Error::too_many(&list, conditions.len(), MAX_CONDITIONS));
     }
     let mut seen = BTreeSet::new();
     for (index, condition) in conditions.iter().enumerate() {
@@ -224,7 +225,12 @@ pub fn match_conditions(object: &Value, params: bool, path: &Path<'_>, errors: &
         match text(condition, "expression").trim() {
             "" => errors.push(Error::required(&at_expression, "")),
             source => {
-                language.compile((source, source), (ASKING, Wanted::Bool), &at_expression, errors);
+                language.compile(
+                    (source, source),
+                    (WITH_AUTHORIZER, ResultType::Bool),
+                    &at_expression,
+                    errors,
+                );
             }
         }
         match text(condition, "name") {

@@ -6,16 +6,17 @@ use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
 
-use super::expression::{Declared, Wanted};
+use super::expression::{OptionalDeclarations, ResultType};
 use super::parts::{
-    ASKING, FAILURE_POLICIES, Language, REINVOCATION_POLICIES, match_conditions, match_resources,
+    ExpressionCompiler, FAILURE_POLICIES, REINVOCATION_POLICIES, WITH_AUTHORIZER, match_conditions,
+    match_resources,
 };
 use crate::check::{items, messages, one_of, one_of_if_set, present, qualified, subdomain, text};
 use crate::meta::{conditions, same, selector, texts};
 
-const MOST_ANNOTATIONS: usize = 20;
+const MAX_ANNOTATIONS: usize = 20;
 /// The maximum length in bytes of an audit annotation's expression.
-const MOST_ANNOTATION: usize = 5 * 1024;
+const MAX_ANNOTATION_EXPRESSION_BYTES: usize = 5 * 1024;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 /// DELETE requests cannot be mutated.
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
@@ -27,7 +28,7 @@ fn common(
     mutating: bool,
     path: &Path<'_>,
     errors: &mut ErrorList,
-) -> Language {
+) -> ExpressionCompiler {
     let spec = &policy["spec"];
     let params = present(spec, "paramKind").is_some();
     if present(spec, "failurePolicy").is_none() {
@@ -54,7 +55,7 @@ fn common(
     if !(unchanged("paramKind") && unchanged("matchConditions")) {
         match_conditions(spec, params, path, errors);
     }
-    let mut language = Language::new(params, mutating || !items(spec, "variables").is_empty());
+    let mut language = ExpressionCompiler::new(params, mutating || !items(spec, "variables").is_empty());
     language.variables(spec, path, errors);
     language
 }
@@ -124,8 +125,8 @@ pub fn validating(policy: &Value, old: Option<&Value>, errors: &mut ErrorList) {
         self::validation(validation, &language, &list.index(index), errors);
     }
     let list = path.child("auditAnnotations");
-    if annotations.len() > MOST_ANNOTATIONS {
-        let why = format!("must not have more than {MOST_ANNOTATIONS} auditAnnotations");
+    if annotations.len() > MAX_ANNOTATIONS {
+        let why = format!("must not have more than {MAX_ANNOTATIONS} auditAnnotations");
         errors.push(Error::invalid(&list, annotations.to_vec(), why));
     }
     let name = text(&policy["metadata"], "name");
@@ -141,12 +142,12 @@ pub fn validating(policy: &Value, old: Option<&Value>, errors: &mut ErrorList) {
         let at_value = at.child("valueExpression");
         match source.trim() {
             "" => errors.push(Error::required(&at_value, "valueExpression is not specified")),
-            long if long.len() > MOST_ANNOTATION => {
-                let why = format!("must not exceed {MOST_ANNOTATION} bytes in length");
+            long if long.len() > MAX_ANNOTATION_EXPRESSION_BYTES => {
+                let why = format!("must not exceed {MAX_ANNOTATION_EXPRESSION_BYTES} bytes in length");
                 errors.push(Error::required(&at_value, why));
             }
             trimmed => {
-                let as_what = (ASKING, Wanted::StringOrNull);
+                let as_what = (WITH_AUTHORIZER, ResultType::StringOrNull);
                 language.compile((trimmed, source), as_what, &at_value, errors);
             }
         }
@@ -156,15 +157,15 @@ pub fn validating(policy: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     }
 }
 
-fn validation(validation: &Value, language: &Language, path: &Path<'_>, errors: &mut ErrorList) {
+fn validation(validation: &Value, language: &ExpressionCompiler, path: &Path<'_>, errors: &mut ErrorList) {
     let given = (validation, "expression", "expression is not specified");
-    language.expression(given, (ASKING, Wanted::Bool), path, errors);
+    language.expression(given, (WITH_AUTHORIZER, ResultType::Bool), path, errors);
     for field in ["messageExpression", "message"] {
         let value = text(validation, field);
         if !value.is_empty() && value.trim().is_empty() {
             errors.push(Error::invalid(&path.child(field), value, "must be non-empty if specified"));
         } else if field == "messageExpression" && !value.is_empty() {
-            let as_what = (Declared::default(), Wanted::String);
+            let as_what = (OptionalDeclarations::default(), ResultType::String);
             language.compile((value, value), as_what, &path.child(field), errors);
         } else if field == "message" && value.trim().contains(['\n', '\r']) {
             errors.push(Error::invalid(&path.child(field), value, "must not contain line breaks"));
@@ -205,7 +206,7 @@ pub fn mutating(policy: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     one_of(text(spec, "reinvocationPolicy"), &REINVOCATION_POLICIES, &at, errors);
 }
 
-fn mutation(mutation: &Value, language: &Language, path: &Path<'_>, errors: &mut ErrorList) {
+fn mutation(mutation: &Value, language: &ExpressionCompiler, path: &Path<'_>, errors: &mut ErrorList) {
     const TYPES: [(&str, &str); 2] =
         [("ApplyConfiguration", "applyConfiguration"), ("JSONPatch", "jsonPatch")];
     let kind = text(mutation, "patchType");
@@ -219,11 +220,11 @@ fn mutation(mutation: &Value, language: &Language, path: &Path<'_>, errors: &mut
         Some(patch) => {
             let at = path.child(own);
             let at = at.child("expression");
-            let wanted = if *own == "jsonPatch" { Wanted::Patches } else { Wanted::Object };
+            let wanted = if *own == "jsonPatch" { ResultType::Patches } else { ResultType::Object };
             match text(patch, "expression").trim() {
                 "" => errors.push(Error::required(&at, "")),
                 source => {
-                    let declared = Declared { mutation: true, ..ASKING };
+                    let declared = OptionalDeclarations { mutation: true, ..WITH_AUTHORIZER };
                     language.compile((source, source), (declared, wanted), &at, errors);
                 }
             }

@@ -1,10 +1,10 @@
 //! Type-checks a policy's expressions against the kinds that it matches (upstream's
 //! `plugin/policy/validating/typechecking.go`). The results are only warnings, because evaluation is dynamic.
 //!
-//! Built-in kinds are known here. For the others, [`elsewhere`] lists their groups and versions, and the
+//! Built-in kinds are known here. For the others, [`external_group_versions`] lists their groups and versions, and the
 //! caller supplies their schemas.
 
-mod elsewhere;
+mod external_schemas;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use apimachinery::schema::{Schema, Shape, TypeId};
 use cel::DeclType;
 use tree::{Map, Value, json};
 
-use super::expression::{Typed, Variables, environment};
-use super::parts::ASKING;
+use super::expression::{ObjectTypes, Variables, environment};
+use super::parts::WITH_AUTHORIZER;
 use crate::check::{items, present, text};
 use crate::meta::texts;
-pub use elsewhere::{Described, Elsewhere};
+pub use external_schemas::{ExternalGroupVersion, ExternalSchemas};
 
 /// The maximum number of kinds that one policy is checked against.
-const MOST_KINDS: usize = 10;
+const MAX_KINDS: usize = 10;
 
 /// An expression that does not type-check against a matched kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Warning {
 }
 
 /// The groups and versions, other than built-in ones, that a policy matches or takes its parameters from.
-pub fn elsewhere(policy: &Value) -> BTreeSet<(String, String)> {
+pub fn external_group_versions(policy: &Value) -> BTreeSet<(String, String)> {
     let spec = &policy["spec"];
     let mut found = BTreeSet::new();
     named(spec, |group, version, plural| {
@@ -58,7 +58,7 @@ fn param_kind(spec: &Value) -> Option<GroupVersionKind> {
 
 /// The warnings for a ValidatingAdmissionPolicy's validations and their message expressions. Kinds that are
 /// neither built in nor in `others` are skipped.
-pub fn warnings(policy: &Value, others: &Elsewhere) -> Vec<Warning> {
+pub fn warnings(policy: &Value, others: &ExternalSchemas) -> Vec<Warning> {
     let spec = &policy["spec"];
     let param_kind = param_kind(spec);
     let params = param_kind.as_ref().and_then(|kind| declared(kind, others));
@@ -66,7 +66,7 @@ pub fn warnings(policy: &Value, others: &Elsewhere) -> Vec<Warning> {
         .into_iter()
         .filter_map(|kind| {
             let object = declared(&kind, others)?;
-            let typed = Typed { object: Some(&object), params: params.as_ref() };
+            let typed = ObjectTypes { object: Some(&object), params: params.as_ref() };
             Some((kind, composed(spec, typed, param_kind.is_some())))
         })
         .collect();
@@ -97,13 +97,13 @@ pub fn warnings(policy: &Value, others: &Elsewhere) -> Vec<Warning> {
 }
 
 /// The environment of a policy's expressions, including its variables, for objects of these types.
-fn composed(spec: &Value, typed: Typed<'_>, params: bool) -> cel::Environment {
-    let declared = super::expression::Declared { params, ..ASKING };
+fn composed(spec: &Value, typed: ObjectTypes<'_>, params: bool) -> cel::Environment {
+    let declared = super::expression::OptionalDeclarations { params, ..WITH_AUTHORIZER };
     let mut variables = Variables::default();
     for variable in items(spec, "variables") {
         let compiled =
             cel::compile(text(variable, "expression"), &environment(declared, Some(&variables), typed));
-        variables.add(text(variable, "name"), compiled.ok().as_ref().map(cel::Compiled::result));
+        variables.add(text(variable, "name"), compiled.ok().as_ref().map(cel::CompiledExpression::result));
     }
     environment(declared, Some(&variables), typed)
 }
@@ -129,7 +129,7 @@ fn named(spec: &Value, mut next: impl FnMut(&str, &str, &str) -> bool) {
 }
 
 /// The kinds that the policy's rules name, in order.
-fn kinds(spec: &Value, others: &Elsewhere) -> Vec<GroupVersionKind> {
+fn kinds(spec: &Value, others: &ExternalSchemas) -> Vec<GroupVersionKind> {
     let mut found = BTreeSet::new();
     named(spec, |group, version, plural| {
         let of = (group.to_owned(), version.to_owned());
@@ -138,13 +138,13 @@ fn kinds(spec: &Value, others: &Elsewhere) -> Vec<GroupVersionKind> {
             None => others.get(&of).and_then(|described| described.kind(plural)),
         };
         found.extend(kind.map(|kind| (of.0, of.1, kind.to_owned())));
-        found.len() < MOST_KINDS
+        found.len() < MAX_KINDS
     });
     found.into_iter().map(|(group, version, kind)| GroupVersionKind::new(group, version, kind)).collect()
 }
 
 /// The type of a kind's objects.
-fn declared(kind: &GroupVersionKind, others: &Elsewhere) -> Option<Arc<DeclType>> {
+fn declared(kind: &GroupVersionKind, others: &ExternalSchemas) -> Option<Arc<DeclType>> {
     let schema = match api::object_type(&kind.group, &kind.version, &kind.kind) {
         Some(ty) => message(api::schema(), ty, &mut Vec::new()),
         None => others.get(&(kind.group.to_string(), kind.version.to_string()))?.schema(kind)?,
@@ -206,11 +206,11 @@ mod tests {
             "x-kubernetes-group-version-kind": [{"group": "example.com", "version": "v1", "kind": "CronTab"}]});
         let meta = json!({"type": "object", "properties": {"name": {"type": "string"}, "generateName": {"type": "string"},
             "labels": {"type": "object", "additionalProperties": {"type": "string"}}}});
-        let crontabs = Described::new(
+        let crontabs = ExternalGroupVersion::new(
             &json!({"resources": [{"name": "crontabs", "kind": "CronTab"}, {"name": "crontabs/status", "kind": "CronTab"}]}),
             json!({"components": {"schemas": {"CronTab": schema, "Meta": meta}}}),
         );
-        let crontabs = Elsewhere::from([(("example.com".to_owned(), "v1".to_owned()), crontabs)]);
+        let crontabs = ExternalSchemas::from([(("example.com".to_owned(), "v1".to_owned()), crontabs)]);
         let check = |rules: Value, mut spec: Value, expect: &[(&str, &str)]| {
             spec["matchConstraints"] = json!({"resourceRules": rules});
             let found = warnings(&json!({"spec": spec}), &crontabs);

@@ -17,7 +17,7 @@ const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 /// Requirements on every webhook, each waived if the stored webhooks violate it.
-struct Demands {
+struct Requirements {
     match_conditions: bool,
     no_side_effects: bool,
     known_version: bool,
@@ -25,10 +25,10 @@ struct Demands {
     good_selectors: bool,
 }
 
-impl Demands {
-    fn of(new: &Value, old: Option<&Value>) -> Demands {
+impl Requirements {
+    fn of(new: &Value, old: Option<&Value>) -> Requirements {
         let Some(old) = old.map(hooks) else {
-            return Demands {
+            return Requirements {
                 match_conditions: true,
                 no_side_effects: true,
                 known_version: true,
@@ -44,7 +44,7 @@ impl Demands {
         let selectors = |hook: &Value| {
             selector_is_good(&hook["namespaceSelector"]) && selector_is_good(&hook["objectSelector"])
         };
-        Demands {
+        Requirements {
             match_conditions: conditions(hooks(new)) != conditions(old),
             no_side_effects: old.iter().all(|hook| NO_SIDE_EFFECTS.contains(&text(hook, "sideEffects"))),
             known_version: old.iter().all(versions),
@@ -63,7 +63,7 @@ fn has_known_version(hook: &Value) -> bool {
 }
 
 pub fn configuration(new: &Value, old: Option<&Value>, mutating: bool, errors: &mut ErrorList) {
-    let demands = Demands::of(new, old);
+    let demands = Requirements::of(new, old);
     let list = Path::new("webhooks");
     let mut seen = BTreeSet::new();
     for (index, hook) in hooks(new).iter().enumerate() {
@@ -77,7 +77,7 @@ pub fn configuration(new: &Value, old: Option<&Value>, mutating: bool, errors: &
     }
 }
 
-fn hook(hook: &Value, demands: &Demands, mutating: bool, path: &Path<'_>, errors: &mut ErrorList) {
+fn hook(hook: &Value, demands: &Requirements, mutating: bool, path: &Path<'_>, errors: &mut ErrorList) {
     errors.extend(names::is_fully_qualified_name(&path.child("name"), text(hook, "name")));
     let list = path.child("rules");
     for (index, rule) in items(hook, "rules").iter().enumerate() {
@@ -117,7 +117,7 @@ fn hook(hook: &Value, demands: &Demands, mutating: bool, path: &Path<'_>, errors
     }
 }
 
-fn review_versions(hook: &Value, demands: &Demands, path: &Path<'_>, errors: &mut ErrorList) {
+fn review_versions(hook: &Value, demands: &Requirements, path: &Path<'_>, errors: &mut ErrorList) {
     let versions: Vec<&str> = texts(hook, "admissionReviewVersions").collect();
     if versions.is_empty() {
         let why = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));

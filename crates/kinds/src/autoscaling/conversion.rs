@@ -200,7 +200,7 @@ fn fitting(part: &str, field: &str, value: Value) -> Option<Value> {
     }
     let mut object = json!({part: {field: value}});
     let ty = api::object_type("autoscaling", "v2", "HorizontalPodAutoscaler")?;
-    apimachinery::codec::normal::normalize(api::schema(), ty, &mut object).ok()?;
+    apimachinery::codec::normal_form::normalize(api::schema(), ty, &mut object).ok()?;
     object[part].get_mut(field).map(Value::take)
 }
 

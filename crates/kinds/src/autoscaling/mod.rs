@@ -108,7 +108,7 @@ impl Rules {
         }
     }
 
-    /// With the feature HPAScaleToZero, or without it.
+    /// Adjusts the options to the feature gate HPAScaleToZero.
     fn with_zero(self, allowed: bool) -> Rules {
         Rules { min_replicas: if allowed { 0 } else { self.min_replicas }, ..self }
     }

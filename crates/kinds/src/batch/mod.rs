@@ -16,7 +16,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     })
 }
 
-/// `["a" "b"]`, as Go prints a list of texts.
+/// `["a" "b"]`, as Go prints a list of strings.
 fn quoted_list(values: &[&str]) -> String {
     let quoted: Vec<String> = values.iter().map(|value| format!("\"{value}\"")).collect();
     format!("[{}]", quoted.join(" "))

@@ -11,7 +11,7 @@ use crate::check::{messages, text};
 use crate::meta::{signer_name, unchanged};
 use crate::strategy;
 
-const MOST_BYTES: usize = 1024 * 1024;
+const MAX_BYTES: usize = 1024 * 1024;
 
 /// `parse` enables parsing the certificates, which is skipped if an update leaves them unchanged.
 pub fn bundle(object: &Value, parse: bool, errors: &mut ErrorList) {
@@ -57,8 +57,8 @@ pub fn bundle_update(new: &Value, old: &Value, _subresource: &str, errors: &mut 
 }
 
 fn anchors(bundle: &str, path: &Path<'_>, errors: &mut ErrorList) {
-    if bundle.len() > MOST_BYTES {
-        errors.push(Error::too_long(path, MOST_BYTES));
+    if bundle.len() > MAX_BYTES {
+        errors.push(Error::too_long(path, MAX_BYTES));
         return;
     }
     let before = errors.found();

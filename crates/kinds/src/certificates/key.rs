@@ -21,7 +21,7 @@ pub enum Key {
         modulus: Vec<u8>,
         exponent: Vec<u8>,
     },
-    /// Of another algorithm or curve.
+    /// A key of another algorithm or curve.
     Other,
 }
 

@@ -17,16 +17,16 @@ use crate::object_meta::ANNOTATION_BYTES;
 
 const SPEC: Path<'static> = Path::new("spec");
 const STATUS: Path<'static> = Path::new("status");
-const ANSWERS: [&str; 3] = ["Issued", "Denied", "Failed"];
+const FINAL_CONDITIONS: [&str; 3] = ["Issued", "Denied", "Failed"];
 
 // In seconds.
 const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
 
 // In bytes.
-const LONGEST_UID: usize = 128;
-const LONGEST_KEY: usize = 10 << 10;
-const LONGEST_CHAIN: usize = 100 << 10;
+const MAX_UID_BYTES: usize = 128;
+const MAX_KEY_BYTES: usize = 10 << 10;
+const MAX_CHAIN_BYTES: usize = 100 << 10;
 
 /// The minimum and maximum lifetime, in seconds, that may be requested from a signer.
 pub fn lifetimes(signer: &str) -> (i64, i64) {
@@ -64,8 +64,8 @@ pub fn request(object: &Value, errors: &mut ErrorList) {
         check::subdomain(text(spec, name), &SPEC.child(name), errors);
         match text(spec, uid).len() {
             0 => errors.push(Error::invalid(&SPEC.child(uid), "", "must not be empty")),
-            1..=LONGEST_UID => {}
-            _ => errors.push(Error::too_long(&SPEC.child(uid), LONGEST_UID)),
+            1..=MAX_UID_BYTES => {}
+            _ => errors.push(Error::too_long(&SPEC.child(uid), MAX_UID_BYTES)),
         }
     }
     let (seconds, (least, most)) = (int(spec, "maxExpirationSeconds").unwrap_or(0), lifetimes(signer));
@@ -90,8 +90,8 @@ fn possession(spec: &Value) -> Result<(), Error> {
             "must have either stubPKCS10Request, or pkixPublicKey with proofOfPossession",
         ));
     }
-    if let Some((field, _)) = fields.iter().zip(&given).find(|(_, value)| value.len() > LONGEST_KEY) {
-        return Err(Error::too_long(&SPEC.child(field), LONGEST_KEY));
+    if let Some((field, _)) = fields.iter().zip(&given).find(|(_, value)| value.len() > MAX_KEY_BYTES) {
+        return Err(Error::too_long(&SPEC.child(field), MAX_KEY_BYTES));
     }
     let ([stub, der, proof], [at_stub, at_key, at_proof]) = (given, fields.map(|field| SPEC.child(field)));
     if stub.is_empty() {
@@ -154,8 +154,8 @@ fn conditions(list: &[Value], errors: &mut ErrorList) {
         // Upstream's spelling, `conditions.[0]`.
         let place = format!("[{index}]");
         let (at, kind) = (path.child(&place), text(condition, "type"));
-        if !ANSWERS.contains(&kind) {
-            errors.push(Error::not_supported(&at.child("type"), kind, ANSWERS));
+        if !FINAL_CONDITIONS.contains(&kind) {
+            errors.push(Error::not_supported(&at.child("type"), kind, FINAL_CONDITIONS));
             continue;
         }
         if std::mem::replace(&mut answered, true) {
@@ -175,8 +175,8 @@ fn conditions(list: &[Value], errors: &mut ErrorList) {
 /// Checks that the chain starts with a certificate for the key, and that the times are that certificate's.
 fn issued(spec: &Value, status: &Value, now: Timestamp) -> Result<(), ErrorList> {
     let (chain, at) = (text(status, "certificateChain"), STATUS.child("certificateChain"));
-    if chain.len() > LONGEST_CHAIN {
-        return Err(Error::too_long(&at, LONGEST_CHAIN).into());
+    if chain.len() > MAX_CHAIN_BYTES {
+        return Err(Error::too_long(&at, MAX_CHAIN_BYTES).into());
     }
     let blocks = pem::blocks(chain.as_bytes());
     let (leaf, rest) =

@@ -24,7 +24,7 @@ const SERIAL_NUMBER: u8 = 5;
 
 /// The parts of a PKCS #10 request that are copied into a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct ParsedCsr {
     /// By attribute. There is at most one common name and one serial number.
     pub subject: Vec<(u8, String)>,
     pub dns_names: Vec<String>,
@@ -35,22 +35,22 @@ pub struct Asked {
     pub public_key: Vec<u8>,
 }
 
-impl Asked {
+impl ParsedCsr {
     /// Parses the first PEM block, and verifies its signature.
     ///
     /// # Errors
     /// It is not a valid PKCS #10 request.
-    pub fn parse(text: &[u8]) -> Result<Asked, String> {
+    pub fn parse(text: &[u8]) -> Result<ParsedCsr, String> {
         let der = request_der(text)?;
         let (_, request) = X509CertificationRequest::from_der(&der).map_err(|error| error.to_string())?;
         if !is_self_signed(&request) {
             return Err("unable to verify certificate request signature".into());
         }
         let info = &request.certification_request_info;
-        let mut asked = Asked {
+        let mut asked = ParsedCsr {
             subject: subject(&info.subject),
             public_key: info.subject_pki.raw.to_vec(),
-            ..Asked::default()
+            ..ParsedCsr::default()
         };
         for extension in request.requested_extensions().into_iter().flatten() {
             let ParsedExtension::SubjectAlternativeName(names) = extension else { continue };
@@ -112,7 +112,7 @@ fn usages_fault(usages: &[String], all: [&str; 3]) -> Option<String> {
 }
 
 /// Why a signer rejects this request; `None` if it signs it.
-pub fn fault(signer: &str, asked: &Asked, usages: &[String]) -> Option<String> {
+pub fn rejection_reason(signer: &str, asked: &ParsedCsr, usages: &[String]) -> Option<String> {
     match signer {
         SERVING => serving_fault(asked, usages),
         KUBELET_CLIENT => kubelet_client_fault(asked, usages),
@@ -123,12 +123,12 @@ pub fn fault(signer: &str, asked: &Asked, usages: &[String]) -> Option<String> {
     }
 }
 
-fn organization_fault(asked: &Asked) -> Option<String> {
+fn organization_fault(asked: &ParsedCsr) -> Option<String> {
     let wrong = !asked.texts(ORGANIZATION).eq(["system:nodes"]);
     wrong.then(|| "subject organization is not system:nodes".to_owned())
 }
 
-fn name_fault(asked: &Asked) -> Option<String> {
+fn name_fault(asked: &ParsedCsr) -> Option<String> {
     let wrong = !asked.common_name().starts_with("system:node:");
     wrong.then(|| "subject common name does not begin with system:node:".to_owned())
 }
@@ -137,7 +137,7 @@ fn no(names: bool, kind: &str) -> Option<String> {
     names.then(|| format!("{kind} subjectAltNames are not allowed"))
 }
 
-fn serving_fault(asked: &Asked, usages: &[String]) -> Option<String> {
+fn serving_fault(asked: &ParsedCsr, usages: &[String]) -> Option<String> {
     let nameless = asked.dns_names.is_empty() && asked.addresses.is_empty();
     organization_fault(asked)
         .or_else(|| nameless.then(|| "DNS or IP subjectAltName is required".to_owned()))
@@ -147,7 +147,7 @@ fn serving_fault(asked: &Asked, usages: &[String]) -> Option<String> {
         .or_else(|| name_fault(asked))
 }
 
-fn kubelet_client_fault(asked: &Asked, usages: &[String]) -> Option<String> {
+fn kubelet_client_fault(asked: &ParsedCsr, usages: &[String]) -> Option<String> {
     organization_fault(asked)
         .or_else(|| no(!asked.dns_names.is_empty(), "DNS"))
         .or_else(|| no(!asked.emails.is_empty(), "Email"))
@@ -184,8 +184,8 @@ mod tests {
     }
 
     /// `O=system:nodes,CN=system:node:a,dns=a,ip,email=x,uri=x`.
-    fn asked(text: &str) -> Asked {
-        let mut asked = Asked::default();
+    fn asked(text: &str) -> ParsedCsr {
+        let mut asked = ParsedCsr::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (kind, value) = part.split_once('=').unwrap_or((part, ""));
             match kind {
@@ -207,7 +207,7 @@ mod tests {
         let check = |signer: &str, text: &str, usages: &str, expect: &str| {
             let usages: Vec<String> =
                 usages.split('+').filter(|u| !u.is_empty()).map(str::to_owned).collect();
-            let got = fault(signer, &asked(text), &usages).unwrap_or_default();
+            let got = rejection_reason(signer, &asked(text), &usages).unwrap_or_default();
             assert_eq!(got, expect, "{signer} {text} {usages:?}");
         };
         let with = |more: &str| format!("{NODE},{more}");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn what_a_request_says() {
-        let jane = Asked::parse(include_bytes!("testdata/jane.csr")).unwrap();
+        let jane = ParsedCsr::parse(include_bytes!("testdata/jane.csr")).unwrap();
         let text = |kind, text: &str| (kind, text.to_owned());
         // The email address and uid in the subject are not copied.
         assert_eq!(
@@ -263,7 +263,7 @@ mod tests {
             (vec!["jane.example".into()], vec!["jane@example.com".into()])
         );
         assert_eq!((jane.addresses, jane.uris), (vec![vec![192, 0, 2, 7]], vec!["spiffe://x/jane".into()]));
-        let error = |text: &[u8]| Asked::parse(text).unwrap_err();
+        let error = |text: &[u8]| ParsedCsr::parse(text).unwrap_err();
         assert_eq!(error(b"nothing"), "PEM block type must be CERTIFICATE REQUEST");
         let mut broken = pem::blocks(include_bytes!("testdata/jane.csr")).remove(0).content;
         *broken.last_mut().unwrap() ^= 1;
@@ -277,6 +277,6 @@ mod tests {
         let request = keys.lines().find_map(|line| line.strip_prefix("p521 ")?.rsplit(' ').next()).unwrap();
         let pem =
             format!("-----BEGIN CERTIFICATE REQUEST-----\n{request}\n-----END CERTIFICATE REQUEST-----\n");
-        assert_eq!(Asked::parse(pem.as_bytes()).err(), None);
+        assert_eq!(ParsedCsr::parse(pem.as_bytes()).err(), None);
     }
 }

@@ -96,7 +96,7 @@ pub(super) fn join(values: &Value, field: &str) -> String {
     list(values).iter().map(|value| string(&value[field])).collect::<Vec<_>>().join(",")
 }
 
-/// A list of texts, joined by commas.
+/// A list of strings, joined by commas.
 pub(super) fn joined(values: &Value) -> String {
     list(values).iter().map(string).collect::<Vec<_>>().join(",")
 }
@@ -138,7 +138,7 @@ pub(super) fn is_true(condition: Option<&Value>) -> bool {
     condition.is_some_and(|c| c["status"] == "True")
 }
 
-/// At most `max` of the texts, and how many more there are.
+/// At most `max` of the strings, and how many more there are.
 pub(super) fn with_more(all: &[String], max: usize) -> String {
     and_more(all.get(..max).unwrap_or(all), all.len())
 }

@@ -6,6 +6,7 @@
 
 mod admissionregistration;
 mod apiregistration;
+mod apiserverinternal;
 mod apps;
 mod autoscaling;
 mod batch;
@@ -15,7 +16,6 @@ mod coordination;
 mod core;
 mod discovery;
 mod flowcontrol;
-mod internal;
 mod meta;
 mod networking;
 mod node;
@@ -122,7 +122,7 @@ pub fn columns(group: &str, kind: &str) -> &'static Columns {
         "discovery.k8s.io" => discovery::KINDS,
         "events.k8s.io" => core::EVENTS,
         "flowcontrol.apiserver.k8s.io" => flowcontrol::KINDS,
-        "internal.apiserver.k8s.io" | "storagemigration.k8s.io" => internal::KINDS,
+        "internal.apiserver.k8s.io" | "storagemigration.k8s.io" => apiserverinternal::KINDS,
         "meta.k8s.io" => meta::KINDS,
         "networking.k8s.io" => networking::KINDS,
         "node.k8s.io" => node::KINDS,

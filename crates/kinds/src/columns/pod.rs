@@ -173,7 +173,7 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let gates = match gates.len() {
         0 => "<none>".to_string(),
         all => {
-            // Of two conditions of a type the first counts.
+            // If a condition type appears twice, the first counts.
             let conditions: BTreeMap<&str, &Value> =
                 list(&status["conditions"]).iter().rev().map(|c| (string(&c["type"]), c)).collect();
             let is_passed = |gate: &&Value| is_true(conditions.get(string(&gate["conditionType"])).copied());

@@ -62,7 +62,7 @@ fn every_row_has_a_cell_per_column() {
         ("discovery.k8s.io", discovery::KINDS),
         ("events.k8s.io", core::EVENTS),
         ("flowcontrol.apiserver.k8s.io", flowcontrol::KINDS),
-        ("internal.apiserver.k8s.io", internal::KINDS),
+        ("internal.apiserver.k8s.io", apiserverinternal::KINDS),
         ("networking.k8s.io", networking::KINDS),
         ("node.k8s.io", node::KINDS),
         ("policy", policy::KINDS),

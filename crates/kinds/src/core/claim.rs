@@ -20,7 +20,7 @@ pub const STRATEGY: Strategy = Strategy {
             prepare(new, Some(old));
         }
     },
-    validate: |claim, errors| spec(&claim["spec"], Lenient::default(), &Path::new("spec"), errors),
+    validate: |claim, errors| spec(&claim["spec"], Leniency::default(), &Path::new("spec"), errors),
     validate_update,
     warnings,
     // Upstream stores a new claim without its phase, and an old one has only `dataSource`.
@@ -38,7 +38,7 @@ const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Invalid values that an update may keep, but a new claim may not have.
 #[derive(Clone, Copy, Default)]
-struct Lenient {
+struct Leniency {
     label_values: bool,
     api_groups: bool,
 }
@@ -113,10 +113,10 @@ pub fn template(template: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             errors.push(Error::forbidden(&at.child(shown), "cannot be set"));
         }
     }
-    spec(&template["spec"], Lenient::default(), &path.child("spec"), errors);
+    spec(&template["spec"], Leniency::default(), &path.child("spec"), errors);
 }
 
-fn reference(reference: &Value, lenient: Lenient, path: &Path<'_>, errors: &mut ErrorList) {
+fn reference(reference: &Value, lenient: Leniency, path: &Path<'_>, errors: &mut ErrorList) {
     for field in ["name", "kind"] {
         if text(reference, field).is_empty() {
             errors.push(Error::required(&path.child(field), ""));
@@ -134,10 +134,10 @@ fn reference(reference: &Value, lenient: Lenient, path: &Path<'_>, errors: &mut 
 
 /// Validates the spec of a claim or claim template.
 pub fn claim_spec(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    spec(value, Lenient::default(), path, errors);
+    spec(value, Leniency::default(), path, errors);
 }
 
-fn spec(spec: &Value, lenient: Lenient, path: &Path<'_>, errors: &mut ErrorList) {
+fn spec(spec: &Value, lenient: Leniency, path: &Path<'_>, errors: &mut ErrorList) {
     if items(spec, "accessModes").is_empty() {
         errors.push(Error::required(&path.child("accessModes"), "at least 1 access mode is required"));
     }
@@ -196,7 +196,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     }
     let (after, before) = (&new["spec"], &old["spec"]);
     let grouped = |field: &str| present(&before[field], "apiGroup").is_some();
-    let lenient = Lenient {
+    let lenient = Leniency {
         label_values: !meta::selector_is_good(&before["selector"]),
         api_groups: grouped("dataSource") || grouped("dataSourceRef"),
     };

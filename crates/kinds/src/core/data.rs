@@ -8,7 +8,7 @@ use crate::check::{entries, flag, immutable, messages, text};
 use crate::strategy::{GENERIC, Strategy};
 
 /// The maximum total size of an object's values.
-const MOST_BYTES: usize = 1024 * 1024;
+const MAX_BYTES: usize = 1024 * 1024;
 
 pub const CONFIG_MAP: Strategy =
     Strategy { validate: config_map, validate_update: config_map_update, ..GENERIC };
@@ -40,8 +40,8 @@ fn config_map(map: &Value, errors: &mut ErrorList) {
             }
         }
     }
-    if size > MOST_BYTES {
-        errors.push(Error::too_long(&Path::new(""), MOST_BYTES));
+    if size > MAX_BYTES {
+        errors.push(Error::too_long(&Path::new(""), MAX_BYTES));
     }
 }
 
@@ -73,8 +73,8 @@ fn secret(secret: &Value, errors: &mut ErrorList) {
         messages(names::is_config_map_key(key), key, &path.key(key), errors);
         size += decoded_length(value.as_str().unwrap_or_default());
     }
-    if size > MOST_BYTES {
-        errors.push(Error::too_long(&path, MOST_BYTES));
+    if size > MAX_BYTES {
+        errors.push(Error::too_long(&path, MAX_BYTES));
     }
     let of = |key: &str| secret["data"].get(key).and_then(Value::as_str);
     let mut require = |keys: &[&str]| {
@@ -118,7 +118,7 @@ fn docker_config(encoded: Option<&str>, path: &Path<'_>, errors: &mut ErrorList)
     let why = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(other) => {
-            let what = apimachinery::codec::normal::kind_of(&other);
+            let what = apimachinery::codec::normal_form::kind_of(&other);
             format!("json: cannot unmarshal {what} into Go value of type map[string]interface {{}}")
         }
         Err(why) if why.is_eof() => "unexpected end of JSON input".to_owned(),
@@ -175,7 +175,7 @@ mod tests {
             "data[a]: Invalid value: \"a\": duplicate of key present in binaryData",
         );
         check(
-            json!({"data": {"a": "x".repeat(MOST_BYTES + 1)}}),
+            json!({"data": {"a": "x".repeat(MAX_BYTES + 1)}}),
             None,
             "[]: Too long: may not be more than 1048576 bytes",
         );
@@ -203,7 +203,7 @@ mod tests {
         };
         table.create(&[
             (json!({"data": {"a..b": "", "..": ""}}), &["data[..]: Invalid"]),
-            (json!({"data": {"over": encoded(&"x".repeat(MOST_BYTES + 1))}}), &["data: TooLong"]),
+            (json!({"data": {"over": encoded(&"x".repeat(MAX_BYTES + 1))}}), &["data: TooLong"]),
             (
                 typed("service-account-token", json!({})),
                 &["metadata.annotations[kubernetes.io/service-account.name]: Required"],

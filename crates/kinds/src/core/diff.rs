@@ -6,7 +6,7 @@ use tree::Value;
 const CONTEXT: usize = 3;
 /// Above this many pairs of lines the whole middle counts as changed, because the search for common lines
 /// takes time and memory in proportion.
-const MOST_PAIRS: usize = 4_000_000;
+const MAX_PAIRS: usize = 4_000_000;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Op {
@@ -61,7 +61,7 @@ fn compare(old: &[&str], new: &[&str]) -> Vec<(Op, usize, usize)> {
     let (a, b) = (&old[head..old.len() - tail], &new[head..new.len() - tail]);
     let mut ops: Vec<(Op, usize, usize)> = (0..head).map(|line| (Op::Same, line, line)).collect();
     let (mut i, mut j) = (0, 0);
-    if a.len() * b.len() <= MOST_PAIRS {
+    if a.len() * b.len() <= MAX_PAIRS {
         // common[i][j]: how many lines a[i..] and b[j..] share in order.
         let width = b.len() + 1;
         let mut common = vec![0u32; (a.len() + 1) * width];

@@ -9,22 +9,26 @@ use super::{Level, Standard, Version, Violation};
 use crate::check::{flag, items, present, text};
 
 /// Checks the `metadata` and `spec` of a pod.
-type Judge = fn(&Value, &Value) -> Option<Violation>;
+type CheckFn = fn(&Value, &Value) -> Option<Violation>;
 
 struct Check {
     id: &'static str,
     level: Level,
     /// Each rule with the first minor release that it applies to, in ascending order.
-    versions: &'static [(u32, Judge)],
+    versions: &'static [(u32, CheckFn)],
     /// The baseline check that this one overrides.
     instead_of: &'static str,
 }
 
-const fn baseline(id: &'static str, versions: &'static [(u32, Judge)]) -> Check {
+const fn baseline(id: &'static str, versions: &'static [(u32, CheckFn)]) -> Check {
     Check { id, level: Level::Baseline, versions, instead_of: "" }
 }
 
-const fn restricted(id: &'static str, instead_of: &'static str, versions: &'static [(u32, Judge)]) -> Check {
+const fn restricted(
+    id: &'static str,
+    instead_of: &'static str,
+    versions: &'static [(u32, CheckFn)],
+) -> Check {
     Check { id, level: Level::Restricted, versions, instead_of }
 }
 
@@ -75,7 +79,7 @@ const CHECKS: &[Check] = &[
 ];
 
 /// The rules of a standard, in order.
-pub(super) fn of(standard: Standard) -> impl Iterator<Item = Judge> {
+pub(super) fn of(standard: Standard) -> impl Iterator<Item = CheckFn> {
     let minor = match standard.version {
         Version::Latest => NEWEST,
         Version::Minor(minor) => minor.min(NEWEST),
@@ -94,12 +98,12 @@ fn violation(reason: &'static str, detail: String) -> Option<Violation> {
     Some(Violation { reason, detail })
 }
 
-fn unless_windows(judge: Judge, metadata: &Value, spec: &Value) -> Option<Violation> {
+fn unless_windows(judge: CheckFn, metadata: &Value, spec: &Value) -> Option<Violation> {
     if text(&spec["os"], "name") == "windows" { None } else { judge(metadata, spec) }
 }
 
 /// Root in a user namespace is unprivileged outside it (KEP-127).
-fn unless_user_namespace(judge: Judge, metadata: &Value, spec: &Value) -> Option<Violation> {
+fn unless_user_namespace(judge: CheckFn, metadata: &Value, spec: &Value) -> Option<Violation> {
     if spec["hostUsers"] == false { None } else { judge(metadata, spec) }
 }
 

@@ -33,7 +33,7 @@ fn check(standard: &str, spec: Value, annotations: Value, expect: &str) {
     assert_eq!(details(&found), expect, "{standard} {spec}");
 }
 
-/// The texts of upstream's `check_*_test.go`.
+/// The messages of upstream's `check_*_test.go`.
 #[test]
 fn details_of_faults() {
     let two = |context: Value, other: Value| json!({"containers": [{"name": "a", "securityContext": context}, {"name": "b", "securityContext": other}]});

@@ -4,7 +4,7 @@
 mod dump;
 
 use api::core::v1::PodTemplateSpec;
-use apimachinery::codec::normal;
+use apimachinery::codec::normal_form;
 use apimachinery::quantity::Quantity;
 use apimachinery::schema::Shape;
 use tree::{List, Map, Value};
@@ -21,7 +21,7 @@ pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String 
     let schema = api::schema();
     let text = schema.find(TEMPLATE).map(|ty| {
         // A typed template always matches its schema.
-        let _ = normal::normalize(schema, ty, &mut value);
+        let _ = normal_form::normalize(schema, ty, &mut value);
         dump::dump(schema, ty, &value)
     });
     let mut bytes = text.unwrap_or_default().into_bytes();

@@ -8,7 +8,7 @@
 
 mod claims;
 mod count;
-mod extended;
+mod extended_resources;
 mod pods;
 pub mod recount;
 mod services;
@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::{Text, Value, json};
 
-pub use self::extended::{charge_extended, paying_pod};
+pub use self::extended_resources::{charge_extended, paying_pod};
 pub use crate::pod::resources::Amounts;
 use crate::pod::resources::{add, parsed};
 
@@ -254,7 +254,7 @@ impl Quota {
 /// A resource that cannot be used without a quota (`ResourceQuotaConfiguration.limitedResources`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Limited {
+pub struct LimitedResource {
     pub api_group: String,
     pub resource: String,
     /// Substrings of the limited resource names.
@@ -289,7 +289,11 @@ pub enum Refusal {
 ///
 /// # Errors
 /// [`Refusal`], with upstream's message.
-pub fn charge(quotas: &mut [Quota], limited: &[Limited], request: &Request<'_>) -> Result<bool, Refusal> {
+pub fn charge(
+    quotas: &mut [Quota],
+    limited: &[LimitedResource],
+    request: &Request<'_>,
+) -> Result<bool, Refusal> {
     let Request { object, now, .. } = *request;
     let usage = object.usage(now);
     let limited_scopes: Vec<&Scope> =

@@ -157,7 +157,7 @@ fn quota(name: &str, hard: Value, used: Value, spec: Value) -> Value {
 /// The quotas' `used` after the charge, or the rejection.
 fn run(quotas: &[Value], limited: Value, resource: &str, new: &Value, old: Option<&Value>) -> String {
     let mut quotas: Vec<Quota> = quotas.iter().map(Quota::of).collect();
-    let limited: Vec<Limited> = tree::from_value(limited).unwrap();
+    let limited: Vec<LimitedResource> = tree::from_value(limited).unwrap();
     let (new, old) = (object(resource, new), old.map(|old| object(resource, old)));
     let (group, plural) = resource.rsplit_once('/').unwrap_or(("", resource));
     let request =

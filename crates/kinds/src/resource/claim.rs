@@ -14,12 +14,12 @@ use super::status;
 use crate::check::{entries, int, items, label, present, subdomain, text};
 use crate::meta::unchanged;
 
-const MOST_REQUESTS: usize = 32;
-const MOST_CONSTRAINTS: usize = 32;
-const MOST_ALTERNATIVES: usize = 8;
-pub const MOST_CONFIG: usize = 32;
+const MAX_REQUESTS: usize = 32;
+const MAX_CONSTRAINTS: usize = 32;
+const MAX_ALTERNATIVES: usize = 8;
+pub const MAX_CONFIG: usize = 32;
 /// The maximum total size of annotation keys and values.
-const MOST_ANNOTATIONS: usize = 256 * 1024;
+const MAX_ANNOTATIONS: usize = 256 * 1024;
 
 /// The names of a claim's requests and their alternatives.
 pub struct RequestNames<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
@@ -55,7 +55,7 @@ impl RequestNames<'_> {
     /// Validates the requests that a constraint or configuration refers to.
     pub fn check_list(&self, object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         let requests = items(object, "requests");
-        set(requests, MOST_REQUESTS, by_itself, &path.child("requests"), errors, &mut |name, at, errors| {
+        set(requests, MAX_REQUESTS, by_itself, &path.child("requests"), errors, &mut |name, at, errors| {
             self.check(name.as_str().unwrap_or_default(), at, errors);
         });
     }
@@ -92,8 +92,8 @@ fn template_metadata(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) 
         crate::check::messages(faults, key, &at, errors);
         size += key.len() + value.as_str().unwrap_or_default().len();
     }
-    if size > MOST_ANNOTATIONS {
-        errors.push(Error::too_long(&at, MOST_ANNOTATIONS));
+    if size > MAX_ANNOTATIONS {
+        errors.push(Error::too_long(&at, MAX_ANNOTATIONS));
     }
     errors.extend(validate_labels(metadata["labels"].as_object(), &path.child("labels")));
     for (field, _) in metadata.as_object().into_iter().flatten() {
@@ -112,9 +112,9 @@ fn template_metadata(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) 
 fn spec(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let (devices, path) = (&spec["devices"], path.child("devices"));
     let known = RequestNames::of(devices);
-    set(items(devices, "requests"), MOST_REQUESTS, by_name, &path.child("requests"), errors, &mut request);
+    set(items(devices, "requests"), MAX_REQUESTS, by_name, &path.child("requests"), errors, &mut request);
     let constraints = items(devices, "constraints");
-    list(constraints, MOST_CONSTRAINTS, &path.child("constraints"), errors, &mut |constraint, at, errors| {
+    list(constraints, MAX_CONSTRAINTS, &path.child("constraints"), errors, &mut |constraint, at, errors| {
         known.check_list(constraint, at, errors);
         let given = |field: &str| present(constraint, field).and_then(Value::as_str);
         match (given("matchAttribute"), given("distinctAttribute")) {
@@ -129,7 +129,7 @@ fn spec(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             }
         }
     });
-    list(items(devices, "config"), MOST_CONFIG, &path.child("config"), errors, &mut |config, at, errors| {
+    list(items(devices, "config"), MAX_CONFIG, &path.child("config"), errors, &mut |config, at, errors| {
         known.check_list(config, at, errors);
         configuration(config, false, at, errors);
     });
@@ -147,7 +147,7 @@ fn request(request: &Value, path: &Path<'_>, errors: &mut ErrorList) {
         Some(exactly) => device_request(exactly, &path.child("exactly"), errors),
         None => {
             let path = path.child("firstAvailable");
-            set(alternatives, MOST_ALTERNATIVES, by_name, &path, errors, &mut |request, at, errors| {
+            set(alternatives, MAX_ALTERNATIVES, by_name, &path, errors, &mut |request, at, errors| {
                 name(request, "name", at, errors);
                 device_request(request, at, errors);
             });

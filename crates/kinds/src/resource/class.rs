@@ -3,7 +3,7 @@
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-use super::claim::MOST_CONFIG;
+use super::claim::MAX_CONFIG;
 use super::parts::{configuration, list, selectors};
 use crate::check::{items, present};
 use crate::core::resources::is_extended;
@@ -15,7 +15,7 @@ pub fn class(class: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     selectors(spec, &path, errors);
     // Configuration from before the limit may stay.
     let stored = old.is_some_and(|old| same(&old["spec"]["config"], &spec["config"]));
-    list(items(spec, "config"), MOST_CONFIG, &path.child("config"), errors, &mut |config, at, errors| {
+    list(items(spec, "config"), MAX_CONFIG, &path.child("config"), errors, &mut |config, at, errors| {
         configuration(config, stored, at, errors);
     });
     if let Some(name) = present(spec, "extendedResourceName").and_then(Value::as_str)

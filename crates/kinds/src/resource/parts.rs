@@ -8,15 +8,15 @@ use apimachinery::labels::validate_label_name;
 use apimachinery::names;
 use tree::Value;
 
-use super::selector::{self, Fault};
+use super::selector::{self, SelectorError};
 use crate::check::{entries, items, label, messages, present, subdomain, text};
 use crate::meta::csi_driver_name;
 
 /// The maximum size in bytes of a selector's expression, and of a configuration's parameters.
-const MOST_EXPRESSION: usize = 10 * 1024;
-pub const MOST_PARAMETERS: usize = 10 * 1024;
+const MAX_EXPRESSION_BYTES: usize = 10 * 1024;
+pub const MAX_PARAMETERS_BYTES: usize = 10 * 1024;
 /// The maximum number of selectors in a request or class, and of configuration entries.
-const MOST_SELECTORS: usize = 32;
+const MAX_SELECTORS: usize = 32;
 /// The longest domain and the longest identifier of an attribute's or capacity's name.
 const DOMAIN_MAX: usize = 63;
 const IDENTIFIER_MAX: usize = 32;
@@ -181,7 +181,7 @@ pub fn uid(uid: &str, path: &Path<'_>, errors: &mut ErrorList) {
 pub fn selectors(object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     list(
         items(object, "selectors"),
-        MOST_SELECTORS,
+        MAX_SELECTORS,
         &path.child("selectors"),
         errors,
         &mut |selector, at, errors| {
@@ -191,14 +191,14 @@ pub fn selectors(object: &Value, path: &Path<'_>, errors: &mut ErrorList) {
                 return;
             };
             let (source, at) = (text(cel, "expression"), at.child("expression"));
-            if source.len() > MOST_EXPRESSION {
-                errors.push(Error::too_long(&at, MOST_EXPRESSION));
+            if source.len() > MAX_EXPRESSION_BYTES {
+                errors.push(Error::too_long(&at, MAX_EXPRESSION_BYTES));
                 return;
             }
-            match selector::fault(source) {
+            match selector::validation_error(source) {
                 None => {}
-                Some(Fault::Invalid(why)) => errors.push(Error::invalid(&at, source, why)),
-                Some(Fault::TooComplex) => {
+                Some(SelectorError::Invalid(why)) => errors.push(Error::invalid(&at, source, why)),
+                Some(SelectorError::TooComplex) => {
                     errors.push(Error::forbidden(&at, "too complex, exceeds cost limit"));
                 }
             }
@@ -222,8 +222,8 @@ pub fn raw(object: &Value, field: &str, stored: bool, path: &Path<'_>, errors: &
     let path = path.child(field);
     match present(object, field) {
         None => errors.push(Error::required(&path, "")),
-        Some(value) if !stored && value.to_string().len() > MOST_PARAMETERS => {
-            errors.push(Error::too_long(&path, MOST_PARAMETERS));
+        Some(value) if !stored && value.to_string().len() > MAX_PARAMETERS_BYTES => {
+            errors.push(Error::too_long(&path, MAX_PARAMETERS_BYTES));
         }
         Some(value) if !value.is_object() => {
             errors.push(Error::invalid(&path, "<value omitted>", "must be a valid JSON object"));
@@ -251,11 +251,11 @@ pub fn label_value(value: &str, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// Validates the conditions that a device must meet, or must not have, before a pod is bound.
 pub fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    const MOST: usize = 4;
+    const MAX_BINDING_CONDITIONS: usize = 4;
     let fields = ["bindingConditions", "bindingFailureConditions"];
     let of = |field: &str| items(device, field);
     for field in fields {
-        list(of(field), MOST, &path.child(field), errors, &mut |name, at, errors| {
+        list(of(field), MAX_BINDING_CONDITIONS, &path.child(field), errors, &mut |name, at, errors| {
             errors.extend(validate_label_name(name.as_str().unwrap_or_default(), at));
         });
     }

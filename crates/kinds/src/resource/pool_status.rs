@@ -7,13 +7,13 @@ use tree::Value;
 
 use super::parts::{self, pool_name};
 use crate::check::{int, items, messages, present, subdomain, text};
-use crate::declared::{immutable, minimum, required, required_minimum};
+use crate::declarative_validation::{immutable, minimum, required, required_minimum};
 use crate::meta;
 
-const MOST_POOLS: usize = 1000;
-const MOST_CONDITIONS: usize = 10;
+const MAX_POOLS: usize = 1000;
+const MAX_CONDITIONS: usize = 10;
 /// In bytes.
-const LONGEST_ERROR: usize = 256;
+const MAX_ERROR_BYTES: usize = 256;
 
 fn driver(name: &str, path: &Path<'_>, errors: &mut ErrorList) {
     messages(names::is_dns1123_subdomain(&name.to_lowercase()), name, path, errors);
@@ -25,11 +25,11 @@ pub fn request(object: &Value, errors: &mut ErrorList) {
     if present(spec, "poolName").is_some() {
         pool_name(text(spec, "poolName"), &path.child("poolName"), errors);
     }
-    if let Some(limit) = int(spec, "limit").filter(|limit| *limit > MOST_POOLS as i64) {
+    if let Some(limit) = int(spec, "limit").filter(|limit| *limit > MAX_POOLS as i64) {
         errors.push(Error::invalid(
             &path.child("limit"),
             limit,
-            format!("must be less than or equal to {MOST_POOLS}"),
+            format!("must be less than or equal to {MAX_POOLS}"),
         ));
     }
     minimum(spec, "limit", 1, &path, errors);
@@ -48,9 +48,9 @@ pub fn update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorLi
         errors.push(Error::required(&path.child("poolCount"), ""));
     }
     minimum(status, "poolCount", 0, &path, errors);
-    parts::list(items(status, "pools"), MOST_POOLS, &path.child("pools"), errors, &mut pool);
-    if conditions.len() > MOST_CONDITIONS {
-        errors.push(Error::too_many(&path.child("conditions"), conditions.len(), MOST_CONDITIONS));
+    parts::list(items(status, "pools"), MAX_POOLS, &path.child("pools"), errors, &mut pool);
+    if conditions.len() > MAX_CONDITIONS {
+        errors.push(Error::too_many(&path.child("conditions"), conditions.len(), MAX_CONDITIONS));
     }
 }
 
@@ -65,8 +65,8 @@ fn pool(pool: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     if present(pool, "nodeName").is_some() {
         subdomain(text(pool, "nodeName"), &path.child("nodeName"), errors);
     }
-    if text(pool, "validationError").len() > LONGEST_ERROR {
-        errors.push(Error::too_long(&path.child("validationError"), LONGEST_ERROR));
+    if text(pool, "validationError").len() > MAX_ERROR_BYTES {
+        errors.push(Error::too_long(&path.child("validationError"), MAX_ERROR_BYTES));
     }
 }
 

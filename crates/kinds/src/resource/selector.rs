@@ -9,16 +9,16 @@ use apimachinery::quantity::Quantity;
 use cel::{DeclType, Environment, Lookup, Map, Program, Text, Type, Value};
 
 /// The maximum estimated cost of one evaluation.
-const MOST_COST: u64 = 1_000_000;
+const MAX_COST: u64 = 1_000_000;
 /// The maximum number of attributes, and of capacities, of one device.
-const MOST_ATTRIBUTES: u64 = 32;
+const MAX_ATTRIBUTES: u64 = 32;
 /// The maximum lengths of a driver name and of a string attribute.
 const DRIVER: u64 = 63;
 const TEXT: u64 = 64;
 
 /// Why an expression is rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum SelectorError {
     /// It does not compile, or its result is not a boolean.
     Invalid(String),
     TooComplex,
@@ -27,7 +27,7 @@ pub enum Fault {
 /// Declares `device`, with its driver, and its attributes and capacities by domain and name.
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     let by_name =
-        |value: DeclType| DeclType::map(DeclType::map(value, Some(MOST_ATTRIBUTES)), Some(MOST_ATTRIBUTES));
+        |value: DeclType| DeclType::map(DeclType::map(value, Some(MAX_ATTRIBUTES)), Some(MAX_ATTRIBUTES));
     let fields = [
         ("driver", DeclType::plain(Type::String).with_max_elements(DRIVER)),
         ("allowMultipleAllocations", DeclType::plain(Type::Bool).with_max_elements(1)),
@@ -40,8 +40,8 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
 });
 
 /// Why an expression is invalid; `None` if it is valid.
-pub fn fault(source: &str) -> Option<Fault> {
-    let invalid = |why: String| Some(Fault::Invalid(why));
+pub fn validation_error(source: &str) -> Option<SelectorError> {
+    let invalid = |why: String| Some(SelectorError::Invalid(why));
     let compiled = match cel::compile(source, &ENVIRONMENT) {
         Ok(compiled) => compiled,
         Err(issues) => return invalid(format!("compilation failed: {issues}")),
@@ -53,7 +53,7 @@ pub fn fault(source: &str) -> Option<Fault> {
     if let Err(why) = compiled.program(&ENVIRONMENT) {
         return invalid(format!("program instantiation failed: {why}"));
     }
-    (compiled.estimate(&ENVIRONMENT).max > MOST_COST).then_some(Fault::TooComplex)
+    (compiled.estimate(&ENVIRONMENT).max > MAX_COST).then_some(SelectorError::TooComplex)
 }
 
 /// A compiled selector.
@@ -98,7 +98,7 @@ fn attribute(attribute: &DeviceAttribute) -> Result<Value<'_>, String> {
 
 impl Selector {
     /// # Errors
-    /// Those of [`fault`], except for the cost limit.
+    /// Those of [`validation_error`], except for the cost limit.
     pub fn compile(source: &str) -> Result<Selector, String> {
         let compiled =
             cel::compile(source, &ENVIRONMENT).map_err(|issues| format!("compilation failed: {issues}"))?;
@@ -129,7 +129,7 @@ impl Selector {
             (Value::string("capacity"), Value::Map(Map::Lazy(&capacity))),
         ]);
         let variables = [Some(device)];
-        let outcome = self.program.evaluate(&variables, MOST_COST);
+        let outcome = self.program.evaluate(&variables, MAX_COST);
         let value = outcome.value.map_err(|error| error.to_string())?;
         value
             .as_bool()
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn expressions() {
         let check = |source: &str, expect: &str| {
-            let got = match fault(source) {
+            let got = match validation_error(source) {
                 None => String::new(),
-                Some(Fault::TooComplex) => "too complex".to_owned(),
-                Some(Fault::Invalid(why)) => why.lines().next().unwrap_or_default().to_owned(),
+                Some(SelectorError::TooComplex) => "too complex".to_owned(),
+                Some(SelectorError::Invalid(why)) => why.lines().next().unwrap_or_default().to_owned(),
             };
             assert_eq!(got, expect, "{source}");
         };

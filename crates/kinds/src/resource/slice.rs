@@ -13,16 +13,16 @@ use crate::check::{entries, flag, int, items, label, present, subdomain, text};
 use crate::core::pod::affinity::node_selector;
 use crate::meta::{csi_driver_name, same};
 
-const MOST_DEVICES: usize = 128;
+const MAX_DEVICES: usize = 128;
 /// The device limit for slices with taints, counters or list attributes.
-const MOST_ADVANCED_DEVICES: usize = 64;
-const MOST_COUNTER_SETS: usize = 8;
-const MOST_COUNTERS: usize = 32;
-const MOST_CONSUMED_SETS: usize = 2;
-const MOST_ATTRIBUTES: usize = 32;
-const MOST_ATTRIBUTE_VALUES: usize = 48;
-const MOST_TAINTS: usize = 16;
-const MOST_VALID_VALUES: usize = 10;
+const MAX_ADVANCED_DEVICES: usize = 64;
+const MAX_COUNTER_SETS: usize = 8;
+const MAX_COUNTERS: usize = 32;
+const MAX_CONSUMED_SETS: usize = 2;
+const MAX_ATTRIBUTES: usize = 32;
+const MAX_ATTRIBUTE_VALUES: usize = 48;
+const MAX_TAINTS: usize = 16;
+const MAX_VALID_VALUES: usize = 10;
 const VALUE_MAX: usize = 64;
 
 /// The fields of list attributes.
@@ -114,7 +114,7 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     let devices = items(spec, "devices");
     let any = |field: &str| devices.iter().any(|device| !items(device, field).is_empty());
     let advanced = any("taints") || any("consumesCounters") || has_lists(slice);
-    let most = if advanced { MOST_ADVANCED_DEVICES } else { MOST_DEVICES };
+    let most = if advanced { MAX_ADVANCED_DEVICES } else { MAX_DEVICES };
     let per_device = flag(spec, "perDeviceNodeSelection");
     set(devices, most, by_name, &path.child("devices"), errors, &mut |device, at, errors| {
         let before = old.and_then(|old| self::devices(old).iter().find(|old| old["name"] == device["name"]));
@@ -123,7 +123,7 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     let counters = items(spec, "sharedCounters");
     set(
         counters,
-        MOST_COUNTER_SETS,
+        MAX_COUNTER_SETS,
         by_name,
         &path.child("sharedCounters"),
         errors,
@@ -187,8 +187,8 @@ fn counters(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList
     }
     match entries(object, "counters").count() {
         0 => errors.push(Error::required(&path.child("counters"), "")),
-        count if count > MOST_COUNTERS => {
-            errors.push(Error::too_many(&path.child("counters"), count, MOST_COUNTERS));
+        count if count > MAX_COUNTERS => {
+            errors.push(Error::too_many(&path.child("counters"), count, MAX_COUNTERS));
         }
         _ => map(object, "counters", names::LABEL_MAX, path, errors, label, &mut |_, _, _| {}),
     }
@@ -197,15 +197,15 @@ fn counters(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList
 fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>, errors: &mut ErrorList) {
     name(device, "name", path, errors);
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
-    if count > MOST_ATTRIBUTES {
-        let why = format!("the total number of attributes and capacities must not exceed {MOST_ATTRIBUTES}");
+    if count > MAX_ATTRIBUTES {
+        let why = format!("the total number of attributes and capacities must not exceed {MAX_ATTRIBUTES}");
         errors.push(Error::invalid(path, count, why));
     }
     let values =
         |attribute: &Value| LISTS.iter().map(|field| items(attribute, field).len()).sum::<usize>().max(1);
     let count: usize = entries(device, "attributes").map(|(_, attribute)| values(attribute)).sum();
-    if count > MOST_ATTRIBUTE_VALUES {
-        let why = format!("the total number of attribute values must not exceed {MOST_ATTRIBUTE_VALUES}");
+    if count > MAX_ATTRIBUTE_VALUES {
+        let why = format!("the total number of attribute values must not exceed {MAX_ATTRIBUTE_VALUES}");
         errors.push(Error::invalid(path, count, why));
     }
     map(device, "attributes", QUALIFIED_MAX, path, errors, qualified_name, &mut attribute);
@@ -220,14 +220,14 @@ fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>
         }
     });
     if old.is_none_or(|old| !same(&old["taints"], &device["taints"])) {
-        list(items(device, "taints"), MOST_TAINTS, &path.child("taints"), errors, &mut |one, at, errors| {
+        list(items(device, "taints"), MAX_TAINTS, &path.child("taints"), errors, &mut |one, at, errors| {
             taint(one, None, at, errors);
         });
     }
     let by_set = |consumption: &Value| text(consumption, "counterSet").to_owned();
     let consumed = items(device, "consumesCounters");
     let at = path.child("consumesCounters");
-    set(consumed, MOST_CONSUMED_SETS, by_set, &at, errors, &mut |consumption, at, errors| {
+    set(consumed, MAX_CONSUMED_SETS, by_set, &at, errors, &mut |consumption, at, errors| {
         counters(consumption, "counterSet", at, errors);
     });
     if per_device {
@@ -382,8 +382,8 @@ fn valid_values(
             errors.push(Error::invalid(&path.index(index + 1), after.canonical(), why));
         }
     }
-    if values.len() > MOST_VALID_VALUES {
-        errors.push(Error::too_many(path, values.len(), MOST_VALID_VALUES));
+    if values.len() > MAX_VALID_VALUES {
+        errors.push(Error::too_many(path, values.len(), MAX_VALID_VALUES));
     } else {
         for (index, value) in values.iter().enumerate().filter(|(_, value)| *value > most) {
             let why = format!("option is larger than capacity value: {}", most.canonical());
@@ -396,7 +396,7 @@ fn valid_values(
         }
     }
     // A list that is too long is not searched, so the default counts as missing from it.
-    if values.len() > MOST_VALID_VALUES || !values.contains(default) {
+    if values.len() > MAX_VALID_VALUES || !values.contains(default) {
         let why = "default value is not valid according to the requestPolicy";
         errors.push(Error::invalid(path, default.canonical(), why));
     }

@@ -6,17 +6,17 @@ use std::collections::{BTreeSet, HashSet};
 use apimachinery::field::{Error, ErrorList, Path, go_json};
 use tree::Value;
 
-use super::claim::{MOST_CONFIG, RequestNames};
+use super::claim::{MAX_CONFIG, RequestNames};
 use super::parts::{binding_conditions, configuration, list, name, pool_name, raw, set, uid};
 use crate::check::{invalid_without_value, items, one_of, present, text};
 use crate::core::pod::affinity::node_selector;
 use crate::ip;
 use crate::meta::{conditions, csi_driver_name, keep_for_status, same};
 
-const MOST_CONSUMERS: usize = 256;
-const MOST_RESULTS: usize = 32;
-const MOST_CONDITIONS: usize = 8;
-const MOST_ADDRESSES: usize = 16;
+const MAX_CONSUMERS: usize = 256;
+const MAX_RESULTS: usize = 32;
+const MAX_CONDITIONS: usize = 8;
+const MAX_ADDRESSES: usize = 16;
 
 /// A device's identity: `driver/pool/device`, plus the share ID of a shared device.
 fn device_id(device: &Value) -> String {
@@ -62,20 +62,13 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let requests = RequestNames::of(&new["spec"]["devices"]);
     let consumers = items(status, "reservedFor");
     let by_uid = |consumer: &Value| text(consumer, "uid").to_owned();
-    set(
-        consumers,
-        MOST_CONSUMERS,
-        by_uid,
-        &path.child("reservedFor"),
-        errors,
-        &mut |consumer, at, errors| {
-            for field in ["resource", "name", "uid"] {
-                if text(consumer, field).is_empty() {
-                    errors.push(Error::required(&at.child(field), ""));
-                }
+    set(consumers, MAX_CONSUMERS, by_uid, &path.child("reservedFor"), errors, &mut |consumer, at, errors| {
+        for field in ["resource", "name", "uid"] {
+            if text(consumer, field).is_empty() {
+                errors.push(Error::required(&at.child(field), ""));
             }
-        },
-    );
+        }
+    });
     distinct_devices(status, &path.child("devices"), errors);
     let (allocation, was) = (present(status, "allocation"), present(before, "allocation"));
     if !consumers.is_empty() {
@@ -105,7 +98,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 fn result(allocation: &Value, requests: &RequestNames<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let (devices, at) = (&allocation["devices"], path.child("devices"));
-    list(items(devices, "results"), MOST_RESULTS, &at.child("results"), errors, &mut |result, at, errors| {
+    list(items(devices, "results"), MAX_RESULTS, &at.child("results"), errors, &mut |result, at, errors| {
         requests.check(text(result, "request"), &at.child("request"), errors);
         device_names(result, at, errors);
         binding_conditions(result, at, errors);
@@ -113,17 +106,11 @@ fn result(allocation: &Value, requests: &RequestNames<'_>, path: &Path<'_>, erro
             uid(share, &at.child("shareID"), errors);
         }
     });
-    list(
-        items(devices, "config"),
-        2 * MOST_CONFIG,
-        &at.child("config"),
-        errors,
-        &mut |config, at, errors| {
-            one_of(text(config, "source"), &["FromClaim", "FromClass"], &at.child("source"), errors);
-            requests.check_list(config, at, errors);
-            configuration(config, false, at, errors);
-        },
-    );
+    list(items(devices, "config"), 2 * MAX_CONFIG, &at.child("config"), errors, &mut |config, at, errors| {
+        one_of(text(config, "source"), &["FromClaim", "FromClass"], &at.child("source"), errors);
+        requests.check_list(config, at, errors);
+        configuration(config, false, at, errors);
+    });
     if let Some(selector) = present(allocation, "nodeSelector") {
         node_selector(selector, &path.child("nodeSelector"), errors);
     }
@@ -158,8 +145,8 @@ fn device(device: &Value, allocated: &BTreeSet<String>, path: &Path<'_>, errors:
         errors.push(invalid_without_value(path, &why));
     }
     let all = items(device, "conditions");
-    if all.len() > MOST_CONDITIONS {
-        errors.push(Error::too_many(&path.child("conditions"), all.len(), MOST_CONDITIONS));
+    if all.len() > MAX_CONDITIONS {
+        errors.push(Error::too_many(&path.child("conditions"), all.len(), MAX_CONDITIONS));
     }
     conditions(all, &path.child("conditions"), errors);
     if present(device, "data").is_some() {
@@ -175,7 +162,7 @@ fn device(device: &Value, allocated: &BTreeSet<String>, path: &Path<'_>, errors:
     let addresses = items(network, "ips");
     set(
         addresses,
-        MOST_ADDRESSES,
+        MAX_ADDRESSES,
         super::parts::by_itself,
         &path.child("ips"),
         errors,

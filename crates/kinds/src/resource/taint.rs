@@ -7,7 +7,7 @@ use super::parts::{name, pool_name, taint};
 use crate::check::{items, present, text};
 use crate::meta::{conditions, csi_driver_name, keep_for_status};
 
-const MOST_CONDITIONS: usize = 8;
+const MAX_CONDITIONS: usize = 8;
 
 pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
     if subresource == "status" {
@@ -50,8 +50,8 @@ pub fn rule_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     let path = Path::new("status");
     let (all, at) = (items(&new["status"], "conditions"), path.child("conditions"));
     conditions(all, &at, errors);
-    if all.len() > MOST_CONDITIONS {
-        errors.push(Error::too_many(&at, all.len(), MOST_CONDITIONS));
+    if all.len() > MAX_CONDITIONS {
+        errors.push(Error::too_many(&at, all.len(), MAX_CONDITIONS));
     }
 }
 

@@ -8,13 +8,13 @@ use apimachinery::names;
 use tree::Value;
 
 use crate::check::{items, label, messages, present, subdomain, text};
-use crate::declared::{immutable, required, required_minimum, union};
+use crate::declarative_validation::{immutable, required, required_minimum, union};
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 
 const SPEC: Path<'static> = Path::new("spec");
 const TEMPLATES: &str = "podGroupTemplates";
-const MOST_TEMPLATES: usize = 8;
+const MAX_TEMPLATES: usize = 8;
 /// The fields of features that cannot be enabled here: topologies, a group's claims, and its preemption.
 const DISABLED: [&str; 5] =
     ["schedulingConstraints", "resourceClaims", "disruptionMode", "priorityClassName", "priority"];
@@ -97,8 +97,8 @@ fn workload(spec: &Value, errors: &mut ErrorList) {
     let (templates, path) = (items(spec, TEMPLATES), SPEC.child(TEMPLATES));
     match templates.len() {
         0 => return errors.push(Error::required(&path, "")),
-        1..=MOST_TEMPLATES => {}
-        count => return errors.push(Error::too_many(&path, count, MOST_TEMPLATES)),
+        1..=MAX_TEMPLATES => {}
+        count => return errors.push(Error::too_many(&path, count, MAX_TEMPLATES)),
     }
     let mut names = BTreeSet::new();
     for (index, template) in templates.iter().enumerate().filter(|(_, one)| !names.insert(text(one, "name")))

@@ -2,15 +2,15 @@
 
 use tree::{Map, Value};
 
-use super::super::MOST_SAID;
-use super::super::budget::FIRST_ROOM;
-use super::super::normal::{self, Misfit, Scalar, Step, Trail};
-use super::super::{Decoded, Error, whole};
+use super::super::MAX_STRICT_ERROR_BYTES;
+use super::super::budget::INITIAL_CAPACITY;
+use super::super::normal_form::{self, Scalar, ScalarError, Step, Trail};
+use super::super::{DecodedObject, Error, whole_numbers};
 use super::lex::{Lexer, Token};
-use super::{Any, name_of};
+use super::{UntypedParser, name_of};
 use crate::schema::{Schema, Shape, Type, TypeId};
 
-pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
+pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<DecodedObject, Error> {
     let mut decoder = Decoder {
         schema,
         lexer: Lexer::new(bytes)?,
@@ -18,15 +18,15 @@ pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decode
         quiet: 0,
         said: 0,
         problem: None,
-        out: Decoded::default(),
+        out: DecodedObject::default(),
     };
     let token = decoder.lexer.value()?;
     let shape = Shape::Message(ty);
     let value = match token {
         Token::Object => Some(decoder.message(&schema[ty])?),
-        Token::Null => Some(normal::zero(schema, &shape)),
+        Token::Null => Some(normal_form::zero(schema, &shape)),
         other => {
-            decoder.misfit(Misfit::Kind(name_of(&other).into()), &shape);
+            decoder.misfit(ScalarError::Kind(name_of(&other).into()), &shape);
             decoder.lexer.skip(&other)?;
             None
         }
@@ -34,18 +34,18 @@ pub(super) fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decode
     decoder.lexer.end()?;
     match (decoder.problem, value) {
         (Some(problem), _) => Err(problem),
-        (None, value) => Ok(Decoded { value: value.unwrap_or_default(), ..decoder.out }),
+        (None, value) => Ok(DecodedObject { value: value.unwrap_or_default(), ..decoder.out }),
     }
 }
 
 /// Which fields of a message were seen.
 #[derive(Default)]
-struct Seen {
+struct SeenFields {
     low: u128,
     high: Vec<usize>,
 }
 
-impl Seen {
+impl SeenFields {
     /// Returns whether the field was already seen.
     fn insert(&mut self, at: usize) -> bool {
         if at < 128 {
@@ -69,24 +69,24 @@ struct Decoder<'s, 'a> {
     trail: Trail<'s>,
     /// Non-zero inside types with their own Go unmarshaller, where upstream's decoding is not strict.
     quiet: usize,
-    /// See [`MOST_SAID`].
+    /// See [`MAX_STRICT_ERROR_BYTES`].
     said: usize,
     problem: Option<Error>,
-    out: Decoded,
+    out: DecodedObject,
 }
 
 impl<'s, 'a> Decoder<'s, 'a> {
-    fn misfit(&mut self, misfit: Misfit, shape: &Shape) {
+    fn misfit(&mut self, misfit: ScalarError, shape: &Shape) {
         if self.problem.is_none() {
             self.problem = Some(match misfit {
-                Misfit::Kind(found) => self.trail.mismatch(self.schema, &found, shape),
-                Misfit::Text(text) => Error::Type(text),
+                ScalarError::Kind(found) => self.trail.mismatch(self.schema, &found, shape),
+                ScalarError::Text(text) => Error::Type(text),
             });
         }
     }
 
     fn strict(&mut self, what: &str, name: &str) {
-        if self.quiet == 0 && self.said < MOST_SAID {
+        if self.quiet == 0 && self.said < MAX_STRICT_ERROR_BYTES {
             let text = format!("{what} field {:?}", self.trail.strict(name));
             self.said += text.len();
             self.note(what == "unknown", text);
@@ -103,7 +103,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
 
     fn message(&mut self, ty: &'s Type) -> Result<Value, Error> {
         let mut object = Map::new();
-        let mut seen = Seen::default();
+        let mut seen = SeenFields::default();
         let mut first = true;
         while let Some(key) = self.lexer.key(first)? {
             first = false;
@@ -134,10 +134,10 @@ impl<'s, 'a> Decoder<'s, 'a> {
             self.trail.push(Step::Field(ty, field));
             let found = self.value(&field.shape, token)?;
             self.trail.pop();
-            if let Some(value) = normal::settle(self.schema, field, found) {
+            if let Some(value) = normal_form::settle(self.schema, field, found) {
                 // Allocate only after the budget has been charged.
                 if object.is_empty() {
-                    object = Map::with_capacity(ty.fields.len().min(FIRST_ROOM));
+                    object = Map::with_capacity(ty.fields.len().min(INITIAL_CAPACITY));
                 }
                 object.insert(field.name.clone(), value);
             }
@@ -145,7 +145,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
         for at in &ty.order.always {
             let field = &ty.fields[*at as usize];
             if !seen.contains(*at as usize)
-                && let Some(value) = normal::settle(self.schema, field, None)
+                && let Some(value) = normal_form::settle(self.schema, field, None)
             {
                 self.lexer.budget.entry(object.len())?;
                 self.lexer.budget.within(&value)?;
@@ -185,7 +185,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
                     match self.lexer.value()? {
                         Token::Object => list.push(self.message(&self.schema[*id])?),
                         other => {
-                            self.misfit(Misfit::Kind(name_of(&other).into()), shape);
+                            self.misfit(ScalarError::Kind(name_of(&other).into()), shape);
                             self.lexer.skip(&other)?;
                             list.push(Value::Null);
                         }
@@ -199,7 +199,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
                 Some(list).filter(|list| list.as_array().is_some_and(|l| !l.is_empty()))
             }
             (shape, token @ (Token::Object | Token::Array)) => {
-                self.misfit(normal::compound_misfit(shape, name_of(&token)), shape);
+                self.misfit(normal_form::compound_misfit(shape, name_of(&token)), shape);
                 self.lexer.skip(&token)?;
                 None
             }
@@ -213,7 +213,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
     }
 
     fn scalar(&mut self, shape: &Shape, found: Scalar) -> Option<Value> {
-        match normal::scalar(shape, found) {
+        match normal_form::scalar(shape, found) {
             Ok(Value::Null) => None,
             Ok(value) => Some(value),
             Err(misfit) => {
@@ -255,7 +255,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
             }
             self.lexer.skip(&token)?;
         }
-        Ok(normal::bytes_value(&bytes))
+        Ok(normal_form::bytes_value(&bytes))
     }
 
     fn map(&mut self, shape: &'s Shape) -> Result<Value, Error> {
@@ -284,14 +284,14 @@ impl<'s, 'a> Decoder<'s, 'a> {
     }
 
     fn zero_element(&mut self, shape: &Shape) -> Result<Value, Error> {
-        let value = normal::zero_element(self.schema, shape);
+        let value = normal_form::zero_element(self.schema, shape);
         self.lexer.budget.within(&value)?;
         Ok(value)
     }
 
     /// Parses a preserved unknown field. Duplicates are reported there too.
     fn preserved(&mut self, key: &str, token: Token<'a>) -> Result<Value, Error> {
-        let mut any = Any::at(self.trail.strict(key));
+        let mut any = UntypedParser::at(self.trail.strict(key));
         let value = any.value(&mut self.lexer, token)?;
         for text in any.duplicates {
             self.note(false, text);
@@ -301,6 +301,6 @@ impl<'s, 'a> Decoder<'s, 'a> {
 
     /// Untyped JSON that upstream passes on without parsing it.
     fn free(&mut self, token: Token<'a>) -> Result<Value, Error> {
-        Any::quiet().value(&mut self.lexer, token).map(whole::of)
+        UntypedParser::quiet().value(&mut self.lexer, token).map(whole_numbers::of)
     }
 }

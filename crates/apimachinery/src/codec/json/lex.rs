@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use tree::{Text, Value, same_bytes};
 
-use super::super::budget::{Budget, Exhausted};
+use super::super::budget::{Budget, BudgetError};
 use super::super::{Error, MAX_DEPTH};
 
 /// Reads one document from front to back.
@@ -16,8 +16,8 @@ pub(super) struct Lexer<'a> {
     pub(super) budget: Budget,
 }
 
-impl From<Exhausted> for Error {
-    fn from(why: Exhausted) -> Error {
+impl From<BudgetError> for Error {
+    fn from(why: BudgetError) -> Error {
         Error::Syntax(format!("object {why}"))
     }
 }

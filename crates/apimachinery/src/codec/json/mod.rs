@@ -4,36 +4,36 @@
 use tree::{Number, Value};
 
 use super::budget::Budget;
-use super::{Decoded, Error};
+use super::{DecodedObject, Error};
 use crate::schema::{Schema, TypeId};
 
-mod any;
 mod decode;
 mod encode;
 mod lex;
 mod parts;
 pub mod skim;
+mod untyped_parser;
 
-use any::Any;
 pub use encode::{to_vec, write, write_string, write_value};
 pub(super) use encode::{write_double, write_int, write_plain};
 use lex::{Lexer, Token};
-use parts::Noted;
 pub use parts::Parts;
+use parts::PartsRecorder;
+use untyped_parser::UntypedParser;
 
 /// Decodes one object of this type into normal form.
 ///
 /// Syntax errors take precedence over type errors, of which the first is reported. Unknown and duplicate
 /// fields are not errors: they are listed in the result, and the last duplicate wins. Names are
 /// case-sensitive.
-pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
+pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<DecodedObject, Error> {
     decode::decode(schema, ty, bytes)
 }
 
 /// Parses any JSON like upstream's unstructured content: a number without a decimal point is an int64 if it
 /// fits, and any other is a double. Also returns the duplicate fields (`duplicate field "spec.x"`).
 pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Error> {
-    let mut any = Any::default();
+    let mut any = UntypedParser::default();
     Ok((any.document(bytes, None)?, any.duplicates))
 }
 
@@ -42,13 +42,13 @@ pub fn parse_within(bytes: &[u8], memory: usize) -> Result<Value, Error> {
     let mut lexer = Lexer::new(bytes)?;
     lexer.budget = Budget::of(memory);
     let token = lexer.value()?;
-    let value = Any::quiet().value(&mut lexer, token)?;
+    let value = UntypedParser::quiet().value(&mut lexer, token)?;
     lexer.end().map(|()| value)
 }
 
 /// The result of [`parse_like`].
 #[derive(Debug)]
-pub struct Parsed {
+pub struct ParsedDocument {
     pub value: Value,
     pub duplicates: Vec<String>,
     /// Whether the value contains a double.
@@ -62,14 +62,18 @@ pub struct Parsed {
 ///
 /// Parts that appeared in an `earlier` document are not parsed again. With `None`, no parts are recorded for
 /// the next document either.
-pub fn parse_like(bytes: &[u8], like: Option<&Value>, earlier: Option<&Parts>) -> Result<Parsed, Error> {
-    let mut any = Any::default();
-    any.noted = earlier.and_then(|earlier| Noted::new(bytes, earlier));
+pub fn parse_like(
+    bytes: &[u8],
+    like: Option<&Value>,
+    earlier: Option<&Parts>,
+) -> Result<ParsedDocument, Error> {
+    let mut any = UntypedParser::default();
+    any.noted = earlier.and_then(|earlier| PartsRecorder::new(bytes, earlier));
     let value = any.document(bytes, like)?;
-    let Any { duplicates, has_doubles, noted, .. } = any;
+    let UntypedParser { duplicates, has_doubles, noted, .. } = any;
     // Skipping a cached part would miss its duplicates and doubles.
-    let parts = noted.filter(|_| duplicates.is_empty() && !has_doubles).map(Noted::finish);
-    Ok(Parsed { value, duplicates, has_doubles, parts: parts.unwrap_or_default() })
+    let parts = noted.filter(|_| duplicates.is_empty() && !has_doubles).map(PartsRecorder::finish);
+    Ok(ParsedDocument { value, duplicates, has_doubles, parts: parts.unwrap_or_default() })
 }
 
 /// Appends JSON without whitespace, escaped as Go does. Keys keep their order, and a number that overflows a

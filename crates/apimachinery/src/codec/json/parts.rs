@@ -5,17 +5,17 @@ use std::ops::Range;
 
 use tree::Value;
 
-use crate::codec::parts::{Mark, Nested, SHORTEST};
+use crate::codec::parts::{MIN_PART_BYTES, Mark, PartList};
 
 /// Longer documents are not cached. A document of this length cannot exhaust its memory budget, so skipped
 /// parts need not be charged.
-const LONGEST: usize = 64 << 10;
+const MAX_DOCUMENT_BYTES: usize = 64 << 10;
 
 /// A document and its parts. The default has none.
 #[derive(Debug, Default)]
 pub struct Parts {
     text: Box<[u8]>,
-    parts: Nested<Part>,
+    parts: PartList<Part>,
 }
 
 #[derive(Debug, Clone)]
@@ -27,34 +27,34 @@ struct Part {
 }
 
 /// Records the parts of a document while it is parsed.
-pub(super) struct Noted<'a> {
+pub(super) struct PartsRecorder<'a> {
     text: &'a [u8],
     earlier: &'a Parts,
-    parts: Nested<Part>,
+    parts: PartList<Part>,
 }
 
 /// An object or list that is being parsed.
-pub(super) struct Begun {
+pub(super) struct OpenPart {
     at: usize,
     depth: usize,
     mark: Mark,
 }
 
-impl<'a> Noted<'a> {
+impl<'a> PartsRecorder<'a> {
     /// `None` if the document is too short to have parts, or too long.
-    pub fn new(text: &'a [u8], earlier: &'a Parts) -> Option<Noted<'a>> {
-        let noted = || Noted { text, earlier, parts: earlier.parts.room_for_next() };
-        (2 * SHORTEST..=LONGEST).contains(&text.len()).then(noted)
+    pub fn new(text: &'a [u8], earlier: &'a Parts) -> Option<PartsRecorder<'a>> {
+        let noted = || PartsRecorder { text, earlier, parts: earlier.parts.room_for_next() };
+        (2 * MIN_PART_BYTES..=MAX_DOCUMENT_BYTES).contains(&text.len()).then(noted)
     }
 
     /// Starts an object or list at this offset.
-    pub fn begin(&self, at: usize, depth: usize) -> Begun {
-        Begun { at, depth, mark: self.parts.begin() }
+    pub fn begin(&self, at: usize, depth: usize) -> OpenPart {
+        OpenPart { at, depth, mark: self.parts.begin() }
     }
 
     /// The part's value and end offset, if it was in the earlier document. Objects and lists are
     /// self-delimiting, so input that starts with all of a part's bytes is that part.
-    pub fn find(&mut self, begun: &Begun) -> Option<(&'a Value, usize)> {
+    pub fn find(&mut self, begun: &OpenPart) -> Option<(&'a Value, usize)> {
         let (Parts { text, parts }, rest) = (self.earlier, &self.text[begun.at..]);
         let found =
             parts.find(|part| part.depth == begun.depth && rest.starts_with(&text[part.at.clone()]))?;
@@ -65,8 +65,8 @@ impl<'a> Noted<'a> {
     }
 
     /// Records a part that was parsed up to `end`.
-    pub fn end(&mut self, Begun { at, depth, mark }: Begun, end: usize, value: &Value) {
-        if end - at >= SHORTEST {
+    pub fn end(&mut self, OpenPart { at, depth, mark }: OpenPart, end: usize, value: &Value) {
+        if end - at >= MIN_PART_BYTES {
             self.parts.end(mark, || Part { at: at..end, depth, value: value.clone() });
         }
     }
@@ -84,12 +84,12 @@ mod tests {
     use proptest::prelude::*;
     use tree::json;
 
-    use super::super::{Parsed, parse, parse_like};
+    use super::super::{ParsedDocument, parse, parse_like};
     use super::*;
-    use crate::codec::{MAX_DEPTH, parts::MOST};
+    use crate::codec::{MAX_DEPTH, parts::MAX_PARTS};
 
     fn after(text: &str, earlier: &Parts) -> (Value, Parts) {
-        let Parsed { value, duplicates, has_doubles, parts } =
+        let ParsedDocument { value, duplicates, has_doubles, parts } =
             parse_like(text.as_bytes(), None, Some(earlier)).unwrap();
         assert_eq!(has_doubles, text.contains('.'), "{text}");
         assert_eq!(Ok((value.clone(), duplicates)), parse(text.as_bytes()), "{text}");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     fn large(name: &str) -> Value {
-        json!({"name": name, "inner": [name.repeat(SHORTEST)]})
+        json!({"name": name, "inner": [name.repeat(MIN_PART_BYTES)]})
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn nothing_is_missed_that_would_have_been_said() {
-        let long = "x".repeat(2 * SHORTEST);
+        let long = "x".repeat(2 * MIN_PART_BYTES);
         let twice = format!(r#"[{{"a":1,"a":"{long}"}}]"#);
         after(&twice, &after(&twice, &Parts::default()).1);
         let nested = |depth| format!("{}\"{long}\"{}", "[".repeat(depth), "]".repeat(depth));
@@ -129,8 +129,8 @@ mod tests {
 
     /// Uses so few values that two documents have parts in common. Some have more parts than are cached.
     fn text() -> impl Strategy<Value = String> {
-        let long = |letter: &str| format!("\"{}\"", letter.repeat(SHORTEST));
-        let many = format!("[{}]", vec![format!("[{}]", long("m")); MOST - 2].join(","));
+        let long = |letter: &str| format!("\"{}\"", letter.repeat(MIN_PART_BYTES));
+        let many = format!("[{}]", vec![format!("[{}]", long("m")); MAX_PARTS - 2].join(","));
         let scalar = prop::sample::select(vec!["1".to_owned(), "0.5".to_owned(), long("a"), long("b"), many]);
         scalar.prop_recursive(3, 8, 3, |inner| {
             let field = ("[abc]", inner.clone()).prop_map(|(name, value)| format!("\"{name}\":{value}"));

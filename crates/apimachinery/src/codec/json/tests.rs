@@ -1,6 +1,6 @@
 use tree::json;
 
-use super::super::normal;
+use super::super::normal_form;
 use super::*;
 use crate::schema::{Field, List, ListType, Member, Omit, Schema, Shape, Type};
 
@@ -58,9 +58,9 @@ fn normal_form_is_what_go_writes() {
         let got = decode(&schema, root, text.as_bytes()).unwrap();
         assert_eq!(got.value, expect, "{text}");
         let mut again = got.value.clone();
-        normal::normalize(&schema, root, &mut again).unwrap();
+        normal_form::normalize(&schema, root, &mut again).unwrap();
         assert_eq!(again, expect, "normal form stays as it is: {text}");
-        let conformed = normal::conform(&schema, root, serde_json::from_str(text).unwrap()).unwrap();
+        let conformed = normal_form::conform(&schema, root, serde_json::from_str(text).unwrap()).unwrap();
         assert_eq!((conformed.value, conformed.unknown), (got.value, got.unknown), "{text}");
     };
     let zero = json!({"spec": {"names": null, "raw": null}});
@@ -98,7 +98,7 @@ fn bytes_may_be_a_list_of_numbers() {
         ("[[1], 2]", Err(wrong("array"))),
     ] {
         let text = format!(r#"{{"spec": {{"data": {{"k": {list}}}}}}}"#);
-        let conformed = normal::conform(&schema, root, serde_json::from_str(&text).unwrap());
+        let conformed = normal_form::conform(&schema, root, serde_json::from_str(&text).unwrap());
         for read in [decode(&schema, root, text.as_bytes()), conformed] {
             let read = read.map(|it| it.value["spec"]["data"]["k"].clone());
             assert_eq!(read.map_err(|error| error.to_string()), expect, "{list}");
@@ -190,7 +190,7 @@ fn a_type_may_keep_what_it_does_not_know() {
     assert_eq!(got.value, json!({"b": {"c": [{"d": 2}]}, "known": 1, "b2": null}));
     assert_eq!(got.strict, ["duplicate field \"b.c[0].d\""]);
     let mut again = got.value.clone();
-    normal::normalize(&schema, id, &mut again).unwrap();
+    normal_form::normalize(&schema, id, &mut again).unwrap();
     assert_eq!(again, got.value);
 }
 

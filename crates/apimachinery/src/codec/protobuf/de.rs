@@ -19,10 +19,10 @@ use tree::{Map, Value};
 
 use super::Error;
 use super::pick::Pick;
-use super::read::{self, Datum, Found, IntOrText};
+use super::read::{self, Datum, IntOrText, ScannedField};
 use super::transcode::is_omitted;
-use crate::codec::budget::{Budget, Exhausted};
-use crate::codec::{MAX_DEPTH, json, whole};
+use crate::codec::budget::{Budget, BudgetError};
+use crate::codec::{MAX_DEPTH, json, whole_numbers};
 use crate::quantity::Quantity;
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -33,26 +33,26 @@ impl de::Error for Error {
     }
 }
 
-impl From<Exhausted> for Error {
-    fn from(_: Exhausted) -> Error {
+impl From<BudgetError> for Error {
+    fn from(_: BudgetError) -> Error {
         Error::Memory
     }
 }
 
 pub(super) fn value(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Value, Error> {
     let context = Context::new(schema, true, bytes.len());
-    Node { context: &context, what: What::Message(&schema[ty], bytes), depth: 0 }.build()
+    Node { context: &context, what: NodeSource::Message(&schema[ty], bytes), depth: 0 }.build()
 }
 
 pub(super) fn typed<T: DeserializeOwned>(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<T, Error> {
     let context = Context::new(schema, false, bytes.len());
-    T::deserialize(Node { context: &context, what: What::Message(&schema[ty], bytes), depth: 0 })
+    T::deserialize(Node { context: &context, what: NodeSource::Message(&schema[ty], bytes), depth: 0 })
 }
 
 /// Decodes the fields that the JSON pointers name, and their parents.
 pub(super) fn picked(schema: &Schema, ty: TypeId, bytes: &[u8], wanted: &[&str]) -> Result<Value, Error> {
     let context = Context::new(schema, true, bytes.len());
-    let whole = Node { context: &context, what: What::Message(&schema[ty], bytes), depth: 0 };
+    let whole = Node { context: &context, what: NodeSource::Message(&schema[ty], bytes), depth: 0 };
     Pick(wanted.to_vec()).deserialize(whole)
 }
 
@@ -61,7 +61,7 @@ struct Context<'s, 'a> {
     /// Whether nil lists and maps are `null`. Otherwise they are absent, which suits both `Vec` and `Option`.
     nulls: bool,
     /// Frames of the messages that are being read.
-    stack: RefCell<Vec<Found<'a>>>,
+    stack: RefCell<Vec<ScannedField<'a>>>,
     room: usize,
     budget: Cell<Budget>,
 }
@@ -72,7 +72,7 @@ impl<'s> Context<'s, '_> {
         Context { schema, nulls, stack: RefCell::new(Vec::with_capacity(96)), room, budget }
     }
 
-    fn spend(&self, on: impl FnOnce(&mut Budget) -> Result<(), Exhausted>) -> Result<(), Error> {
+    fn spend(&self, on: impl FnOnce(&mut Budget) -> Result<(), BudgetError>) -> Result<(), Error> {
         let mut budget = self.budget.get();
         on(&mut budget)?;
         self.budget.set(budget);
@@ -84,12 +84,12 @@ impl<'s> Context<'s, '_> {
 #[derive(Clone, Copy)]
 struct Node<'c, 's, 'a> {
     context: &'c Context<'s, 'a>,
-    what: What<'s, 'a>,
+    what: NodeSource<'s, 'a>,
     depth: usize,
 }
 
 #[derive(Clone, Copy)]
-enum What<'s, 'a> {
+enum NodeSource<'s, 'a> {
     Message(&'s Type, &'a [u8]),
     /// One value of this shape. Not a list or map, except for a wrapped list.
     One(&'s Shape, Datum<'a>),
@@ -101,19 +101,19 @@ enum What<'s, 'a> {
     Null,
 }
 
-impl<'s, 'a> What<'s, 'a> {
+impl<'s, 'a> NodeSource<'s, 'a> {
     /// The value of a map's entry.
     fn of_entry(shape: &'s Shape, value: Option<Datum<'a>>) -> Self {
         match (value, shape) {
-            (Some(datum), shape) => What::One(shape, datum),
-            (None, Shape::Bytes | Shape::List(_)) => What::One(shape, Datum::Bytes(&[])),
-            (None, shape) => What::Zero(shape),
+            (Some(datum), shape) => NodeSource::One(shape, datum),
+            (None, Shape::Bytes | Shape::List(_)) => NodeSource::One(shape, Datum::Bytes(&[])),
+            (None, shape) => NodeSource::Zero(shape),
         }
     }
 }
 
 impl<'c, 's, 'a> Node<'c, 's, 'a> {
-    fn inner(self, what: What<'s, 'a>) -> Node<'c, 's, 'a> {
+    fn inner(self, what: NodeSource<'s, 'a>) -> Node<'c, 's, 'a> {
         Node { what, ..self }
     }
 
@@ -151,8 +151,12 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
     #[inline(always)]
     fn build(self) -> Result<Value, Error> {
         match self.what {
-            What::One(Shape::String, datum) => Ok(Value::String(tree::Text::new(read::text(datum.bytes()?)))),
-            What::One(Shape::Message(id), datum) => self.build_message(self.type_of(*id), datum.bytes()?),
+            NodeSource::One(Shape::String, datum) => {
+                Ok(Value::String(tree::Text::new(read::text(datum.bytes()?))))
+            }
+            NodeSource::One(Shape::Message(id), datum) => {
+                self.build_message(self.type_of(*id), datum.bytes()?)
+            }
             _ => self.build_other(),
         }
     }
@@ -160,34 +164,34 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
     /// Builds every shape except strings and messages, which are the most common and avoid this call.
     fn build_other(self) -> Result<Value, Error> {
         match self.what {
-            What::Message(ty, bytes) => self.build_message(ty, bytes),
-            What::Zero(Shape::Message(id)) => self.build_message(self.type_of(*id), &[]),
-            What::One(Shape::FieldsV1, datum) => match read::wrapped(datum.bytes()?)? {
+            NodeSource::Message(ty, bytes) => self.build_message(ty, bytes),
+            NodeSource::Zero(Shape::Message(id)) => self.build_message(self.type_of(*id), &[]),
+            NodeSource::One(Shape::FieldsV1, datum) => match read::wrapped(datum.bytes()?)? {
                 b"" | b"null" => Ok(Value::Null),
                 raw => json::compacted(raw).map(Value::from).map_err(|e| Error::Json(e.to_string())),
             },
-            What::One(Shape::RawExtension | Shape::Json, datum) => self.free(datum),
-            What::List(element, next, end) => {
+            NodeSource::One(Shape::RawExtension | Shape::Json, datum) => self.free(datum),
+            NodeSource::List(element, next, end) => {
                 let mut list = tree::List::with_capacity(end - next);
                 for at in next..end {
                     let datum = self.context.stack.borrow()[at].datum;
                     self.context.spend(|budget| budget.element(at - next))?;
-                    list.push(self.inner(What::One(element, datum)).build()?);
+                    list.push(self.inner(NodeSource::One(element, datum)).build()?);
                 }
                 Ok(Value::Array(list))
             }
-            What::Map(shape, next, end) => {
+            NodeSource::Map(shape, next, end) => {
                 let mut map = Map::new();
                 for at in next..end {
                     let datum = self.context.stack.borrow()[at].datum;
                     self.context.spend(|budget| budget.entry(at - next))?;
                     let (key, value) = read::entry(datum.bytes()?)?;
-                    let value = self.inner(What::of_entry(shape, value)).build()?;
+                    let value = self.inner(NodeSource::of_entry(shape, value)).build()?;
                     map.insert(read::text(key).into(), value);
                 }
                 Ok(Value::Object(map))
             }
-            What::One(..) | What::Zero(_) | What::Null => Value::deserialize(self),
+            NodeSource::One(..) | NodeSource::Zero(_) | NodeSource::Null => Value::deserialize(self),
         }
     }
 
@@ -211,7 +215,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             raw => json::parse(raw).map_err(|e| Error::Json(e.to_string()))?.0,
         };
         self.context.spend(|budget| budget.within(&value))?;
-        Ok(whole::of(value))
+        Ok(whole_numbers::of(value))
     }
 
     fn one<'de, V: Visitor<'de>>(
@@ -225,7 +229,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             Shape::Bool => visitor.visit_bool(datum.bool()?),
             Shape::Int32 => visitor.visit_i64(datum.int32()?.into()),
             Shape::Int64 => visitor.visit_i64(datum.int64()?),
-            Shape::Double => match whole::number(datum.double()?) {
+            Shape::Double => match whole_numbers::number(datum.double()?) {
                 Value::Number(n) if n.is_i64() => visitor.visit_i64(n.as_i64().unwrap_or_default()),
                 Value::Number(n) => visitor.visit_f64(n.as_f64().unwrap_or_default()),
                 _ => visitor.visit_unit(),
@@ -262,7 +266,7 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
             Shape::Message(id) => self.message(self.type_of(*id), datum.bytes()?, visitor),
             Shape::List(list) => {
                 let fields = read::Fields::new(datum.bytes()?);
-                visitor.visit_seq(Wrapped { node: self, list, fields, given: 0 })
+                visitor.visit_seq(WrappedList { node: self, list, fields, given: 0 })
             }
             Shape::Map(_) => Err(Error::WireType),
             Shape::SchemaOrBool(id) => {
@@ -302,8 +306,8 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
     /// Whether the value appears as `null`, and so deserializes to `None`.
     fn is_null(&self) -> Result<bool, Error> {
         Ok(match self.what {
-            What::Null => true,
-            What::Zero(shape) => matches!(
+            NodeSource::Null => true,
+            NodeSource::Zero(shape) => matches!(
                 shape,
                 Shape::Time
                     | Shape::MicroTime
@@ -313,11 +317,11 @@ impl<'c, 's, 'a> Node<'c, 's, 'a> {
                     | Shape::SchemaOrArray(_)
                     | Shape::SchemaOrStrings(_)
             ),
-            What::One(Shape::Time | Shape::MicroTime, datum) => read::moment(datum.bytes()?)?.is_none(),
-            What::One(Shape::FieldsV1 | Shape::RawExtension | Shape::Json, datum) => {
+            NodeSource::One(Shape::Time | Shape::MicroTime, datum) => read::moment(datum.bytes()?)?.is_none(),
+            NodeSource::One(Shape::FieldsV1 | Shape::RawExtension | Shape::Json, datum) => {
                 matches!(read::wrapped(datum.bytes()?)?, b"" | b"null")
             }
-            What::One(Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), datum) => {
+            NodeSource::One(Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), datum) => {
                 let union = read::union(datum.bytes()?, false)?;
                 union.list.is_empty() && union.schema.is_none()
             }
@@ -338,16 +342,16 @@ impl<'de> Deserializer<'de> for Node<'_, '_, '_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.what {
-            What::Message(ty, bytes) => self.message(ty, bytes, visitor),
-            What::One(shape, datum) => self.one(shape, datum, visitor),
-            What::List(element, next, end) => {
-                visitor.visit_seq(Repeated { node: self, element, start: next, next, end })
+            NodeSource::Message(ty, bytes) => self.message(ty, bytes, visitor),
+            NodeSource::One(shape, datum) => self.one(shape, datum, visitor),
+            NodeSource::List(element, next, end) => {
+                visitor.visit_seq(RepeatedField { node: self, element, start: next, next, end })
             }
-            What::Map(shape, next, end) => {
+            NodeSource::Map(shape, next, end) => {
                 visitor.visit_map(Entries { node: self, shape, start: next, next, end, value: None })
             }
-            What::Zero(shape) => self.zero(shape, visitor),
-            What::Null => visitor.visit_unit(),
+            NodeSource::Zero(shape) => self.zero(shape, visitor),
+            NodeSource::Null => visitor.visit_unit(),
         }
     }
 
@@ -370,7 +374,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_, '_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match self.what {
-            What::One(Shape::String, datum) => {
+            NodeSource::One(Shape::String, datum) => {
                 let text = read::text(datum.bytes()?);
                 let inner: StrDeserializer<Error> = (*text).into_deserializer();
                 inner.deserialize_enum(name, variants, visitor)
@@ -381,7 +385,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_, '_> {
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.what {
-            What::One(Shape::Bytes, datum) => visitor.visit_bytes(datum.bytes()?),
+            NodeSource::One(Shape::Bytes, datum) => visitor.visit_bytes(datum.bytes()?),
             _ => self.deserialize_any(visitor),
         }
     }
@@ -410,7 +414,7 @@ struct Fields<'c, 's, 'a> {
     /// The frame's entries that are left.
     next: usize,
     end: usize,
-    value: Option<What<'s, 'a>>,
+    value: Option<NodeSource<'s, 'a>>,
 }
 
 impl<'s, 'a> Fields<'_, 's, 'a> {
@@ -424,7 +428,7 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
 
     /// The next field that normal form has.
     #[inline(always)]
-    fn advance(&mut self) -> Result<Option<(&'s Field, What<'s, 'a>)>, Error> {
+    fn advance(&mut self) -> Result<Option<(&'s Field, NodeSource<'s, 'a>)>, Error> {
         let ty = self.ty;
         loop {
             let from = self.next;
@@ -448,26 +452,26 @@ impl<'s, 'a> Fields<'_, 's, 'a> {
 
     /// The normal form of a field whose stack entries are `from..to`.
     #[inline(always)]
-    fn settle(&self, field: &'s Field, from: usize, to: usize) -> Result<Option<What<'s, 'a>>, Error> {
+    fn settle(&self, field: &'s Field, from: usize, to: usize) -> Result<Option<NodeSource<'s, 'a>>, Error> {
         let nulls = self.node.context.nulls;
         if from == to {
             return Ok(match (field.pointer || field.shape.is_nilable(), field.omit) {
-                (true, Omit::Never) if nulls => Some(What::Null),
+                (true, Omit::Never) if nulls => Some(NodeSource::Null),
                 (true, _) | (false, Omit::Zero) => None,
                 (false, Omit::Empty) if !field.shape.is_struct() => None,
-                (false, _) => Some(What::Zero(&field.shape)),
+                (false, _) => Some(NodeSource::Zero(&field.shape)),
             });
         }
         match &field.shape {
-            Shape::List(list) if !list.wrapped => return Ok(Some(What::List(&list.element, from, to))),
-            Shape::Map(map) => return Ok(Some(What::Map(&map.value, from, to))),
+            Shape::List(list) if !list.wrapped => return Ok(Some(NodeSource::List(&list.element, from, to))),
+            Shape::Map(map) => return Ok(Some(NodeSource::Map(&map.value, from, to))),
             _ => {}
         }
         let datum = self.node.context.stack.borrow()[to - 1].datum;
         if !field.pointer && field.omit != Omit::Never && is_omitted(field, datum)? {
             return Ok(None);
         }
-        let what = What::One(&field.shape, datum);
+        let what = NodeSource::One(&field.shape, datum);
         // JSON cannot distinguish a nil pointer from one to a zero time or to null.
         let may_be_null = matches!(field.shape, Shape::Time | Shape::MicroTime) || field.shape.is_free();
         if may_be_null && field.omit != Omit::Never && field.pointer && self.node.inner(what).is_null()? {
@@ -485,12 +489,12 @@ impl<'de> MapAccess<'de> for Fields<'_, '_, '_> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        let what = self.value.take().unwrap_or(What::Null);
+        let what = self.value.take().unwrap_or(NodeSource::Null);
         seed.deserialize(Node { what, depth: self.node.depth + 1, ..self.node })
     }
 }
 
-struct Repeated<'c, 's, 'a> {
+struct RepeatedField<'c, 's, 'a> {
     node: Node<'c, 's, 'a>,
     element: &'s Shape,
     start: usize,
@@ -498,7 +502,7 @@ struct Repeated<'c, 's, 'a> {
     end: usize,
 }
 
-impl<'de> SeqAccess<'de> for Repeated<'_, '_, '_> {
+impl<'de> SeqAccess<'de> for RepeatedField<'_, '_, '_> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
@@ -508,7 +512,7 @@ impl<'de> SeqAccess<'de> for Repeated<'_, '_, '_> {
         let datum = self.node.context.stack.borrow()[self.next].datum;
         self.node.context.spend(|budget| budget.element(self.next - self.start))?;
         self.next += 1;
-        seed.deserialize(self.node.inner(What::One(self.element, datum))).map(Some)
+        seed.deserialize(self.node.inner(NodeSource::One(self.element, datum))).map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -543,7 +547,7 @@ impl<'de> MapAccess<'de> for Entries<'_, '_, '_> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
-        let what = What::of_entry(self.shape, self.value.take());
+        let what = NodeSource::of_entry(self.shape, self.value.take());
         seed.deserialize(self.node.inner(what))
     }
 
@@ -553,14 +557,14 @@ impl<'de> MapAccess<'de> for Entries<'_, '_, '_> {
 }
 
 /// A list that is a message with one field.
-struct Wrapped<'c, 's, 'a> {
+struct WrappedList<'c, 's, 'a> {
     node: Node<'c, 's, 'a>,
     list: &'s List,
     fields: read::Fields<'a>,
     given: usize,
 }
 
-impl<'de> SeqAccess<'de> for Wrapped<'_, '_, '_> {
+impl<'de> SeqAccess<'de> for WrappedList<'_, '_, '_> {
     type Error = Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
@@ -568,7 +572,7 @@ impl<'de> SeqAccess<'de> for Wrapped<'_, '_, '_> {
             if tag == 1 {
                 self.node.context.spend(|budget| budget.element(self.given))?;
                 self.given += 1;
-                let element = self.node.inner(What::One(&self.list.element, datum));
+                let element = self.node.inner(NodeSource::One(&self.list.element, datum));
                 return seed.deserialize(element).map(Some);
             }
         }
@@ -590,8 +594,8 @@ impl<'de> SeqAccess<'de> for UnionList<'_, '_, '_> {
         let Some(bytes) = self.items.next() else { return Ok(None) };
         self.node.context.spend(|budget| budget.element(1))?;
         let what = match self.ty {
-            Some(ty) => What::Message(ty, bytes),
-            None => What::One(&Shape::String, Datum::Bytes(bytes)),
+            Some(ty) => NodeSource::Message(ty, bytes),
+            None => NodeSource::One(&Shape::String, Datum::Bytes(bytes)),
         };
         seed.deserialize(self.node.inner(what)).map(Some)
     }

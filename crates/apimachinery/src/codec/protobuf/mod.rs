@@ -20,7 +20,7 @@ mod text_path;
 mod transcode;
 mod value;
 
-pub use parts::{Parts, Transcoded};
+pub use parts::{Parts, TranscodedMessage};
 pub use read::split_varint;
 pub use ser::{put_bytes, put_varint};
 pub use text_path::TextPath;
@@ -75,7 +75,7 @@ pub fn encode(schema: &Schema, ty: TypeId, value: &Value) -> Result<Vec<u8>, Err
 
 /// A previous version of an object: its message, and the result of [`decode`] on it.
 #[derive(Debug, Clone, Copy)]
-pub struct Earlier<'a> {
+pub struct EarlierMessage<'a> {
     pub value: &'a Value,
     pub message: &'a [u8],
 }
@@ -88,7 +88,7 @@ pub fn encode_enveloped(
     api_version: &str,
     kind: &str,
     value: &Value,
-    earlier: Option<Earlier<'_>>,
+    earlier: Option<EarlierMessage<'_>>,
 ) -> Result<Vec<u8>, Error> {
     value::enveloped(schema, ty, api_version, kind, value, earlier)
 }

@@ -3,12 +3,12 @@
 
 use std::ops::Range;
 
-use crate::codec::parts::{MOST, Mark, Nested, SHORTEST};
+use crate::codec::parts::{MAX_PARTS, MIN_PART_BYTES, Mark, PartList};
 use crate::schema::Shape;
 
 /// The parts of one message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Parts(Nested<Part>);
+pub struct Parts(PartList<Part>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Part {
@@ -26,7 +26,7 @@ impl Parts {
 
 /// A message of the same schema that was transcoded to JSON earlier.
 #[derive(Debug, Clone, Copy)]
-pub struct Transcoded<'a> {
+pub struct TranscodedMessage<'a> {
     pub message: &'a [u8],
     /// Starts at the object's `{`.
     pub json: &'a [u8],
@@ -34,26 +34,26 @@ pub struct Transcoded<'a> {
 }
 
 /// Records the parts of a message while it is transcoded.
-pub(super) struct Noted<'a> {
+pub(super) struct PartsRecorder<'a> {
     message: &'a [u8],
     /// The offset of the object in the output.
     start: usize,
     shortest: usize,
-    earlier: Option<Transcoded<'a>>,
-    parts: Nested<Part>,
+    earlier: Option<TranscodedMessage<'a>>,
+    parts: PartList<Part>,
 }
 
 /// A part whose JSON is being written.
-pub(super) struct Begun {
+pub(super) struct OpenPart {
     at: usize,
     mark: Mark,
 }
 
-impl<'a> Noted<'a> {
-    pub fn new(message: &'a [u8], start: usize, earlier: Option<Transcoded<'a>>) -> Noted<'a> {
+impl<'a> PartsRecorder<'a> {
+    pub fn new(message: &'a [u8], start: usize, earlier: Option<TranscodedMessage<'a>>) -> PartsRecorder<'a> {
         // Scale the minimum, so that the parts reach the end of a long message.
-        let shortest = SHORTEST.max(message.len() / (MOST / 2));
-        Noted { message, start, shortest, earlier, parts: Nested::default() }
+        let shortest = MIN_PART_BYTES.max(message.len() / (MAX_PARTS / 2));
+        PartsRecorder { message, start, shortest, earlier, parts: PartList::default() }
     }
 
     /// Whether this value qualifies as a part.
@@ -63,7 +63,7 @@ impl<'a> Noted<'a> {
 
     /// Appends this value's JSON from the earlier message, if it was there.
     pub fn copy(&mut self, shape: &Shape, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let Transcoded { message, json, parts: Parts(parts) } = self.earlier?;
+        let TranscodedMessage { message, json, parts: Parts(parts) } = self.earlier?;
         let same = |part: &Part| {
             part.message.len() == bytes.len()
                 && part.shape == *shape
@@ -82,17 +82,17 @@ impl<'a> Noted<'a> {
         Some(())
     }
 
-    pub fn begin(&self, out: &[u8]) -> Begun {
-        Begun { at: out.len() - self.start, mark: self.parts.begin() }
+    pub fn begin(&self, out: &[u8]) -> OpenPart {
+        OpenPart { at: out.len() - self.start, mark: self.parts.begin() }
     }
 
-    pub fn end(&mut self, begun: Begun, shape: &Shape, bytes: &[u8], out: &[u8]) {
+    pub fn end(&mut self, begun: OpenPart, shape: &Shape, bytes: &[u8], out: &[u8]) {
         let (at, json) = (self.offset(bytes), begun.at..out.len() - self.start);
         self.parts.end(begun.mark, || Part { shape: shape.clone(), message: at..at + bytes.len(), json });
     }
 
     /// Discards the parts recorded since `begun`, because their output is rolled back.
-    pub fn undo(&mut self, begun: Begun) {
+    pub fn undo(&mut self, begun: OpenPart) {
         self.parts.undo(begun.mark);
     }
 

@@ -58,12 +58,12 @@ pub(super) fn text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// The maximum length of a varint in bytes: 64 bits, seven per byte.
-const LONGEST_VARINT: usize = 10;
+const MAX_VARINT_BYTES: usize = 10;
 
 /// Splits the leading varint from the rest. `None` if it is truncated or longer than ten bytes.
 pub fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
-    for (at, byte) in bytes.iter().take(LONGEST_VARINT).enumerate() {
+    for (at, byte) in bytes.iter().take(MAX_VARINT_BYTES).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * at);
         if *byte < 0x80 {
             return Some((value, &bytes[at + 1..]));
@@ -93,7 +93,7 @@ impl<'a> Fields<'a> {
 
     fn long_varint(&mut self) -> Result<u64, Error> {
         let Some((value, rest)) = split_varint(self.rest) else {
-            return Err(if self.rest.len() < LONGEST_VARINT { Error::Truncated } else { Error::Overflow });
+            return Err(if self.rest.len() < MAX_VARINT_BYTES { Error::Truncated } else { Error::Overflow });
         };
         self.rest = rest;
         Ok(value)
@@ -206,7 +206,7 @@ impl<'a> Fields<'a> {
 
 /// A known field of a message: its position among the type's JSON fields, and its value.
 #[derive(Clone, Copy)]
-pub(super) struct Found<'a> {
+pub(super) struct ScannedField<'a> {
     pub(super) at: u16,
     pub(super) datum: Datum<'a>,
 }
@@ -219,7 +219,7 @@ pub(super) struct Found<'a> {
 pub(super) fn scan<'a>(
     plan: &WirePlan,
     bytes: &'a [u8],
-    stack: &mut Vec<Found<'a>>,
+    stack: &mut Vec<ScannedField<'a>>,
     room: usize,
     key: impl Fn(u16) -> u16,
 ) -> Result<(), Error> {
@@ -235,7 +235,7 @@ pub(super) fn scan<'a>(
 fn collect<'a>(
     plan: &WirePlan,
     bytes: &'a [u8],
-    stack: &mut Vec<Found<'a>>,
+    stack: &mut Vec<ScannedField<'a>>,
     room: usize,
     depth: usize,
 ) -> Result<(), Error> {
@@ -247,7 +247,7 @@ fn collect<'a>(
         match plan.find(tag) {
             None => {}
             Some(Wire::Field { .. }) if stack.len() >= room => return Err(Error::Memory),
-            Some(Wire::Field { at, .. }) => stack.push(Found { at: *at, datum }),
+            Some(Wire::Field { at, .. }) => stack.push(ScannedField { at: *at, datum }),
             Some(Wire::Inline { plan, .. }) => collect(plan, datum.bytes()?, stack, room, depth + 1)?,
         }
     }

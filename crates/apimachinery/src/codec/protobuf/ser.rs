@@ -159,7 +159,7 @@ fn assemble(
     Ok(())
 }
 
-/// Where a value goes.
+/// The position that a value is written to.
 #[derive(Clone, Copy)]
 enum Place<'s> {
     /// The contents of a message, without tag and length.
@@ -512,7 +512,7 @@ struct ListWriter<'s, 'o> {
     element: Option<&'s Shape>,
     /// The element type of a union's list; `None`: strings.
     union: Option<TypeId>,
-    /// Where the length of the enclosing message goes.
+    /// The offset reserved for the length of the enclosing message.
     close: Option<usize>,
     depth: usize,
     out: &'o mut Vec<u8>,

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Error;
-use super::parts::{Noted, Parts, Transcoded};
-use super::read::{self, Datum, Found, IntOrText};
+use super::parts::{Parts, PartsRecorder, TranscodedMessage};
+use super::read::{self, Datum, IntOrText, ScannedField};
 use crate::codec::MAX_DEPTH;
 use crate::codec::json::{write_double, write_int, write_plain, write_string};
 use crate::schema::{Field, List, Omit, Schema, Shape, Type, TypeId, next_of};
@@ -52,12 +52,12 @@ pub fn to_json_after<'a>(
     ty: TypeId,
     bytes: &'a [u8],
     head: &Head,
-    earlier: Option<Transcoded<'a>>,
+    earlier: Option<TranscodedMessage<'a>>,
     out: &mut Vec<u8>,
 ) -> Result<Layout, Error> {
     let as_before = earlier.map(|it| (it.json.len() + bytes.len()).saturating_sub(it.message.len()) + 64);
     out.reserve(as_before.unwrap_or(bytes.len() + bytes.len() / 2 + 256));
-    let (room, noted) = (read::room(bytes.len()), Noted::new(bytes, out.len(), earlier));
+    let (room, noted) = (read::room(bytes.len()), PartsRecorder::new(bytes, out.len(), earlier));
     let stack = Vec::with_capacity(96);
     let mut writer = Writer { schema, out, stack, room, depth: 0, metadata: None, noted };
     writer.message(&schema[ty], bytes, Some(head), None)?;
@@ -67,11 +67,11 @@ pub fn to_json_after<'a>(
 struct Writer<'s, 'o, 'a> {
     schema: &'s Schema,
     out: &'o mut Vec<u8>,
-    stack: Vec<Found<'a>>,
+    stack: Vec<ScannedField<'a>>,
     room: usize,
     depth: usize,
     metadata: Option<Range<usize>>,
-    noted: Noted<'a>,
+    noted: PartsRecorder<'a>,
 }
 
 impl<'s, 'a> Writer<'s, '_, 'a> {

@@ -11,7 +11,7 @@ use tree::{Map, Number, Value};
 
 use super::envelope::MAGIC;
 use super::read::Fields;
-use super::{Earlier, Error};
+use super::{EarlierMessage, Error};
 use crate::codec::{self, MAX_DEPTH};
 use crate::schema::{Field, Schema, Shape, Type, TypeId, Wire, WirePlan};
 use crate::time::{self, Moment};
@@ -30,7 +30,7 @@ pub(super) fn enveloped(
     api_version: &str,
     kind: &str,
     value: &Value,
-    earlier: Option<Earlier<'_>>,
+    earlier: Option<EarlierMessage<'_>>,
 ) -> Result<Vec<u8>, Error> {
     let mut writer = Writer::new(schema, earlier.map_or(0, |earlier| earlier.message.len()));
     writer.out.text(4, b"");
@@ -48,7 +48,7 @@ pub(super) fn enveloped(
 }
 
 /// A larger buffer is not reused for the next message.
-const KEPT: usize = 64 << 10;
+const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
 
 thread_local! {
     /// The previous message's buffer. Reusing it avoids allocating and zeroing, and it is in the CPU cache.
@@ -56,24 +56,24 @@ thread_local! {
 }
 
 /// A buffer that grows at the front.
-struct Out {
+struct ReverseBuffer {
     buffer: Vec<u8>,
     /// The offset of the data, which extends to the end of `buffer`.
     start: usize,
 }
 
-impl Drop for Out {
+impl Drop for ReverseBuffer {
     fn drop(&mut self) {
-        if self.buffer.len() <= KEPT {
+        if self.buffer.len() <= MAX_REUSED_BUFFER_BYTES {
             SPARE.set(std::mem::take(&mut self.buffer));
         }
     }
 }
 
-impl Out {
-    fn with_room(room: usize) -> Out {
+impl ReverseBuffer {
+    fn with_room(room: usize) -> ReverseBuffer {
         let buffer = Some(SPARE.take()).filter(|spare| spare.len() >= room).unwrap_or_else(|| vec![0; room]);
-        Out { start: buffer.len(), buffer }
+        ReverseBuffer { start: buffer.len(), buffer }
     }
 
     fn len(&self) -> usize {
@@ -155,7 +155,7 @@ impl Out {
 
 struct Writer<'a> {
     schema: &'a Schema,
-    out: Out,
+    out: ReverseBuffer,
     /// For each message being written, the values of its fields by position.
     fields: Vec<Option<&'a Value>>,
 }
@@ -167,10 +167,19 @@ fn misfit(found: &str, shape: &Shape) -> Error {
 impl<'a> Writer<'a> {
     /// `length` is the expected size in bytes, if known.
     fn new(schema: &'a Schema, length: usize) -> Self {
-        Writer { schema, out: Out::with_room((length + 1024).max(4096)), fields: Vec::with_capacity(160) }
+        Writer {
+            schema,
+            out: ReverseBuffer::with_room((length + 1024).max(4096)),
+            fields: Vec::with_capacity(160),
+        }
     }
 
-    fn root(&mut self, ty: TypeId, value: &'a Value, earlier: Option<Earlier<'_>>) -> Result<(), Error> {
+    fn root(
+        &mut self,
+        ty: TypeId,
+        value: &'a Value,
+        earlier: Option<EarlierMessage<'_>>,
+    ) -> Result<(), Error> {
         let found = match value {
             Value::Object(map) => return self.message_after(ty, map, 0, earlier),
             Value::Null => return Ok(()),
@@ -193,7 +202,7 @@ impl<'a> Writer<'a> {
         id: TypeId,
         map: &'a Map,
         depth: usize,
-        earlier: Option<Earlier<'_>>,
+        earlier: Option<EarlierMessage<'_>>,
     ) -> Result<(), Error> {
         if depth >= MAX_DEPTH {
             return Err(Error::Depth);
@@ -222,7 +231,7 @@ impl<'a> Writer<'a> {
         plan: &'a WirePlan,
         base: usize,
         depth: usize,
-        earlier: Option<Earlier<'_>>,
+        earlier: Option<EarlierMessage<'_>>,
     ) -> Result<(), Error> {
         for entry in plan.entries().iter().rev() {
             match entry {
@@ -264,7 +273,7 @@ impl<'a> Writer<'a> {
         field: &'a Field,
         value: &'a Value,
         depth: usize,
-        earlier: Earlier<'_>,
+        earlier: EarlierMessage<'_>,
     ) -> Result<(), Error> {
         let (id, values, before, inner) = match (&field.shape, value, &earlier.value[&*field.name]) {
             (Shape::Message(id), Value::Object(_), before @ Value::Object(_)) => {
@@ -282,7 +291,7 @@ impl<'a> Writer<'a> {
         let messages = Fields::all(earlier.message, field.tag.into()).filter(|all| all.len() == before.len());
         let messages = messages.unwrap_or_default();
         for (at, map) in values.iter().enumerate().rev().filter_map(|(at, it)| Some((at, it.as_object()?))) {
-            let earlier = messages.get(at).map(|message| Earlier { value: &before[at], message });
+            let earlier = messages.get(at).map(|message| EarlierMessage { value: &before[at], message });
             let end = self.out.len();
             self.message_after(id, map, inner, earlier)?;
             self.out.close(field.tag, end);

@@ -10,17 +10,17 @@ use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, S
 use tree::{List, Map, Text, Value};
 
 use super::DUPLICATES;
-use super::plain::{self, Plain, resolve};
+use super::plain_scalar::{self, PlainScalar, resolve};
 use crate::codec::{Error, MAX_DEPTH};
 use crate::field::quote;
 
 /// The maximum number of values in a document, including repeats by aliases and merges. Single-key objects
 /// are the worst case: this many take 45 MiB.
-const MOST_NODES: usize = 200_000;
+const MAX_NODES: usize = 200_000;
 /// The maximum bytes of strings that aliases may repeat: the size limit of a request body.
-const MOST_REPEATED: usize = 3 << 20;
+const MAX_ALIAS_BYTES: usize = 3 << 20;
 /// The limit in bytes on messages about duplicate keys.
-const MOST_SAID: usize = 8 << 10;
+const MAX_DUPLICATE_MESSAGE_BYTES: usize = 8 << 10;
 
 /// Returns the value of the first document, and a message about its duplicate keys.
 pub(super) fn read(text: &str) -> Result<(Value, Option<String>), Error> {
@@ -87,7 +87,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
 
     fn count(&mut self, more: Size) -> Result<(), Error> {
         self.read = Size { nodes: self.read.nodes + more.nodes, bytes: self.read.bytes + more.bytes };
-        match self.read.nodes > MOST_NODES || self.repeated > MOST_REPEATED {
+        match self.read.nodes > MAX_NODES || self.repeated > MAX_ALIAS_BYTES {
             true => Err(self.fault("too many values, or aliases that expand too much")),
             false => Ok(()),
         }
@@ -162,7 +162,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
 
     fn note_duplicate(&mut self, key: &str, line: usize) {
         let said = self.duplicate.get_or_insert_with(|| DUPLICATES.to_owned());
-        if said.len() < MOST_SAID {
+        if said.len() < MAX_DUPLICATE_MESSAGE_BYTES {
             said.push_str(&format!("\n  line {line}: key {} already set in map", quote(key)));
         }
     }
@@ -195,10 +195,10 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
     let plain = match name.as_deref() {
         None if tag.is_none() && style == ScalarStyle::Plain => resolve(text),
         Some(name @ ("null" | "bool" | "int" | "float")) => match (name, resolve(text)) {
-            ("null", plain @ Some(Plain::Null))
-            | ("bool", plain @ Some(Plain::Bool(_)))
-            | ("int" | "float", plain @ Some(Plain::Integer(_)))
-            | ("float", plain @ Some(Plain::Float(_))) => plain,
+            ("null", plain @ Some(PlainScalar::Null))
+            | ("bool", plain @ Some(PlainScalar::Bool(_)))
+            | ("int" | "float", plain @ Some(PlainScalar::Integer(_)))
+            | ("float", plain @ Some(PlainScalar::Float(_))) => plain,
             _ => return Err(format!("the value is not a valid !!{name}")),
         },
         Some("binary") => {
@@ -208,5 +208,5 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
         }
         _ => None,
     };
-    plain::value(plain, text)
+    plain_scalar::value(plain, text)
 }

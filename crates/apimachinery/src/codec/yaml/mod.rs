@@ -7,12 +7,12 @@ use std::borrow::Cow;
 
 use tree::Value;
 
-use super::{Decoded, Error, normal};
+use super::{DecodedObject, Error, normal_form};
 use crate::schema::{Schema, TypeId};
 
 mod document;
-mod everyday;
-mod plain;
+mod line_parser;
+mod plain_scalar;
 mod write;
 
 pub use write::to_string;
@@ -22,9 +22,9 @@ const DUPLICATES: &str = "yaml: unmarshal errors:";
 
 /// Decodes one document of this type into normal form. Duplicate keys are listed with upstream's message
 /// (`yaml: unmarshal errors:\n  line 3: key "a" already set in map`).
-pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<Decoded, Error> {
+pub fn decode(schema: &Schema, ty: TypeId, bytes: &[u8]) -> Result<DecodedObject, Error> {
     let (value, duplicate) = parse(bytes)?;
-    let mut decoded = normal::conform(schema, ty, value)?;
+    let mut decoded = normal_form::conform(schema, ty, value)?;
     if let Some(text) = duplicate {
         decoded.duplicates.push(text.clone());
         decoded.strict.insert(0, text);
@@ -43,7 +43,7 @@ pub fn as_warnings(said: &str) -> Vec<&str> {
 /// Parses one document into a JSON value and a message about its duplicate keys. The last duplicate wins.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     let text = text_of(bytes)?;
-    if let Some(value) = everyday::read(&text) {
+    if let Some(value) = line_parser::read(&text) {
         return Ok((value, None));
     }
     document::read(first_document(&text))

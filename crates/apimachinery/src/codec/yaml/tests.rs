@@ -131,7 +131,7 @@ fn yaml_is_written_as_go_writes_it() {
 #[test]
 fn everyday_yaml() {
     let check = |text: &str, is_everyday: bool| {
-        let quick = everyday::read(text);
+        let quick = line_parser::read(text);
         assert_eq!(quick.is_some(), is_everyday, "{text}");
         if let Some(value) = quick {
             assert_eq!((value, None), document::read(text).unwrap(), "{text}");
@@ -178,8 +178,8 @@ spec:
         }
     }
     // Many lines, and many lists on few lines.
-    assert!(everyday::read(&"- a\n".repeat(30_001)).is_none());
-    assert!(everyday::read(&"- - - a\n".repeat(20_000)).is_none());
+    assert!(line_parser::read(&"- a\n".repeat(30_001)).is_none());
+    assert!(line_parser::read(&"- - - a\n".repeat(20_000)).is_none());
     for text in [
         "",
         "a",

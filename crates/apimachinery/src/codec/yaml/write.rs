@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use tree::{Map, Number, Text, Value};
 
-use super::plain::resolve;
+use super::plain_scalar::resolve;
 use crate::codec::json;
 
 const WIDTH: usize = 80;
@@ -100,7 +100,7 @@ impl Writer {
     }
 
     fn text(&mut self, text: &str, indent: usize, key: bool) {
-        let look = Look::at(text);
+        let look = ScalarStyles::at(text);
         if text.contains('\n') {
             match look.block && !key {
                 true => self.literal(text, indent),
@@ -254,14 +254,14 @@ fn is_printable(c: char) -> bool {
 }
 
 /// Which scalar styles can represent a string.
-struct Look {
+struct ScalarStyles {
     plain: bool,
     single: bool,
     block: bool,
 }
 
-impl Look {
-    fn at(text: &str) -> Look {
+impl ScalarStyles {
+    fn at(text: &str) -> ScalarStyles {
         let mut indicators = text.starts_with("---") || text.starts_with("...");
         let (mut special, mut breaks) = (false, false);
         let (mut break_space, mut space_break) = (false, false);
@@ -287,7 +287,7 @@ impl Look {
         let edge = |c: Option<char>| c.is_some_and(|c| c == ' ' || is_break(c));
         let edges = edge(text.chars().next()) || edge(previous);
         let single = !break_space && !space_break && !special;
-        Look {
+        ScalarStyles {
             plain: single && !edges && !breaks && !indicators,
             single,
             block: !text.ends_with(' ') && !space_break && !special,

@@ -4,10 +4,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::codec::normal;
+use crate::codec::normal_form;
 
 /// One write of a script.
-enum Do {
+enum Step {
     Apply(&'static str, Value),
     Force(&'static str, Value),
     ApplyStatus(&'static str, Value),
@@ -61,7 +61,7 @@ fn apply(
     let applied = writer_of(manager, subresource, seconds, |w| w.apply(live, &config(wanted), "Pod", force))?;
     let (schema, ty) = schema();
     let mut object = applied.object;
-    normal::normalize(&schema, ty, &mut object).unwrap();
+    normal_form::normalize(&schema, ty, &mut object).unwrap();
     put_managed(&mut object, into_list(applied.managed));
     object["metadata"]["uid"] = json!("1");
     Ok(object)
@@ -71,18 +71,18 @@ fn into_list(managed: Option<Value>) -> tree::List {
     managed.and_then(|m| m.as_array().cloned()).unwrap_or_default()
 }
 
-fn step(live: Option<&Value>, step: Do, seconds: i64) -> Result<Value, ApplyError> {
+fn step(live: Option<&Value>, step: Step, seconds: i64) -> Result<Value, ApplyError> {
     match step {
-        Do::Apply(manager, wanted) => apply(live, manager, "", seconds, false, wanted),
-        Do::Force(manager, wanted) => apply(live, manager, "", seconds, true, wanted),
-        Do::ApplyStatus(manager, wanted) => apply(live, manager, "status", seconds, false, wanted),
-        Do::Update(manager, change) => {
+        Step::Apply(manager, wanted) => apply(live, manager, "", seconds, false, wanted),
+        Step::Force(manager, wanted) => apply(live, manager, "", seconds, true, wanted),
+        Step::ApplyStatus(manager, wanted) => apply(live, manager, "status", seconds, false, wanted),
+        Step::Update(manager, change) => {
             let mut new =
                 live.cloned().unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}}));
             change(&mut new);
             let resets = is_reset(&new["metadata"]["managedFields"]);
             let (schema, ty) = schema();
-            normal::normalize(&schema, ty, &mut new).unwrap();
+            normal_form::normalize(&schema, ty, &mut new).unwrap();
             if resets {
                 new["metadata"]["managedFields"] = json!([]);
             }
@@ -94,7 +94,7 @@ fn step(live: Option<&Value>, step: Do, seconds: i64) -> Result<Value, ApplyErro
 }
 
 /// Returns the final object without its boilerplate fields, and its owners with their times.
-fn run(steps: Vec<Do>) -> Result<(Value, Value), String> {
+fn run(steps: Vec<Step>) -> Result<(Value, Value), String> {
     let mut live = None;
     for (at, one) in steps.into_iter().enumerate() {
         let next = step(live.as_ref(), one, 100 * (at as i64 + 1));
@@ -125,13 +125,13 @@ fn run(steps: Vec<Do>) -> Result<(Value, Value), String> {
 }
 
 #[track_caller]
-fn check(steps: Vec<Do>, object: Value, owners: Value) {
+fn check(steps: Vec<Step>, object: Value, owners: Value) {
     let (got, got_owners) = run(steps).unwrap();
     assert_eq!((&got, &got_owners), (&object, &owners), "{got:#} {got_owners:#}");
 }
 
 #[track_caller]
-fn refused(steps: Vec<Do>, expect: &str) {
+fn refused(steps: Vec<Step>, expect: &str) {
     assert_eq!(run(steps).unwrap_err(), expect);
 }
 
@@ -148,7 +148,7 @@ const D: &str = r#"k:{"name":"d"}"#;
 
 #[test]
 fn owners_come_and_go() {
-    use Do::{Apply, Force, Update};
+    use Step::{Apply, Force, Update};
     let a = || Apply("m", labels(json!({"a": "1", "b": "2"})));
     let f = |names: &[&str]| {
         let fields: Map = names.iter().map(|n| (format!("f:{n}"), json!({}))).collect();
@@ -224,7 +224,7 @@ fn owners_come_and_go() {
 
 #[test]
 fn lists() {
-    use Do::{Apply, Force, Update};
+    use Step::{Apply, Force, Update};
     let item = json!({".": {}, "f:name": {}});
     let two = || Apply("m", containers(json!([{"name": "c", "args": ["x"]}, {"name": "d"}])));
     let spec = |fields: Value| json!({"f:spec": {"f:containers": fields}});
@@ -318,7 +318,7 @@ fn lists() {
 
 #[test]
 fn conflicts_are_told() {
-    use Do::{Apply, Update};
+    use Step::{Apply, Update};
     let steps = || {
         vec![
             Apply("m", labels(json!({"a": "1", "b": "1"}))),
@@ -351,7 +351,7 @@ fn conflicts_are_told() {
 
 #[test]
 fn subresources_and_what_they_reset() {
-    use Do::{Apply, ApplyStatus, Update};
+    use Step::{Apply, ApplyStatus, Update};
     check(
         vec![
             Apply("m", json!({"spec": {"node": "n"}, "status": {"phase": "Mine"}})),
@@ -883,9 +883,9 @@ proptest! {
         for other in [&first, &second] {
             let mut set = set_of(&schema, ty, &config(other.clone()));
             set.subtract(&UNOWNED);
-            let text = configured::fields_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED], 0).unwrap();
+            let text = configuration_fields::fields_of(&schema, ty, &config(other.clone()), [&none, &UNOWNED], 0).unwrap();
             prop_assert_eq!(&text, &set.to_text());
-            prop_assert_eq!(recorded::same_set(&recorded, &text), set == wanted);
+            prop_assert_eq!(recorded_fields::same_set(&recorded, &text), set == wanted);
         }
         // There was no other writer, so everything is owned except keys and empty parts.
         let mut there = set_of(&schema, ty, &two);

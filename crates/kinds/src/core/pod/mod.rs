@@ -4,7 +4,7 @@
 pub(crate) mod affinity;
 mod annotations;
 pub mod container;
-pub(crate) mod disabled;
+pub(crate) mod disabled_fields;
 mod env;
 mod mounts;
 mod options;

@@ -6,7 +6,7 @@ use apimachinery::field::cut;
 use tree::Value;
 
 use crate::check::{items, present, text};
-use crate::strategy::MOST_WARNINGS;
+use crate::strategy::MAX_WARNINGS;
 
 /// A path and its source, which is empty if all paths have the same source.
 struct Target<'a> {
@@ -58,7 +58,7 @@ pub fn overlapping_paths(volumes: &[Value]) -> Vec<String> {
     for volume in volumes {
         let name = text(volume, "name");
         let mut pairs = |what: &str, targets: Vec<Target<'_>>| {
-            for (later, earlier) in overlapping(&targets, MOST_WARNINGS.saturating_sub(warnings.len())) {
+            for (later, earlier) in overlapping(&targets, MAX_WARNINGS.saturating_sub(warnings.len())) {
                 let [later, earlier] = [later, earlier].map(|at| targets[at].shown());
                 warnings.push(cut(&format_args!(
                     "volume \"{name}\" ({what}): overlapping paths: {later} with {earlier}"
@@ -131,7 +131,7 @@ mod tests {
             map(&["a", "a-b", "a/b"]),
             &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a/b\" with \"a\""],
         );
-        assert_eq!(overlapping_paths(&[map(&["a"; 100])]).len(), MOST_WARNINGS);
+        assert_eq!(overlapping_paths(&[map(&["a"; 100])]).len(), MAX_WARNINGS);
         check(map(&["a/", "a"]), &["volume \"v\" (ConfigMap \"m\"): overlapping paths: \"a\" with \"a\""]);
         check(
             json!({"name": "v", "projected": {"sources": [

@@ -82,7 +82,7 @@ fn seccomp(context: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 /// An AppArmor profile (KEP-24).
 pub fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     /// `PATH_MAX` minus the terminating NUL.
-    const LONGEST: usize = 4095;
+    const MAX_PROFILE_BYTES: usize = 4095;
     let local = present(profile, "localhostProfile").and_then(Value::as_str);
     let at = path.child("localhostProfile");
     let needed = || Error::required(&at, "must be set when AppArmor type is Localhost");
@@ -95,8 +95,8 @@ pub fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut ErrorList) {
                 } else if file.is_empty() {
                     errors.push(needed());
                 }
-                if file.len() > LONGEST {
-                    errors.push(Error::too_long(&at, LONGEST));
+                if file.len() > MAX_PROFILE_BYTES {
+                    errors.push(Error::too_long(&at, MAX_PROFILE_BYTES));
                 }
             }
         },

@@ -39,7 +39,7 @@ pub fn prepare(new: &mut Value, old: &Value) {
             condition["observedGeneration"] = old.into();
         }
     }
-    super::disabled::status(status, &old["status"]);
+    super::disabled_fields::status(status, &old["status"]);
 }
 
 /// Validates a status update.
@@ -312,7 +312,7 @@ fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) 
 /// Validates the health of containers' devices (KEP-4680).
 fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
     const STATES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
-    const LONGEST: usize = 1024;
+    const MAX_MESSAGE_BYTES: usize = 1024;
     let containers = Lookup::by("name", containers);
     for (index, status) in list.iter().enumerate() {
         let at = path.index(index);
@@ -340,8 +340,8 @@ fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut Er
                         let why = "must be non-empty if specified";
                         errors.push(Error::required(&at.child("message"), why));
                     }
-                    Some(message) if message.len() > LONGEST => {
-                        errors.push(Error::too_long(&at.child("message"), LONGEST));
+                    Some(message) if message.len() > MAX_MESSAGE_BYTES => {
+                        errors.push(Error::too_long(&at.child("message"), MAX_MESSAGE_BYTES));
                     }
                     _ => {}
                 }

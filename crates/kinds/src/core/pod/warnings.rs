@@ -12,7 +12,7 @@ use super::overlaps::overlapping_paths;
 use super::{annotations, visit};
 use crate::check::{entries, int, items, present, text};
 use crate::core::claim;
-use crate::strategy::MOST_WARNINGS;
+use crate::strategy::MAX_WARNINGS;
 use crate::{ip, meta};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -340,7 +340,7 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
     });
     let mut earlier: BTreeMap<(i64, &str), Vec<&Port<'_>>> = BTreeMap::new();
     for port in &all {
-        if warnings.len() >= MOST_WARNINGS {
+        if warnings.len() >= MAX_WARNINGS {
             return;
         }
         if !port.ip.is_empty() && port.host == 0 {
@@ -352,7 +352,7 @@ fn ports(spec: &Value, path: &Path<'_>, warnings: &mut Vec<String>) {
             ));
         }
         let alike = earlier.entry(port.key).or_default();
-        for other in alike.iter().take(MOST_WARNINGS) {
+        for other in alike.iter().take(MAX_WARNINGS) {
             let what = if port.ip == other.ip && port.host == other.host {
                 "duplicate"
             } else if port.host == 0 || other.host == 0 {

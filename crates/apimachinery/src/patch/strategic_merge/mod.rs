@@ -6,7 +6,7 @@
 //! - `$setElementOrder/<field>`: the order of a merged list's elements,
 //! - `$retainKeys`: of the object, only these keys survive.
 //!
-//! Rules and texts follow upstream's `apimachinery/pkg/util/strategicpatch` (see also the API conventions).
+//! The rules and messages follow upstream's `apimachinery/pkg/util/strategicpatch` (see also the API conventions).
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -38,7 +38,7 @@ pub fn apply(schema: &Schema, ty: TypeId, object: Value, patch: Value) -> Result
         _ => Object::new(),
     };
     let compared = Cell::new(0);
-    let place = Place { schema, at: At::Struct(ty), compared: &compared };
+    let place = Place { schema, at: TargetType::Struct(ty), compared: &compared };
     place.merge_map(object, patch).map(Value::Object)
 }
 
@@ -50,7 +50,7 @@ pub fn apply_bytes(schema: &Schema, ty: TypeId, object: Value, body: &[u8]) -> R
 
 /// The type of the object, or of the list elements, being merged.
 #[derive(Clone, Copy)]
-enum At<'a> {
+enum TargetType<'a> {
     Struct(TypeId),
     /// A Go struct that has no fields in JSON.
     Opaque(&'a str),
@@ -61,7 +61,7 @@ enum At<'a> {
 #[derive(Clone, Copy)]
 struct Place<'a> {
     schema: &'a Schema,
-    at: At<'a>,
+    at: TargetType<'a>,
     compared: &'a Cell<usize>,
 }
 
@@ -208,14 +208,14 @@ impl<'a> Place<'a> {
 
     fn lookup(&self, key: &str) -> Result<&'a Field, Error> {
         let id = match self.at {
-            At::Struct(id) => id,
-            At::Opaque(name) => {
+            TargetType::Struct(id) => id,
+            TargetType::Opaque(name) => {
                 return other(format!(
                     "unable to find api field in struct {name} for the json field {}",
                     crate::field::quote(key)
                 ));
             }
-            At::Kind(kind) => {
+            TargetType::Kind(kind) => {
                 return other(format!(
                     "merging an object in json but data type is not struct, instead is: {kind}"
                 ));
@@ -238,25 +238,25 @@ impl<'a> Place<'a> {
 
     fn inside(&self, shape: &'a Shape) -> Place<'a> {
         let at = match shape {
-            Shape::Message(id) => At::Struct(*id),
-            Shape::String | Shape::Bytes => At::Kind("string"),
-            Shape::Bool => At::Kind("bool"),
-            Shape::Int32 => At::Kind("int32"),
-            Shape::Int64 => At::Kind("int64"),
-            Shape::Double => At::Kind("float64"),
-            Shape::List(_) => At::Kind("slice"),
-            Shape::Map(_) => At::Kind("map"),
-            Shape::RawExtension => At::Opaque("RawExtension"),
-            Shape::FieldsV1 => At::Opaque("FieldsV1"),
-            Shape::Json => At::Opaque("JSON"),
-            Shape::SchemaOrBool(_) => At::Opaque("JSONSchemaPropsOrBool"),
-            Shape::SchemaOrArray(_) => At::Opaque("JSONSchemaPropsOrArray"),
-            Shape::SchemaOrStrings(_) => At::Opaque("JSONSchemaPropsOrStringArray"),
-            Shape::Quantity => At::Opaque("Quantity"),
-            Shape::IntOrString => At::Opaque("IntOrString"),
-            Shape::Time => At::Opaque("Time"),
-            Shape::MicroTime => At::Opaque("MicroTime"),
-            Shape::Duration => At::Opaque("Duration"),
+            Shape::Message(id) => TargetType::Struct(*id),
+            Shape::String | Shape::Bytes => TargetType::Kind("string"),
+            Shape::Bool => TargetType::Kind("bool"),
+            Shape::Int32 => TargetType::Kind("int32"),
+            Shape::Int64 => TargetType::Kind("int64"),
+            Shape::Double => TargetType::Kind("float64"),
+            Shape::List(_) => TargetType::Kind("slice"),
+            Shape::Map(_) => TargetType::Kind("map"),
+            Shape::RawExtension => TargetType::Opaque("RawExtension"),
+            Shape::FieldsV1 => TargetType::Opaque("FieldsV1"),
+            Shape::Json => TargetType::Opaque("JSON"),
+            Shape::SchemaOrBool(_) => TargetType::Opaque("JSONSchemaPropsOrBool"),
+            Shape::SchemaOrArray(_) => TargetType::Opaque("JSONSchemaPropsOrArray"),
+            Shape::SchemaOrStrings(_) => TargetType::Opaque("JSONSchemaPropsOrStringArray"),
+            Shape::Quantity => TargetType::Opaque("Quantity"),
+            Shape::IntOrString => TargetType::Opaque("IntOrString"),
+            Shape::Time => TargetType::Opaque("Time"),
+            Shape::MicroTime => TargetType::Opaque("MicroTime"),
+            Shape::Duration => TargetType::Opaque("Duration"),
         };
         Place { at, ..*self }
     }
@@ -377,7 +377,7 @@ impl<'a> Place<'a> {
         }
         let Some(key) = key else {
             let kind = match self.at {
-                At::Kind(kind) => kind,
+                TargetType::Kind(kind) => kind,
                 _ => "struct",
             };
             return other(format!("cannot merge lists without merge key for {kind}"));

@@ -2,7 +2,7 @@
 //! or nothing in most entries.
 
 use super::set::FieldSet;
-use super::text::{Cut, ROOT, Tree, cuts};
+use super::text::{ROOT, TextEditor, Tree, cuts};
 
 /// Whether two texts describe the same set. Upstream sometimes orders list elements differently.
 pub(super) fn same_set(one: &str, other: &str) -> bool {
@@ -16,7 +16,7 @@ pub(super) fn subtract(recorded: &str, set: &FieldSet) -> Option<String> {
     if !is_plain(&tree, ROOT, set) {
         return None;
     }
-    let mut cut = Cut { tree: &tree, out: String::with_capacity(recorded.len()) };
+    let mut cut = TextEditor { tree: &tree, out: String::with_capacity(recorded.len()) };
     cut.object(ROOT, false, &cuts(&tree, ROOT, set));
     Some(cut.out)
 }

@@ -5,7 +5,7 @@ use tree::{Map, Value, json};
 
 /// How fully an object is populated.
 #[derive(Clone, Copy, PartialEq)]
-pub enum How {
+pub enum Fullness {
     /// Every field, each with the zero value of its shape.
     Empty,
     /// Every second field.
@@ -14,17 +14,17 @@ pub enum How {
     Full,
 }
 
-const DEEPEST: usize = 14;
+const MAX_OBJECT_DEPTH: usize = 14;
 
-pub fn object(schema: &Schema, shape: &Shape, how: How, depth: usize) -> Value {
-    let full = how != How::Empty;
+pub fn object(schema: &Schema, shape: &Shape, how: Fullness, depth: usize) -> Value {
+    let full = how != Fullness::Empty;
     let message = |id: &TypeId| {
         let mut object = Map::new();
         for (at, field) in schema[*id].fields.iter().enumerate() {
             // Protobuf cannot represent the kind and apiVersion of a nested object.
             let wanted =
-                (how != How::Sparse || (at + depth).is_multiple_of(2)) && (field.tag > 0 || depth == 0);
-            if wanted && depth < DEEPEST && !recursive(schema, *id, &field.shape, depth) {
+                (how != Fullness::Sparse || (at + depth).is_multiple_of(2)) && (field.tag > 0 || depth == 0);
+            if wanted && depth < MAX_OBJECT_DEPTH && !recursive(schema, *id, &field.shape, depth) {
                 object.insert(field.name.clone(), self::object(schema, &field.shape, how, depth + 1));
             }
         }

@@ -7,8 +7,8 @@ use std::ops::Range;
 use tree::{Map, Value};
 
 use super::Writer;
-use super::check::Fit;
-use super::merge::Contained;
+use super::check::FastCheck;
+use super::merge::ContainedPart;
 use super::plan::{Plan, Walk};
 use super::set::FieldSet;
 use super::text::is_word;
@@ -18,22 +18,22 @@ use crate::schema::{List, ListType, Schema, Shape, TypeId};
 /// A valid configuration and its FieldsV1. The manager's next configuration usually has the same fields with
 /// different values.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Configured {
+pub struct ConfigurationFields {
     ty: TypeId,
     subresource: tree::Text,
     config: Value,
     pub(super) fields: tree::Text,
-    pub(super) contained: Vec<Contained>,
+    pub(super) contained: Vec<ContainedPart>,
 }
 
-impl Configured {
+impl ConfigurationFields {
     pub(super) fn new(
         writer: &Writer<'_>,
         config: &Value,
         fields: tree::Text,
-        contained: Vec<Contained>,
-    ) -> Configured {
-        Configured {
+        contained: Vec<ContainedPart>,
+    ) -> ConfigurationFields {
+        ConfigurationFields {
             ty: writer.ty,
             subresource: writer.subresource.into(),
             config: config.clone(),
@@ -84,41 +84,47 @@ pub(super) fn fields_of(
     [reset, unowned]: [&FieldSet; 2],
     room: usize,
 ) -> Option<String> {
-    let fit = Fit { walk: Walk { schema }, duplicates: false };
+    let fit = FastCheck { walk: Walk { schema }, duplicates: false };
     let mut text = Text { fit, out: Vec::with_capacity(room) };
-    let without = Without { reset: Some(reset), unowned: Some(unowned) };
+    let without = Exclusions { reset: Some(reset), unowned: Some(unowned) };
     text.below(Plan::Struct(&schema[ty]), object, false, without)?;
     String::from_utf8(text.out).ok()
 }
 
 /// The fields to exclude under some path.
 #[derive(Clone, Copy)]
-struct Without<'s> {
+struct Exclusions<'s> {
     reset: Option<&'s FieldSet>,
     unowned: Option<&'s FieldSet>,
 }
 
-impl<'s> Without<'s> {
-    const NOTHING: Without<'static> = Without { reset: None, unowned: None };
+impl<'s> Exclusions<'s> {
+    const NOTHING: Exclusions<'static> = Exclusions { reset: None, unowned: None };
 
     /// Returns the exclusions under a field, whether its whole subtree is excluded, and whether it is
     /// excluded as a member.
-    fn at(self, name: &str) -> (Without<'s>, bool, bool) {
+    fn at(self, name: &str) -> (Exclusions<'s>, bool, bool) {
         let child = |set: Option<&'s FieldSet>| set.and_then(|set| set.field(name));
         let (reset, unowned) = (child(self.reset), child(self.unowned));
-        let inside = Without { reset: reset.map(|c| c.children), unowned: unowned.map(|c| c.children) };
+        let inside = Exclusions { reset: reset.map(|c| c.children), unowned: unowned.map(|c| c.children) };
         (inside, reset.is_some_and(|c| c.member), unowned.is_some_and(|c| c.member))
     }
 }
 
 struct Text<'a> {
-    fit: Fit<'a>,
+    fit: FastCheck<'a>,
     out: Vec<u8>,
 }
 
 impl<'a> Text<'a> {
     /// Writes the FieldsV1 object for a value's contents. Returns whether there is anything to record.
-    fn below(&mut self, plan: Plan<'a>, value: &Value, member: bool, without: Without<'_>) -> Option<bool> {
+    fn below(
+        &mut self,
+        plan: Plan<'a>,
+        value: &Value,
+        member: bool,
+        without: Exclusions<'_>,
+    ) -> Option<bool> {
         let begin = self.out.len();
         self.out.push(b'{');
         if member {
@@ -141,7 +147,7 @@ impl<'a> Text<'a> {
         Some(any || member)
     }
 
-    fn field(&mut self, of: Plan<'a>, name: &str, value: &Value, without: Without<'_>) -> Option<()> {
+    fn field(&mut self, of: Plan<'a>, name: &str, value: &Value, without: Exclusions<'_>) -> Option<()> {
         let walk = &self.fit.walk;
         let (plan, shape, declared) = match of {
             Plan::Struct(ty) => match ty.field(name) {
@@ -240,7 +246,7 @@ impl<'a> Text<'a> {
 
     fn element(&mut self, plan: Plan<'a>, shape: &'a Shape, value: &Value) -> Option<()> {
         if !is_whole(plan, value) {
-            return self.below(plan, value, true, Without::NOTHING).map(drop);
+            return self.below(plan, value, true, Exclusions::NOTHING).map(drop);
         }
         self.out.extend_from_slice(b"{}");
         self.fit.shape(shape, value).then_some(())

@@ -8,10 +8,10 @@ use tree::{List, Map, Value, json};
 
 use crate::definition::{self, Strictness};
 use crate::expressions::Rules;
-use crate::structural::{self, MOST_FAULTS, compile, defaults, lists, prune, validate};
+use crate::structural::{self, MAX_ERRORS, compile, defaults, lists, prune, validate};
 
 /// The maximum length in bytes of one error: two paths and one of the test's values.
-const LONGEST: usize = 64 << 10;
+const MAX_ERROR_BYTES: usize = 64 << 10;
 
 fn check(schema: &Value) -> ErrorList {
     let mut meta = Schema::new();
@@ -33,10 +33,10 @@ fn check(schema: &Value) -> ErrorList {
 }
 
 fn bounded(errors: &ErrorList) {
-    assert!(errors.len() <= MOST_FAULTS + 50, "{}", errors.len());
+    assert!(errors.len() <= MAX_ERRORS + 50, "{}", errors.len());
     for error in errors.iter() {
         let length = error.field.len() + error.detail.len();
-        assert!(length < LONGEST, "{} {length} {:.300}", error.field.len(), error.detail);
+        assert!(length < MAX_ERROR_BYTES, "{} {length} {:.300}", error.field.len(), error.detail);
     }
 }
 
@@ -48,7 +48,7 @@ fn hold(schema: &Value, object: &Value) -> (ErrorList, ErrorList) {
     // Oversized defaults are rejected, and memory use stays within the limit.
     let _ = defaults::default(&mut copy, &schema);
     let mut faults = validate::validate(object, &schema, None, &Path::NIL);
-    validate::validate(object, &schema, Some(validate::Old::Object(object)), &Path::NIL);
+    validate::validate(object, &schema, Some(validate::OldValue::Object(object)), &Path::NIL);
     lists::check(object, &schema, &Path::NIL, &mut faults);
     let mut budget = Rules::BUDGET;
     let found = Rules::compile(&schema).validate(&schema, object, Some(object), &Path::NIL, &mut budget);
@@ -56,7 +56,7 @@ fn hold(schema: &Value, object: &Value) -> (ErrorList, ErrorList) {
     let new = Rules::compile(&schema).validate(&schema, object, None, &Path::NIL, &mut budget);
     bounded(&found.errors);
     bounded(&new.errors);
-    assert!(found.warnings.len() <= MOST_FAULTS);
+    assert!(found.warnings.len() <= MAX_ERRORS);
     (faults, new.errors)
 }
 
@@ -149,7 +149,7 @@ fn many_items() {
     let object = json!({ "l": items });
     // This rule costs nothing and always fails.
     let (faults, broken) = hold(&keyed("false"), &object);
-    assert_eq!((faults.len(), broken.len()), (MOST_FAULTS, MOST_FAULTS));
+    assert_eq!((faults.len(), broken.len()), (MAX_ERRORS, MAX_ERRORS));
     // Old items are found by key, however many there are. No rule is evaluated once the budget is exhausted.
     let (_, broken) =
         hold(&keyed("self.k + self.k + self.k + self.k - self.k * self.k * 3 < oldSelf.k + 1000"), &object);
@@ -191,6 +191,6 @@ fn defaults_that_multiply() {
         "properties": {"a": {"type": "string", "default": long}}}}}});
     let schema = compile(&schema).expect("a schema").as_root();
     let many = |count: usize| json!({"l": (0..count).map(|_| json!({})).collect::<Vec<_>>()});
-    assert_eq!(defaults::default(&mut many(1_000_000), &schema), Err(defaults::TooLarge));
+    assert_eq!(defaults::default(&mut many(1_000_000), &schema), Err(defaults::DefaultsSizeError));
     assert_eq!(defaults::default(&mut many(1_000), &schema), Ok(()));
 }

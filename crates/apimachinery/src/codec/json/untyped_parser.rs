@@ -6,61 +6,61 @@ use std::borrow::Cow;
 use tree::{List, Map, Text, Value, same_name};
 
 use super::lex::{Lexer, Token};
-use super::parts::Noted;
+use super::parts::PartsRecorder;
 use super::{Error, number};
-use crate::codec::MOST_SAID;
+use crate::codec::MAX_STRICT_ERROR_BYTES;
 
 #[derive(Default)]
-pub(super) struct Any<'a> {
+pub(super) struct UntypedParser<'a> {
     /// The current path, for duplicate field messages.
-    path: Vec<At<'a>>,
+    path: Vec<PathSegment<'a>>,
     pub duplicates: Vec<String>,
-    /// See [`MOST_SAID`].
+    /// See [`MAX_STRICT_ERROR_BYTES`].
     said: usize,
     pub has_doubles: bool,
-    pub noted: Option<Noted<'a>>,
+    pub noted: Option<PartsRecorder<'a>>,
 }
 
-enum At<'a> {
+enum PathSegment<'a> {
     Key(Cow<'a, str>),
     Index(usize),
 }
 
 /// The result of parsing a value.
-enum Read<'l> {
+enum ReadResult<'l> {
     /// Equal to the value that it was compared with.
     Same(&'l Value),
     Own(Value),
 }
 
-impl Read<'_> {
+impl ReadResult<'_> {
     fn value(&self) -> &Value {
         match self {
-            Read::Same(value) => value,
-            Read::Own(value) => value,
+            ReadResult::Same(value) => value,
+            ReadResult::Own(value) => value,
         }
     }
 
     fn into_value(self) -> Value {
         match self {
-            Read::Same(value) => value.clone(),
-            Read::Own(value) => value,
+            ReadResult::Same(value) => value.clone(),
+            ReadResult::Own(value) => value,
         }
     }
 }
 
-impl<'a> Any<'a> {
+impl<'a> UntypedParser<'a> {
     /// A parser for the value at this path of a larger document.
-    pub fn at(path: String) -> Any<'a> {
-        Any { path: vec![At::Key(path.into())], ..Any::default() }
+    pub fn at(path: String) -> UntypedParser<'a> {
+        UntypedParser { path: vec![PathSegment::Key(path.into())], ..UntypedParser::default() }
     }
 
     /// A parser that does not report duplicate fields.
-    pub fn quiet() -> Any<'a> {
-        Any { said: MOST_SAID, ..Any::default() }
+    pub fn quiet() -> UntypedParser<'a> {
+        UntypedParser { said: MAX_STRICT_ERROR_BYTES, ..UntypedParser::default() }
     }
 
-    /// Parses a whole document; see [`Any::value_like`].
+    /// Parses a whole document; see [`UntypedParser::value_like`].
     pub fn document(&mut self, bytes: &'a [u8], like: Option<&Value>) -> Result<Value, Error> {
         let mut lexer = Lexer::new(bytes)?;
         let token = lexer.value()?;
@@ -73,7 +73,7 @@ impl<'a> Any<'a> {
         self.value_like(lexer, token, None)
     }
 
-    /// [`Any::value`], sharing with `like` whatever is equal in the same place.
+    /// [`UntypedParser::value`], sharing with `like` whatever is equal in the same place.
     fn value_like(
         &mut self,
         lexer: &mut Lexer<'a>,
@@ -85,7 +85,7 @@ impl<'a> Any<'a> {
             Token::Array => self.list(lexer, like),
             scalar => self.scalar(scalar, like),
         }
-        .map(Read::into_value)
+        .map(ReadResult::into_value)
     }
 
     /// Parses the next value, which is at this position in its parent.
@@ -93,9 +93,9 @@ impl<'a> Any<'a> {
     fn inner<'l>(
         &mut self,
         lexer: &mut Lexer<'a>,
-        at: impl FnOnce() -> At<'a>,
+        at: impl FnOnce() -> PathSegment<'a>,
         like: Option<&'l Value>,
-    ) -> Result<Read<'l>, Error> {
+    ) -> Result<ReadResult<'l>, Error> {
         let token = lexer.value()?;
         if !matches!(token, Token::Object | Token::Array) {
             return self.scalar(token, like);
@@ -107,7 +107,7 @@ impl<'a> Any<'a> {
             lexer.pass_to(end);
             return Ok(like
                 .filter(|like| like.is(value))
-                .map_or_else(|| Read::Own(value.clone()), Read::Same));
+                .map_or_else(|| ReadResult::Own(value.clone()), ReadResult::Same));
         }
         self.path.push(at());
         let read = if let Token::Object = token { self.object(lexer, like) } else { self.list(lexer, like) };
@@ -119,36 +119,42 @@ impl<'a> Any<'a> {
     }
 
     #[inline(always)]
-    fn scalar<'l>(&mut self, token: Token<'_>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+    fn scalar<'l>(&mut self, token: Token<'_>, like: Option<&'l Value>) -> Result<ReadResult<'l>, Error> {
         let value = match (token, like) {
             (Token::String(text), Some(like @ Value::String(known))) if same_name(&text, known) => {
-                return Ok(Read::Same(like));
+                return Ok(ReadResult::Same(like));
             }
-            (Token::String(text), _) => return Ok(Read::Own(Value::String(text.into()))),
+            (Token::String(text), _) => return Ok(ReadResult::Own(Value::String(text.into()))),
             (Token::Number(text), _) => number(text)?,
             (Token::Bool(flag), _) => Value::Bool(flag),
             (Token::Null | Token::Object | Token::Array, _) => Value::Null,
         };
         self.has_doubles |= value.is_f64();
         // Doubles are never shared: -0.0 equals 0.0, but is written differently.
-        Ok(like.filter(|like| **like == value && !value.is_f64()).map_or(Read::Own(value), Read::Same))
+        Ok(like
+            .filter(|like| **like == value && !value.is_f64())
+            .map_or(ReadResult::Own(value), ReadResult::Same))
     }
 
-    fn object<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+    fn object<'l>(
+        &mut self,
+        lexer: &mut Lexer<'a>,
+        like: Option<&'l Value>,
+    ) -> Result<ReadResult<'l>, Error> {
         let map = like.and_then(Value::as_object);
         let known = map.and_then(Map::few).unwrap_or_default();
         if let Some(like) = like.filter(|_| !known.is_empty() && lexer.texts(known).is_some()) {
             (0..known.len()).try_for_each(|count| lexer.budget.entry(count))?;
-            return Ok(Read::Same(like));
+            return Ok(ReadResult::Same(like));
         }
         // Nothing is allocated while every field so far matches a known one. One bit per known field records
         // the matches.
         let (mut seen, mut own, mut count) = (0_u64, None, 0);
         while let Some(key) = lexer.key(count == 0)? {
             let at = known.iter().position(|(name, _)| same_name(name, &key));
-            let read = self.inner(lexer, || At::Key(key.clone()), at.map(|at| &known[at].1))?;
+            let read = self.inner(lexer, || PathSegment::Key(key.clone()), at.map(|at| &known[at].1))?;
             match (&mut own, at, read) {
-                (None, Some(at), Read::Same(_)) if seen >> at & 1 == 0 => seen |= 1 << at,
+                (None, Some(at), ReadResult::Same(_)) if seen >> at & 1 == 0 => seen |= 1 << at,
                 (own, _, read) => {
                     let name = at.map_or_else(|| Text::new(&*key), |at| known[at].0.clone());
                     let own = own.get_or_insert_with(|| part(known, seen, 2));
@@ -162,39 +168,39 @@ impl<'a> Any<'a> {
             count += 1;
         }
         Ok(match (own, like) {
-            (None, Some(like)) if map.is_some_and(|map| map.len() == count) => Read::Same(like),
-            (own, _) => Read::Own(Value::Object(own.unwrap_or_else(|| part(known, seen, 0)))),
+            (None, Some(like)) if map.is_some_and(|map| map.len() == count) => ReadResult::Same(like),
+            (own, _) => ReadResult::Own(Value::Object(own.unwrap_or_else(|| part(known, seen, 0)))),
         })
     }
 
-    fn list<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<Read<'l>, Error> {
+    fn list<'l>(&mut self, lexer: &mut Lexer<'a>, like: Option<&'l Value>) -> Result<ReadResult<'l>, Error> {
         let list = like.and_then(Value::as_array);
         let known = list.map(List::as_slice).unwrap_or_default();
         let first = |count: usize| known.iter().take(count).cloned().collect::<List>();
         let (mut own, mut count) = (None, 0);
         while lexer.element(count == 0)? {
             lexer.budget.element(count)?;
-            match (&mut own, self.inner(lexer, || At::Index(count), known.get(count))?) {
-                (None, Read::Same(_)) => {}
+            match (&mut own, self.inner(lexer, || PathSegment::Index(count), known.get(count))?) {
+                (None, ReadResult::Same(_)) => {}
                 (own, read) => own.get_or_insert_with(|| first(count)).push(read.into_value()),
             }
             count += 1;
         }
         Ok(match (own, like) {
-            (None, Some(like)) if list.is_some_and(|list| list.len() == count) => Read::Same(like),
-            (own, _) => Read::Own(Value::Array(own.unwrap_or_else(|| first(count)))),
+            (None, Some(like)) if list.is_some_and(|list| list.len() == count) => ReadResult::Same(like),
+            (own, _) => ReadResult::Own(Value::Array(own.unwrap_or_else(|| first(count)))),
         })
     }
 
     fn duplicate(&mut self, key: &str) {
-        if self.said >= MOST_SAID {
+        if self.said >= MAX_STRICT_ERROR_BYTES {
             return;
         }
         let mut path = String::new();
-        for step in self.path.iter().chain([&At::Key(key.into())]) {
+        for step in self.path.iter().chain([&PathSegment::Key(key.into())]) {
             match step {
-                At::Index(at) => path.push_str(&format!("[{at}]")),
-                At::Key(key) => {
+                PathSegment::Index(at) => path.push_str(&format!("[{at}]")),
+                PathSegment::Key(key) => {
                     path.push_str(if path.is_empty() { "" } else { "." });
                     path.push_str(key);
                 }

@@ -7,13 +7,13 @@ use std::cmp::Ordering;
 
 use tree::{List, Map, Value};
 
-use super::plain::{self, resolve};
+use super::plain_scalar::{self, resolve};
 
 /// Deeper than manifests nest, and well within the stack.
 const MAX_DEPTH: usize = 48;
 /// A document with more lines, or more lists and objects, is left to the full parser, which limits its
 /// values. This many single-key objects take about 20 MiB.
-const MOST: usize = 30_000;
+const MAX_LINES_OR_BLOCKS: usize = 30_000;
 
 /// Parses the document if all its lines are simple and it has no duplicate keys. The result equals that of
 /// [`super::document`].
@@ -28,7 +28,7 @@ pub(super) fn read(text: &str) -> Option<Value> {
         let line = &text[std::mem::replace(&mut begin, end + 1)..end];
         let content = line.trim_ascii_start();
         if !content.is_empty() && !content.starts_with('#') {
-            if lines.len() == MOST {
+            if lines.len() == MAX_LINES_OR_BLOCKS {
                 return None;
             }
             lines.push((line.len() - content.len(), content.trim_ascii_end()));
@@ -64,7 +64,7 @@ impl<'a> Reader<'a> {
     /// Parses the block that starts at the next line, which has this indentation.
     fn block(&mut self, indent: usize, depth: usize) -> Option<Value> {
         self.blocks += 1;
-        if depth > MAX_DEPTH || self.blocks > MOST {
+        if depth > MAX_DEPTH || self.blocks > MAX_LINES_OR_BLOCKS {
             return None;
         }
         match item(self.line(indent).ok()??) {
@@ -145,5 +145,5 @@ fn scalar(text: &str) -> Option<Value> {
         [first, ..] => first.is_ascii_alphanumeric() || matches!(first, b'/' | b'_' | b'$'),
         [] => false,
     };
-    begins_plainly.then(|| plain::value(resolve(text), text).ok())?
+    begins_plainly.then(|| plain_scalar::value(resolve(text), text).ok())?
 }

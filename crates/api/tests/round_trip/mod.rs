@@ -5,16 +5,16 @@ use apimachinery::schema::Shape;
 use proptest::prelude::*;
 use tree::Value;
 
-use crate::{difference, kinds, made, without_type};
+use crate::{difference, generator, kinds, without_type};
 
 /// The random choices for one object.
-struct Chance<'a> {
+struct RandomChoices<'a> {
     dice: std::iter::Cycle<std::slice::Iter<'a, u8>>,
     text: &'a str,
     number: i64,
 }
 
-impl Chance<'_> {
+impl RandomChoices<'_> {
     /// One time in four.
     fn seldom(&mut self) -> bool {
         self.dice.next().is_some_and(|die| *die >= 192)
@@ -58,8 +58,8 @@ proptest! {
     ) {
         let (schema, (id, ty)) = (api::schema(), kinds().nth(kind).unwrap());
         let shape = Shape::Message(id);
-        let mut object = made::object(schema, &shape, made::How::Full, 0);
-        Chance { dice: dice.iter().cycle(), text: &text, number }.vary(&shape, &mut object);
+        let mut object = generator::object(schema, &shape, generator::Fullness::Full, 0);
+        RandomChoices { dice: dice.iter().cycle(), text: &text, number }.vary(&shape, &mut object);
         let read = |bytes: &[u8]| without_type(json::decode(schema, id, bytes).unwrap().value);
         let normal = read(&serde_json::to_vec(&object).unwrap());
 

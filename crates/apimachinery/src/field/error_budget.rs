@@ -4,16 +4,16 @@
 /// of them. A request body may have a million elements, each invalid in several ways, and upstream reports
 /// them all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct ErrorBudget {
     taken: usize,
 }
 
-impl Room {
+impl ErrorBudget {
     /// The message that replaces the omitted errors.
-    pub const UNTOLD: &str = "further errors are omitted";
+    pub const OMITTED_MESSAGE: &str = "further errors are omitted";
 
-    pub const fn new() -> Room {
-        Room { taken: 0 }
+    pub const fn new() -> ErrorBudget {
+        ErrorBudget { taken: 0 }
     }
 
     /// Whether one more message of this length is reported. The first always is, and so is the one that

@@ -1,12 +1,12 @@
 //! Server-side apply tests for every stored kind: a full object is split between two managers, and each
 //! applies its half.
 
-use apimachinery::codec::normal;
+use apimachinery::codec::normal_form;
 use apimachinery::managed_fields::{Reset, Writer};
 use apimachinery::schema::{ListType, Resource, Shape};
 use tree::{Value, json};
 
-use crate::{difference, made};
+use crate::{difference, generator};
 
 const MANAGERS: [&str; 2] = ["one", "two"];
 
@@ -51,17 +51,17 @@ fn typed(resource: &Resource, mut object: Value) -> Value {
 /// An object with every field, in normal form.
 fn full(resource: &Resource) -> Value {
     let shape = Shape::Message(resource.object);
-    let mut object = typed(resource, made::object(api::schema(), &shape, made::How::Full, 0));
+    let mut object = typed(resource, generator::object(api::schema(), &shape, generator::Fullness::Full, 0));
     name_elements(&shape, &mut object);
     object["metadata"].as_object_mut().unwrap().remove("managedFields");
-    normal::normalize(api::schema(), resource.object, &mut object).unwrap();
+    normal_form::normalize(api::schema(), resource.object, &mut object).unwrap();
     object
 }
 
 /// Splits objects at random. The number is the seed.
-struct Dealer(u64);
+struct Splitter(u64);
 
-impl Dealer {
+impl Splitter {
     fn toss(&mut self) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 63) as usize
@@ -128,7 +128,7 @@ fn apply(resource: &Resource, live: Option<&Value>, manager: &str, config: &Valu
     let applied = writer.apply(live, config, &resource.kind, false);
     let applied = applied.unwrap_or_else(|e| panic!("{api_version} {}: {e:?}", &*resource.kind));
     let mut object = applied.object;
-    normal::normalize(api::schema(), resource.object, &mut object).unwrap();
+    normal_form::normalize(api::schema(), resource.object, &mut object).unwrap();
     object["metadata"]["managedFields"] = applied.managed.unwrap();
     (object, applied.changed)
 }
@@ -150,7 +150,7 @@ fn sort(value: &mut Value) {
 /// not lost, in either order.
 #[test]
 fn applies_of_every_kind_commute_and_are_idempotent() {
-    let mut dealer = Dealer(1);
+    let mut dealer = Splitter(1);
     let mut seen = 0;
     for resource in api::resources().iter().filter(|resource| resource.storage.is_some()) {
         let whole = full(resource);

@@ -13,13 +13,13 @@ const OTHER: usize = 128;
 const CHARACTER: usize = 4;
 
 /// The bytes over which a search can overrun without bound.
-pub(super) struct Ahead([bool; OTHER + 1]);
+pub(super) struct Overrun([bool; OTHER + 1]);
 
-impl Ahead {
+impl Overrun {
     /// Analyses a pattern in the `regex` crate's syntax.
-    pub fn of(expression: &str) -> Ahead {
-        let Ok(tree) = regex_syntax::parse(expression) else { return Ahead([true; OTHER + 1]) };
-        let mut ahead = Ahead([false; OTHER + 1]);
+    pub fn of(expression: &str) -> Overrun {
+        let Ok(tree) = regex_syntax::parse(expression) else { return Overrun([true; OTHER + 1]) };
+        let mut ahead = Overrun([false; OTHER + 1]);
         ahead.mark(&tree, true, false);
         ahead
     }
@@ -91,7 +91,7 @@ mod tests {
             ("é+x", 2),
             (".*[^A-Z]|[A-Z]", 9),
         ] {
-            assert_eq!(Ahead::of(expression).most("aaa bb é", 0), run + CHARACTER, "{expression}");
+            assert_eq!(Overrun::of(expression).most("aaa bb é", 0), run + CHARACTER, "{expression}");
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Tests that decoding an object of any kind drops the fields that its type does not declare, and no others.
 
-use apimachinery::codec::{json, normal};
+use apimachinery::codec::{json, normal_form};
 use apimachinery::schema::Shape;
 use tree::Value;
 
-use crate::{difference, kinds, made, unfolded};
+use crate::{difference, generator, kinds, unfolded};
 
 /// Adds an undeclared field to every struct.
 fn add_unknown(shape: &Shape, value: &mut Value) {
@@ -44,15 +44,15 @@ fn pruning_removes_no_declared_field_of_any_kind() {
     let schema = api::schema();
     for (id, ty) in kinds() {
         let shape = Shape::Message(id);
-        let full = made::object(schema, &shape, made::How::Full, 0);
+        let full = generator::object(schema, &shape, generator::Fullness::Full, 0);
         let mut more = full.clone();
         add_unknown(&shape, &mut more);
         let mut expect = full.clone();
-        normal::normalize(schema, id, &mut expect).unwrap();
+        normal_form::normalize(schema, id, &mut expect).unwrap();
         assert_eq!(lost(&full, &unfolded(&expect)), None, "{}", ty.name);
 
         let read = json::decode(schema, id, &serde_json::to_vec(&more).unwrap()).unwrap().value;
-        normal::normalize(schema, id, &mut more).unwrap();
+        normal_form::normalize(schema, id, &mut more).unwrap();
         for (how, got) in [("as bytes", read), ("as a value", more)] {
             assert!(got == expect, "{} {how}: {}", ty.name, difference(&got, &expect, String::new()));
         }

@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use tree::{Map, Value};
 
 use super::budget::Budget;
-use super::{Decoded, Error, MAX_DEPTH, MOST_SAID, whole};
+use super::{DecodedObject, Error, MAX_DEPTH, MAX_STRICT_ERROR_BYTES, whole_numbers};
 use crate::quantity::Quantity;
 use crate::schema::{Field, Omit, Schema, Shape, Type, TypeId, next_of};
 use crate::time;
@@ -37,13 +37,18 @@ pub fn normalize(schema: &Schema, ty: TypeId, value: &mut Value) -> Result<(), E
 }
 
 /// Like [`normalize`], but also reports the unknown fields.
-pub fn conform(schema: &Schema, ty: TypeId, value: Value) -> Result<Decoded, Error> {
+pub fn conform(schema: &Schema, ty: TypeId, value: Value) -> Result<DecodedObject, Error> {
     conform_changed(schema, ty, value, &Value::Null)
 }
 
 /// [`conform`] for a value derived from `before`, which is in normal form. Parts still shared with `before`
 /// are skipped.
-pub fn conform_changed(schema: &Schema, ty: TypeId, value: Value, before: &Value) -> Result<Decoded, Error> {
+pub fn conform_changed(
+    schema: &Schema,
+    ty: TypeId,
+    value: Value,
+    before: &Value,
+) -> Result<DecodedObject, Error> {
     let mut walk = Walk {
         schema,
         trail: Trail::default(),
@@ -62,9 +67,12 @@ pub fn conform_changed(schema: &Schema, ty: TypeId, value: Value, before: &Value
     };
     match walk.problem {
         Some(problem) => Err(problem),
-        None => {
-            Ok(Decoded { value, strict: walk.unknown.clone(), unknown: walk.unknown, duplicates: vec![] })
-        }
+        None => Ok(DecodedObject {
+            value,
+            strict: walk.unknown.clone(),
+            unknown: walk.unknown,
+            duplicates: vec![],
+        }),
     }
 }
 
@@ -208,7 +216,7 @@ pub(super) enum Scalar<'a> {
 }
 
 /// Why a scalar does not match its type.
-pub(super) enum Misfit {
+pub(super) enum ScalarError {
     /// Go's error names what it found (`string`, `number 1.5`) and the field.
     Kind(String),
     /// The error of the type's own unmarshaller.
@@ -217,13 +225,13 @@ pub(super) enum Misfit {
 
 /// Converts a scalar to normal form as the Go type of this shape would. Not for lists, maps, messages or
 /// untyped JSON.
-pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
+pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, ScalarError> {
     let kind = |found: &Scalar| match found {
         Scalar::Bool(_) => "bool".to_owned(),
         Scalar::Int(_) | Scalar::Number(_) => "number".to_owned(),
         Scalar::String(_) => "string".to_owned(),
     };
-    let literal = |text: &str| Misfit::Kind(format!("number {text}"));
+    let literal = |text: &str| ScalarError::Kind(format!("number {text}"));
     match (shape, found) {
         (Shape::String, Scalar::String(text)) => Ok(Value::String(text.into())),
         (Shape::Bool, Scalar::Bool(flag)) => Ok(Value::Bool(flag)),
@@ -231,9 +239,9 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::Int64, Scalar::Int(n)) => Ok(n.into()),
         (Shape::Int32, Scalar::Int(n)) => Err(literal(&n.to_string())),
         (Shape::Int32 | Shape::Int64, Scalar::Number(text)) => Err(literal(text)),
-        (Shape::Double, Scalar::Int(n)) => Ok(whole::number(n as f64)),
+        (Shape::Double, Scalar::Int(n)) => Ok(whole_numbers::number(n as f64)),
         (Shape::Double, Scalar::Number(text)) => match text.parse::<f64>() {
-            Ok(n) if n.is_finite() => Ok(whole::number(n)),
+            Ok(n) if n.is_finite() => Ok(whole_numbers::number(n)),
             _ => Err(literal(text)),
         },
         (Shape::Bytes, Scalar::String(text)) => base64_text(&text).map(Value::from),
@@ -246,30 +254,30 @@ pub(super) fn scalar(shape: &Shape, found: Scalar) -> Result<Value, Misfit> {
         (Shape::IntOrString, Scalar::Int(n)) => Err(literal(&n.to_string())),
         (Shape::IntOrString, Scalar::Number(text)) => Err(literal(text)),
         (Shape::Time, Scalar::String(text)) => {
-            let at = time::parse(&text).map_err(|e| Misfit::Text(e.to_string()))?;
+            let at = time::parse(&text).map_err(|e| ScalarError::Text(e.to_string()))?;
             Ok(time_value(writable(at)?.seconds))
         }
         (Shape::MicroTime, Scalar::String(text)) => {
-            let at = time::parse_micro(&text).map_err(|e| Misfit::Text(e.to_string()))?;
+            let at = time::parse_micro(&text).map_err(|e| ScalarError::Text(e.to_string()))?;
             Ok(micro_time_value(writable(at)?))
         }
         (Shape::Duration, Scalar::String(text)) => {
-            let nanos = time::parse_duration(&text).map_err(|e| Misfit::Text(e.to_string()))?;
+            let nanos = time::parse_duration(&text).map_err(|e| ScalarError::Text(e.to_string()))?;
             Ok(Value::String(time::format_duration(nanos).into()))
         }
         (Shape::SchemaOrBool(_), Scalar::Bool(flag)) => Ok(Value::Bool(flag)),
-        (Shape::SchemaOrBool(_), _) => Err(Misfit::Text("boolean or JSON schema expected".into())),
+        (Shape::SchemaOrBool(_), _) => Err(ScalarError::Text("boolean or JSON schema expected".into())),
         // Go leaves these two empty for any scalar.
         (Shape::SchemaOrArray(_) | Shape::SchemaOrStrings(_), _) => Ok(Value::Null),
-        (_, found) => Err(Misfit::Kind(kind(&found))),
+        (_, found) => Err(ScalarError::Kind(kind(&found))),
     }
 }
 
 /// An offset can move a time outside the four-digit years. Once written in UTC, such a time could not be
 /// parsed again.
-fn writable(at: time::Moment) -> Result<time::Moment, Misfit> {
+fn writable(at: time::Moment) -> Result<time::Moment, ScalarError> {
     if !(time::EARLIEST..=time::LATEST).contains(&at.seconds) {
-        return Err(Misfit::Text("the time is outside of the years 0 to 9999 in UTC".into()));
+        return Err(ScalarError::Text("the time is outside of the years 0 to 9999 in UTC".into()));
     }
     Ok(at)
 }
@@ -292,8 +300,8 @@ pub(super) fn micro_time_value(at: time::Moment) -> Value {
     Value::from(String::from_utf8(out).unwrap_or_default())
 }
 
-fn quantity(text: &str) -> Result<String, Misfit> {
-    let parsed = Quantity::parse(text.trim()).map_err(|e| Misfit::Text(e.to_string()))?;
+fn quantity(text: &str) -> Result<String, ScalarError> {
+    let parsed = Quantity::parse(text.trim()).map_err(|e| ScalarError::Text(e.to_string()))?;
     // As in Go, a string that is canonical apart from its spelling (`+1k`, `1.500`) is kept.
     Ok(parsed.to_string())
 }
@@ -303,7 +311,7 @@ pub(super) fn bytes_value(bytes: &[u8]) -> Value {
 }
 
 /// Canonical base64. Newlines are ignored, as in Go.
-fn base64_text(text: &str) -> Result<String, Misfit> {
+fn base64_text(text: &str) -> Result<String, ScalarError> {
     let clean: Cow<str> = match text.contains(['\r', '\n']) {
         true => text.replace(['\r', '\n'], "").into(),
         false => text.into(),
@@ -313,7 +321,7 @@ fn base64_text(text: &str) -> Result<String, Misfit> {
             base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => at,
             base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => clean.len(),
         };
-        Misfit::Text(format!("illegal base64 data at input byte {at}"))
+        ScalarError::Text(format!("illegal base64 data at input byte {at}"))
     })?;
     Ok(STANDARD.encode(bytes))
 }
@@ -495,7 +503,7 @@ impl<'s> Walk<'s> {
         }
         for (name, _) in &others {
             let said = || self.unknown.iter().map(String::len).sum::<usize>();
-            if self.quiet == 0 && self.unknown.len() < 100 && said() < MOST_SAID {
+            if self.quiet == 0 && self.unknown.len() < 100 && said() < MAX_STRICT_ERROR_BYTES {
                 self.unknown.push(format!("unknown field {:?}", self.trail.strict(name)));
             }
         }
@@ -508,7 +516,7 @@ impl<'s> Walk<'s> {
             (_, Value::Null) => None,
             (_, value) if value.is(before) => Some(value),
             (Shape::FieldsV1, value) => Some(fields(value)).filter(|text| text != "null").map(Value::from),
-            (Shape::RawExtension | Shape::Json, value) => Some(whole::of(value)),
+            (Shape::RawExtension | Shape::Json, value) => Some(whole_numbers::of(value)),
             (Shape::Message(id), Value::Object(object)) => {
                 Some(self.message(&self.schema[*id], object, before)?)
             }
@@ -563,8 +571,8 @@ impl<'s> Walk<'s> {
             },
             (shape, value) => {
                 match compound_misfit(shape, kind_of(&value)) {
-                    Misfit::Kind(kind) => self.mismatch(&kind, shape),
-                    Misfit::Text(text) => self.note(text),
+                    ScalarError::Kind(kind) => self.mismatch(&kind, shape),
+                    ScalarError::Text(text) => self.note(text),
                 }
                 None
             }
@@ -612,11 +620,11 @@ impl<'s> Walk<'s> {
         match scalar(shape, found) {
             Ok(Value::Null) => None,
             Ok(value) => Some(value),
-            Err(Misfit::Kind(kind)) => {
+            Err(ScalarError::Kind(kind)) => {
                 self.mismatch(&kind, shape);
                 None
             }
-            Err(Misfit::Text(text)) => {
+            Err(ScalarError::Text(text)) => {
                 self.note(text);
                 None
             }
@@ -629,14 +637,14 @@ impl<'s> Walk<'s> {
 }
 
 /// Go's error for an object or list in place of a scalar, or the reverse.
-pub(super) fn compound_misfit(shape: &Shape, found: &str) -> Misfit {
+pub(super) fn compound_misfit(shape: &Shape, found: &str) -> ScalarError {
     match shape {
         Shape::Quantity => match quantity("{}") {
             Err(misfit) => misfit,
-            Ok(_) => Misfit::Kind(found.to_owned()),
+            Ok(_) => ScalarError::Kind(found.to_owned()),
         },
-        Shape::SchemaOrBool(_) => Misfit::Text("boolean or JSON schema expected".into()),
-        _ => Misfit::Kind(found.to_owned()),
+        Shape::SchemaOrBool(_) => ScalarError::Text("boolean or JSON schema expected".into()),
+        _ => ScalarError::Kind(found.to_owned()),
     }
 }
 

@@ -9,20 +9,20 @@ use tree::{Map, Value, json};
 use crate::check::{items, text};
 
 /// The maximum number of schemas that one kind's references may expand to, because the document is untrusted.
-const MOST_SCHEMAS: usize = 100_000;
+const MAX_SCHEMAS: usize = 100_000;
 
 /// A custom or aggregated group and version.
 #[derive(Default)]
-pub struct Described {
+pub struct ExternalGroupVersion {
     /// Kinds by plural.
     kinds: BTreeMap<String, String>,
     schemas: Map,
 }
 
 /// The groups and versions that a policy names.
-pub type Elsewhere = BTreeMap<(String, String), Described>;
+pub type ExternalSchemas = BTreeMap<(String, String), ExternalGroupVersion>;
 
-impl Described {
+impl ExternalGroupVersion {
     /// Built from the version's `APIResourceList` and its OpenAPI v3 document.
     pub fn new(resources: &Value, mut document: Value) -> Self {
         let kinds = items(resources, "resources").iter();
@@ -44,7 +44,7 @@ impl Described {
                     && text(of, "kind") == kind.kind
             })
         };
-        let mut left = MOST_SCHEMAS;
+        let mut left = MAX_SCHEMAS;
         self.resolved(self.schemas.values().find(is_of)?, &mut Vec::new(), &mut left)
     }
 
@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn references() {
         let check = |schemas: Value, expect: Option<Value>| {
-            let described = Described::new(&json!({}), json!({"components": {"schemas": schemas}}));
+            let described =
+                ExternalGroupVersion::new(&json!({}), json!({"components": {"schemas": schemas}}));
             let kind = GroupVersionKind::new("g".to_owned(), "v".to_owned(), "K".to_owned());
             let found = described.schema(&kind).map(|mut found| found["properties"].take());
             assert_eq!(found, expect);

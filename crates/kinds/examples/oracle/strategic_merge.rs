@@ -1,17 +1,17 @@
 //! Oracle cases for strategic merge patch.
 
-use apimachinery::patch::strategic;
+use apimachinery::patch::strategic_merge;
 use apimachinery::schema::{Schema, Shape, TypeId};
 use tree::{Map, Value, json};
 
-use crate::random::Random;
+use crate::random_generator::RandomGenerator;
 use crate::{Case, Difference, Gvk, same, text};
 
 pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
     let schema = api::schema();
     let mut cases = Vec::new();
     for n in 0..count {
-        let mut random = Random::new(seed.wrapping_add(n), &gvk.kind);
+        let mut random = RandomGenerator::new(seed.wrapping_add(n), &gvk.kind);
         random.nulls = false;
         let mut original = random.object(schema, ty, 60);
         random.nulls = true;
@@ -29,7 +29,7 @@ pub fn write(ty: TypeId, gvk: &Gvk, seed: u64, count: u64) -> Vec<Case> {
 }
 
 /// Copies parts of the original into the patch, so that they overlap.
-fn mix(patch: &mut Value, original: &Value, random: &mut Random) {
+fn mix(patch: &mut Value, original: &Value, random: &mut RandomGenerator) {
     match (patch, original) {
         (Value::Object(patch), Value::Object(original)) => {
             for (key, value) in original {
@@ -47,7 +47,7 @@ fn mix(patch: &mut Value, original: &Value, random: &mut Random) {
 }
 
 /// Inserts one directive at a random position.
-fn direct(schema: &Schema, ty: TypeId, patch: &mut Value, original: &Value, random: &mut Random) {
+fn direct(schema: &Schema, ty: TypeId, patch: &mut Value, original: &Value, random: &mut RandomGenerator) {
     let Some(map) = patch.as_object_mut() else { return };
     let inner: Vec<(String, TypeId, bool)> = schema[ty]
         .fields
@@ -82,7 +82,7 @@ fn direct(schema: &Schema, ty: TypeId, patch: &mut Value, original: &Value, rand
         return direct(schema, id, &mut items[at], below.get(0).unwrap_or(&Value::Null), random);
     }
     let lists: Vec<_> = schema[ty].fields.iter().filter(|f| matches!(f.shape, Shape::List(_))).collect();
-    let scalars = |random: &mut Random| {
+    let scalars = |random: &mut RandomGenerator| {
         let all = ["x", "y", "z", "a", "some"];
         let count = random.below(4);
         Value::Array((0..count).map(|_| json!(random.pick(&all))).collect())
@@ -139,7 +139,7 @@ fn direct(schema: &Schema, ty: TypeId, patch: &mut Value, original: &Value, rand
 
 pub fn compare(ty: TypeId, case: &Case, answer: &Case) -> Vec<Difference> {
     let read = |field| serde_json::from_str::<Value>(text(case, field)).unwrap_or_default();
-    let ours = match strategic::apply(api::schema(), ty, read("input"), read("patch")) {
+    let ours = match strategic_merge::apply(api::schema(), ty, read("input"), read("patch")) {
         Ok(value) => value.to_string(),
         Err(e) => e.to_string(),
     };

@@ -9,26 +9,26 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock};
 
 use regex::Regex;
 
-use super::ahead::Ahead;
-use super::{LONGEST, Read, build, read};
+use super::overrun::Overrun;
+use super::{MAX_PATTERN_BYTES, ParsedPattern, build, read};
 
 /// The maximum load that the process caches, and that one object holds.
-const KEPT: u64 = 4_000_000;
+const MAX_CACHED_LOAD: u64 = 4_000_000;
 /// The maximum load that may be compiled for one object. A pattern that it cannot hold counts on each use.
-const COMPILED: u64 = 32_000_000;
+const MAX_COMPILED_LOAD: u64 = 32_000_000;
 /// The minimum load of a pattern, which covers its search memory.
-const LEAST: u64 = 1000;
+const MIN_PATTERN_LOAD: u64 = 1000;
 /// The maximum load of a pattern. Heavier patterns rarely compile at all, and are then no larger.
-const LARGEST: u64 = 600_000;
+const MAX_PATTERN_LOAD: u64 = 600_000;
 
 static LATEST: LazyLock<RwLock<Store>> = LazyLock::new(RwLock::default);
 
 /// A pattern that is compiled on first use.
 pub struct Pattern {
     text: Arc<str>,
-    read: Result<Read, String>,
+    read: Result<ParsedPattern, String>,
     compiled: OnceLock<Result<Regex, String>>,
-    ahead: OnceLock<Ahead>,
+    ahead: OnceLock<Overrun>,
 }
 
 impl Pattern {
@@ -59,12 +59,12 @@ impl Pattern {
     /// The maximum number of bytes that a search of this text reads past its match.
     pub(crate) fn ahead(&self, text: &str) -> usize {
         let Ok(read) = &self.read else { return 0 };
-        self.ahead.get_or_init(|| Ahead::of(&read.translated)).most(text, read.measure.width)
+        self.ahead.get_or_init(|| Overrun::of(&read.translated)).most(text, read.measure.width)
     }
 
     /// Its memory use, in units of weight.
     fn load(&self) -> u64 {
-        LEAST + self.weight().min(LARGEST)
+        MIN_PATTERN_LOAD + self.weight().min(MAX_PATTERN_LOAD)
     }
 }
 
@@ -79,12 +79,12 @@ struct Store {
 
 impl Store {
     fn put(&mut self, pattern: &Arc<Pattern>) {
-        if pattern.text.len() > LONGEST || self.by_text.contains_key(&*pattern.text) {
+        if pattern.text.len() > MAX_PATTERN_BYTES || self.by_text.contains_key(&*pattern.text) {
             return;
         }
         // Evict at random. With oldest-first eviction, writes that cycle through slightly too many patterns
         // would always miss.
-        while self.load + pattern.load() > KEPT && !self.all.is_empty() {
+        while self.load + pattern.load() > MAX_CACHED_LOAD && !self.all.is_empty() {
             self.lot = self.lot.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let gone = self.all.swap_remove((self.lot >> 33) as usize % self.all.len());
             self.by_text.remove(&*gone.text);
@@ -107,10 +107,10 @@ fn latest(text: &str) -> Arc<Pattern> {
 
 /// The patterns used to validate one object.
 #[derive(Default)]
-pub struct Patterns(Mutex<Used>);
+pub struct Patterns(Mutex<PatternUsage>);
 
 #[derive(Default)]
-struct Used {
+struct PatternUsage {
     held: Store,
     /// The total load of the patterns that may have needed compiling.
     compiled: u64,
@@ -123,21 +123,21 @@ impl Patterns {
         if let Some(pattern) = used.held.by_text.get(text) {
             return Some((pattern.clone(), false));
         }
-        if used.compiled > COMPILED {
+        if used.compiled > MAX_COMPILED_LOAD {
             return None;
         }
         let pattern = latest(text);
         used.compiled += pattern.load();
         // Keep the first ones: the items of a list cycle through all patterns, so the oldest is needed next.
-        if used.held.load + pattern.load() <= KEPT {
+        if used.held.load + pattern.load() <= MAX_CACHED_LOAD {
             used.held.put(&pattern);
         }
-        (used.compiled <= COMPILED).then_some((pattern, true))
+        (used.compiled <= MAX_COMPILED_LOAD).then_some((pattern, true))
     }
 
     /// Whether a pattern was refused because of the limit.
     pub fn is_spent(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).compiled > COMPILED
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).compiled > MAX_COMPILED_LOAD
     }
 }
 
@@ -163,13 +163,13 @@ mod tests {
 
     #[test]
     fn a_few_too_many_do_not_drive_out_all() {
-        let fit = (KEPT / Pattern::new(&heavy(10)).load()) as usize;
+        let fit = (MAX_CACHED_LOAD / Pattern::new(&heavy(10)).load()) as usize;
         let patterns: Vec<_> = (10..12 + fit).map(|number| Arc::new(Pattern::new(&heavy(number)))).collect();
         let (mut store, mut found) = (Store::default(), 0);
         for pattern in patterns.iter().cycle().take(1000) {
             found += usize::from(store.by_text.contains_key(&*pattern.text));
             store.put(pattern);
-            assert!(store.load <= KEPT);
+            assert!(store.load <= MAX_CACHED_LOAD);
         }
         assert!(found > 500, "{found}");
     }

@@ -4,7 +4,7 @@ use apimachinery::schema::{Field, ListType, Schema, Shape, TypeId};
 use tree::{Map, Value, json};
 
 /// A small generator of random numbers (splitmix64).
-pub struct Random {
+pub struct RandomGenerator {
     state: u64,
     /// How many more fields may be generated.
     budget: u32,
@@ -14,10 +14,10 @@ pub struct Random {
     pub empties: bool,
 }
 
-impl Random {
-    pub fn new(seed: u64, name: &str) -> Random {
+impl RandomGenerator {
+    pub fn new(seed: u64, name: &str) -> RandomGenerator {
         let mixed = name.bytes().fold(seed, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
-        Random { state: mixed, budget: 0, nulls: true, empties: true }
+        RandomGenerator { state: mixed, budget: 0, nulls: true, empties: true }
     }
 
     pub fn next(&mut self) -> u64 {

@@ -2,11 +2,11 @@
 
 use tree::Value;
 
-use crate::codec::whole;
+use crate::codec::whole_numbers;
 
 /// A scalar that is not a string.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Plain {
+pub(super) enum PlainScalar {
     Null,
     Bool(bool),
     /// Within `i64` or `u64`.
@@ -16,18 +16,18 @@ pub(super) enum Plain {
 
 /// `None` if the scalar is a string. That includes dates, and numbers too large for a double, like the hash
 /// `1234e567`.
-pub(super) fn resolve(text: &str) -> Option<Plain> {
+pub(super) fn resolve(text: &str) -> Option<PlainScalar> {
     Some(match text {
-        "" | "~" | "null" | "Null" | "NULL" => Plain::Null,
+        "" | "~" | "null" | "Null" | "NULL" => PlainScalar::Null,
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-            Plain::Bool(true)
+            PlainScalar::Bool(true)
         }
         "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off" | "OFF" => {
-            Plain::Bool(false)
+            PlainScalar::Bool(false)
         }
-        ".nan" | ".NaN" | ".NAN" => Plain::Float(f64::NAN),
-        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Plain::Float(f64::INFINITY),
-        "-.inf" | "-.Inf" | "-.INF" => Plain::Float(f64::NEG_INFINITY),
+        ".nan" | ".NaN" | ".NAN" => PlainScalar::Float(f64::NAN),
+        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => PlainScalar::Float(f64::INFINITY),
+        "-.inf" | "-.Inf" | "-.INF" => PlainScalar::Float(f64::NEG_INFINITY),
         _ => {
             let is_number = match text.as_bytes() {
                 [b'+' | b'-' | b'0'..=b'9', ..] => true,
@@ -35,23 +35,27 @@ pub(super) fn resolve(text: &str) -> Option<Plain> {
                 _ => false,
             };
             let digits = is_number.then(|| text.replace('_', ""))?;
-            return integer(&digits).map(Plain::Integer).or_else(|| float(&digits).map(Plain::Float));
+            return integer(&digits)
+                .map(PlainScalar::Integer)
+                .or_else(|| float(&digits).map(PlainScalar::Float));
         }
     })
 }
 
 /// The JSON value of `text`, which was resolved to `plain`.
-pub(super) fn value(plain: Option<Plain>, text: &str) -> Result<Value, String> {
+pub(super) fn value(plain: Option<PlainScalar>, text: &str) -> Result<Value, String> {
     Ok(match plain {
         None => text.into(),
-        Some(Plain::Null) => Value::Null,
-        Some(Plain::Bool(flag)) => flag.into(),
-        Some(Plain::Integer(number)) => i64::try_from(number).map_or((number as u64).into(), Value::from),
-        Some(Plain::Float(number)) if !number.is_finite() => {
+        Some(PlainScalar::Null) => Value::Null,
+        Some(PlainScalar::Bool(flag)) => flag.into(),
+        Some(PlainScalar::Integer(number)) => {
+            i64::try_from(number).map_or((number as u64).into(), Value::from)
+        }
+        Some(PlainScalar::Float(number)) if !number.is_finite() => {
             return Err(format!("{text} cannot be represented in JSON"));
         }
         // Upstream converts through JSON, where `1.0` is written as `1`.
-        Some(Plain::Float(number)) => whole::number(number),
+        Some(PlainScalar::Float(number)) => whole_numbers::number(number),
     })
 }
 

@@ -13,7 +13,7 @@ use crate::meta::{keep_for_status, texts};
 use crate::strategy::{GENERIC, Strategy};
 
 /// The condition that says whether all servers write in one version.
-pub const AGREED: &str = "AllEncodingVersionsEqual";
+pub const ALL_ENCODING_VERSIONS_EQUAL: &str = "AllEncodingVersionsEqual";
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const STORAGE_VERSION: Strategy = Strategy {
@@ -50,11 +50,11 @@ pub fn with_servers(
         None => ("False", "CommonEncodingVersionUnset", "Common encoding version unset"),
     };
     let mut conditions = before.conditions.unwrap_or_default();
-    let at = conditions.iter().position(|condition| condition.type_ == AGREED);
+    let at = conditions.iter().position(|condition| condition.type_ == ALL_ENCODING_VERSIONS_EQUAL);
     // Agreeing on another version is a transition, too.
     let same = at.filter(|at| conditions[*at].status == status && before.common_encoding_version == common);
     let condition = StorageVersionCondition {
-        type_: AGREED.into(),
+        type_: ALL_ENCODING_VERSIONS_EQUAL.into(),
         status: status.into(),
         reason: reason.into(),
         message: message.into(),
