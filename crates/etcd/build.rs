@@ -1,5 +1,5 @@
-//! Compiles the interface files without protoc: messages and stubs, and a table of the messages for those who turn them
-//! into JSON.
+//! Compiles the `.proto` files without protoc, into messages, gRPC stubs, and message tables for the JSON
+//! gateway.
 
 use std::fmt::Write as _;
 
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// `MESSAGES` and `METHODS`, of the types in `src/server/gateway/json.rs`.
+/// Generates `MESSAGES` and `METHODS`, whose types are in `src/server/gateway/json.rs`.
 fn tables(pool: &DescriptorPool) -> Result<String, Box<dyn std::error::Error>> {
     let all: Vec<MessageDescriptor> = pool.all_messages().collect();
     let place = |message: &MessageDescriptor| all.iter().position(|other| other == message).unwrap_or(0);
@@ -45,7 +45,7 @@ fn tables(pool: &DescriptorPool) -> Result<String, Box<dyn std::error::Error>> {
                     format!("Kind::Enum(&{names:?})")
                 }
                 other => {
-                    return Err(format!("{} is of a kind that is not known: {other:?}", field.name()).into());
+                    return Err(format!("{} has an unsupported type: {other:?}", field.name()).into());
                 }
             };
             writeln!(
@@ -60,7 +60,7 @@ fn tables(pool: &DescriptorPool) -> Result<String, Box<dyn std::error::Error>> {
         }
         writeln!(out, "    ]),")?;
     }
-    out.push_str("];\n\n/// Path of a call, and the messages of its request and its answer.\n");
+    out.push_str("];\n\n/// Each method's path, and its request and response messages.\n");
     out.push_str("pub static METHODS: &[(&str, usize, usize)] = &[\n");
     for service in pool.services() {
         for method in service.methods() {

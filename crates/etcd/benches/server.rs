@@ -1,8 +1,9 @@
-//! What a put and a read cost over the network, beside what the store itself takes.
+//! Benchmarks the cost of a put and of a read over the network, on top of the store's own cost.
 //!
-//! `cargo bench -p etcd --bench server`: a server of its own in another process, on files in the directory `TMPDIR`;
-//! calls per second and the server's processor time for each. With `CORTEN_BENCH_LISTEN=127.0.0.1:2379` it only serves
-//! there, for other programs to measure, from the store in `CORTEN_BENCH_DIRECTORY` if that is given. Not for asserting anything.
+//! `cargo bench -p etcd --bench server` starts a server in a child process, with its files in `TMPDIR`, and
+//! prints calls per second and the server's CPU time per call. With `CORTEN_BENCH_LISTEN=127.0.0.1:2379` it
+//! only serves on that address, for other tools to measure; the store is then in `CORTEN_BENCH_DIRECTORY`, if
+//! set. It asserts nothing.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time, with real threads")]
 
@@ -24,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-/// As the program's.
+/// The same allocator as the `corten` binary.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -39,7 +40,8 @@ fn main() {
     }
 }
 
-/// Serves until it is killed; says where. The store is that of a member which has no others, as `corten etcd`'s is.
+/// Prints its address and serves until it is killed. The store is a single-member cluster, as in `corten
+/// etcd`.
 async fn serve(address: &str) {
     let given = std::env::var_os(DIRECTORY).map(std::path::PathBuf::from);
     let temporary = tempfile::tempdir().expect("a directory");
@@ -63,7 +65,7 @@ async fn serve(address: &str) {
     server.serve(listener, None, CancellationToken::new()).await;
 }
 
-/// The other process; it ends with this one's measurements.
+/// The server's process, which is stopped when the measurements end.
 struct Served(Child);
 
 impl Drop for Served {
@@ -74,7 +76,7 @@ impl Drop for Served {
 }
 
 impl Served {
-    /// Processor time in seconds.
+    /// CPU time in seconds.
     fn processor(&self) -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0.id())).unwrap_or_default();
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -113,7 +115,7 @@ async fn measure() {
         }
         let (took, used) = (begin.elapsed().as_secs_f64(), served.processor() - used);
         println!(
-            "{clients:4} clients: {:8.0} {what}/s, {:6.1} us processor of the server for each",
+            "{clients:4} clients: {:8.0} {what}/s, {:6.1} us of server CPU time each",
             total as f64 / took,
             used * 1e6 / total as f64
         );

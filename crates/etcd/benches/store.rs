@@ -1,7 +1,7 @@
-//! How fast the store is, without any protocol before it.
+//! Benchmarks the store alone, without a network protocol.
 //!
-//! `cargo bench -p etcd --bench store`: durable puts per second from 64 writers, microseconds per read, time
-//! to open, on files in the directory `TMPDIR`. Not for asserting anything.
+//! `cargo bench -p etcd --bench store` prints durable puts per second from 64 writers, microseconds per read,
+//! and the time to open the store, with its files in `TMPDIR`. It asserts nothing.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real time, with a real thread")]
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use etcd::disk::RealDisk;
 use etcd::{Config, KeyRange, Put, Range, Store, Watch};
 
-/// As the program's.
+/// The same allocator as the `corten` binary.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -21,14 +21,14 @@ fn key(n: u64) -> Bytes {
     format!("/registry/configmaps/namespace-{:02}/configmap-{n:06}", n % 20).into()
 }
 
-/// Microseconds of processor per call: what else the machine does blurs it less than time.
+/// Microseconds of CPU time per call, which other load on the machine disturbs less than wall time.
 fn per_call(calls: u64, mut call: impl FnMut(u64)) -> f64 {
     let start = processor();
     (0..calls).for_each(&mut call);
     (processor() - start) * 1e6 / calls as f64
 }
 
-/// Processor time of this process, all threads.
+/// CPU time of this process, over all threads.
 fn processor() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -74,7 +74,7 @@ fn main() {
         });
         let (took, used) = (begin.elapsed().as_secs_f64(), processor() - used);
         println!(
-            "{writers:4} writers: {:8.0} puts/s, {:6.1} us processor per put",
+            "{writers:4} writers: {:8.0} puts/s, {:6.1} us of CPU time per put",
             total as f64 / took,
             used * 1e6 / total as f64
         );
@@ -132,7 +132,7 @@ fn main() {
             processor() - used
         });
         println!(
-            "{watchers:4} watchers:     {:8.3} us processor per event and watcher, puts included",
+            "{watchers:4} watchers:     {:8.3} us of CPU time per event and watcher, puts included",
             used * 1e6 / (puts * watchers) as f64
         );
     }

@@ -1,5 +1,6 @@
-//! What must hold of the history: one order of all writes, which is that of their revisions, agrees with every answer
-//! and with the time at which things were asked and answered; and watchers see each event of it, once, in order.
+//! The linearizability checker. The order of writes, given by their revisions, must agree with every response
+//! and with the real-time order of requests and responses. Watchers must see each event exactly once, in
+//! order.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,16 +19,16 @@ macro_rules! ensure {
     };
 }
 
-/// What happened at each revision, as every member tells it.
+/// The events of each revision, on which all members must agree.
 #[derive(Default)]
 pub struct Truth {
     pub revisions: BTreeMap<i64, (Vec<Event>, Duration)>,
-    /// Through which revision each watcher of everything has been compared.
+    /// The last revision compared, for each watcher of all keys.
     compared: BTreeMap<usize, i64>,
 }
 
 impl Truth {
-    /// Takes what watchers of everything have seen since the last time.
+    /// Adds what the watchers of all keys have seen since the last call.
     pub fn learn(&mut self, watchers: &[Watcher], now: Duration) -> Result<(), String> {
         let all = watchers.iter().enumerate().filter(|(_, watcher)| watcher.follows.is_some());
         for (number, watcher) in all {
@@ -58,7 +59,7 @@ impl Truth {
     }
 }
 
-/// The version before is not always told.
+/// Events do not always carry the previous version.
 fn same(one: &[Event], other: &[Event]) -> bool {
     one.len() == other.len()
         && one.iter().zip(other).all(|(one, other)| one.kind == other.kind && one.kv == other.kv)
@@ -68,7 +69,7 @@ struct Checker<'a> {
     truth: &'a Truth,
     /// The state at each revision from 1 on.
     states: Vec<Rc<State>>,
-    /// The revisions that belong to a deed.
+    /// The revisions that have been attributed to an operation.
     claimed: BTreeMap<i64, usize>,
 }
 
@@ -85,7 +86,7 @@ pub fn check(history: &[Deed], watchers: &[Watcher], truth: &Truth) -> Result<()
     watchers.iter().try_for_each(|watcher| checker.watcher(watcher))
 }
 
-/// Replays everything, and checks what the store works out itself: versions and revisions of keys.
+/// Replays all events, and checks the versions and revisions that the store assigned to keys.
 fn states(truth: &Truth) -> Result<Vec<Rc<State>>, String> {
     let mut states: Vec<Rc<State>> = vec![Rc::default()];
     for (revision, (events, _)) in &truth.revisions {
@@ -115,7 +116,8 @@ fn text<T: std::fmt::Debug>(answer: &T) -> String {
 }
 
 impl Checker<'_> {
-    /// The store as it was at a revision. Leases are as the request wants them: they have rules of their own.
+    /// The store as it was at a revision. The leases that the request needs are assumed to exist: leases are
+    /// checked separately.
     fn model(&self, revision: i64, request: &Request) -> Model {
         let mut model = Model::new();
         model.states = self.states[..revision as usize].to_vec();
@@ -132,7 +134,7 @@ impl Checker<'_> {
         model
     }
 
-    /// What came of a request, done after this revision: the answer, and the events, if it had some.
+    /// The response, and the events if any, that a request would produce if it ran right after this revision.
     fn would(&self, request: &Request, after: i64) -> (String, Option<Vec<Event>>) {
         let mut model = self.model(after, request);
         let answer = model.apply(request, Duration::ZERO);
@@ -147,30 +149,35 @@ impl Checker<'_> {
         events.zip(truth).is_some_and(|(events, (truth, _))| same(events, truth))
     }
 
-    /// Where an answered deed stands in the order: at this revision, and whether it made it.
+    /// The linearization point of a completed operation: its revision, and whether the operation created it.
     fn place(&mut self, number: usize, deed: &Deed) -> Result<Option<(i64, bool)>, String> {
         let Some((_, Ok(told))) = &deed.told else { return Ok(None) };
         let last = self.states.len() as i64;
         let (revision, told) = match (told, &deed.asked) {
             (Told::Range(response), Asked::Read { range, .. }) => {
-                ensure!(response.revision <= last, "a read was answered at {}, of {last}", response.revision);
+                ensure!(
+                    response.revision <= last,
+                    "a read returned revision {}, but the last is {last}",
+                    response.revision
+                );
                 let at = if range.revision > 0 { range.revision } else { response.revision };
                 let model = self.model(last, &Request::KeepAlive(0));
                 let plain = Range { revision: 0, ..range.clone() };
                 let expected = model.range(model.state(at), &plain, response.revision);
                 ensure!(
                     text(&expected) == text(&Ok::<_, Error>(response)),
-                    "{range:?} was answered\n  {response:?}, not\n  {expected:?}"
+                    "{range:?} returned\n  {response:?}, not\n  {expected:?}"
                 );
                 return Ok(Some((response.revision, false)));
             }
             (Told::Answer(answer), Asked::Write(request)) => match answer {
                 Answer::Txn(response) => (response.revision, (request, text(answer))),
-                // Of a lease it cannot be told whether it still had keys: the revision that ends it is looked at below.
+                // The response does not show whether a revoked lease still had keys. The revision that ends
+                // it is checked below.
                 Answer::Done(revision) => return Ok(Some((*revision, false))),
                 Answer::Grant(_) | Answer::KeepAlive(_) => return Ok(None),
             },
-            other => return Err(format!("an answer of another kind: {other:?}")),
+            other => return Err(format!("a response of the wrong kind: {other:?}")),
         };
         let (request, told) = told;
         ensure!(revision <= last, "revision {revision} was acknowledged, and is lost: the last is {last}");
@@ -188,13 +195,14 @@ impl Checker<'_> {
         let (answer, events) = self.would(request, revision);
         ensure!(
             answer == told && events.is_none(),
-            "{request:?} was answered\n  {told}\nwhich is right neither as revision {revision}, which is\n  {:?}\nnor after it",
+            "{request:?} returned\n  {told}\nwhich is right neither as revision {revision}, which is\n  {:?}\nnor after it",
             self.truth.revisions.get(&revision)
         );
         Ok(Some((revision, false)))
     }
 
-    /// Each revision that nobody was told of belongs to somebody who does not know what came of it, or to a lease.
+    /// Each revision that no response reported must belong to an operation with an unknown outcome, or to a
+    /// lease.
     fn the_rest(&mut self, history: &[Deed], floors: &[i64]) -> Result<(), String> {
         let mut open: Vec<(usize, &Request)> = Vec::new();
         for (number, deed) in history.iter().enumerate() {
@@ -221,7 +229,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The revision must be the end of a lease, and not come before its time.
+    /// Checks that the revision is the end of a lease, and that the lease did not expire early.
     fn lease(&self, revision: i64, events: &[Event], at: Duration, history: &[Deed]) -> Result<(), String> {
         let before = &self.states[revision as usize - 2];
         let lease = events.first().and_then(|event| before.get(&event.kv.key)).map_or(0, |kv| kv.lease);
@@ -230,7 +238,7 @@ impl Checker<'_> {
             lease != 0
                 && events.iter().all(|event| event.kind == EventKind::Delete)
                 && attached.eq(events.iter().map(|event| &event.kv.key)),
-            "nobody asked for revision {revision}: {events:?}"
+            "no request explains revision {revision}: {events:?}"
         );
         if history.iter().any(|deed| matches!(deed.asked, Asked::Write(Request::Revoke(id)) if id == lease)) {
             return Ok(());
@@ -272,14 +280,14 @@ impl Checker<'_> {
             );
         }
         match seen.next() {
-            Some(more) => Err(format!("a watcher of {:?} saw {more:?}, which never was", watcher.keys)),
+            Some(more) => Err(format!("a watcher of {:?} saw {more:?}, which never happened", watcher.keys)),
             None => Ok(()),
         }
     }
 }
 
-/// What was answered before something was asked came before it. Gives back, for each deed, the newest revision that
-/// somebody had been told of when it was asked.
+/// Checks real-time order: an operation that completed before another started must precede it. Returns, for
+/// each operation, the newest revision that any client had seen when it started.
 fn in_time(history: &[Deed], points: &[(usize, i64, bool)]) -> Result<Vec<i64>, String> {
     let mut told: Vec<(u64, i64)> = points
         .iter()
@@ -301,7 +309,7 @@ fn in_time(history: &[Deed], points: &[(usize, i64, bool)]) -> Result<Vec<i64>, 
         let stale_is_fine = matches!(deed.asked, Asked::Read { serializable: true, .. });
         ensure!(
             stale_is_fine || *revision > floor || (*revision == floor && !writes),
-            "{:?} was answered as of revision {revision}, but {floor} was known before it was asked",
+            "{:?} returned revision {revision}, but {floor} had been seen before it was sent",
             deed.asked
         );
     }

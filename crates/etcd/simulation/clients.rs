@@ -1,4 +1,5 @@
-//! Who asks: clients that do one thing after the other, and watchers. Everything is written down for the checker.
+//! The simulated workload: clients that send one request at a time, and watchers. Everything is recorded for
+//! the checker.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,19 +15,19 @@ use etcd::*;
 use crate::model::{Answer, Request};
 use crate::random::Random;
 
-/// What clients see of a cluster at one moment, and what they do there.
+/// The clients' view of the cluster at one moment, and a record of what they do to it.
 pub struct Scene {
     pub now: Duration,
-    /// The members that can be asked: their ids, which start of theirs it is, and the way to them.
+    /// The reachable members: ID, start count and store handle.
     pub stores: Vec<(u64, u64, Store)>,
-    /// Members that are asked themselves when something is read, because what stands for them here only follows them.
+    /// Members that must be read over the network, because their local handle is only a mirror.
     pub remotes: BTreeMap<u64, Client>,
     pub said: Vec<String>,
-    /// Those that have been asked something.
+    /// The members that have received a request.
     pub asked: Vec<u64>,
 }
 
-/// What a client has asked.
+/// A client's request.
 #[derive(Debug, Clone)]
 pub enum Asked {
     Write(Request),
@@ -39,18 +40,18 @@ pub enum Told {
     Range(RangeResponse),
 }
 
-/// One line of the history. Moments are numbered, so that it is known what came before what.
+/// One entry of the history. Calls and returns are numbered, to record their order.
 #[derive(Debug)]
 pub struct Deed {
     pub asked: Asked,
     pub called: u64,
     pub called_at: Duration,
-    /// `None` while nobody knows what came of it.
+    /// `None` while the outcome is unknown.
     pub told: Option<(u64, Result<Told, Error>)>,
 }
 
 impl Deed {
-    /// It may have been done, now or later, or never.
+    /// Whether the outcome is unknown: the operation may have taken effect, or may do so later, or never.
     pub fn is_open(&self) -> bool {
         let unknown = |error: &Error| {
             matches!(
@@ -72,11 +73,11 @@ type Asking = Pin<Box<dyn Future<Output = Result<Told, Error>>>>;
 
 struct User {
     name: usize,
-    /// The member that it talks to.
+    /// The member that the client talks to.
     at: u64,
     next: Duration,
     asking: Option<(usize, Asking)>,
-    /// The last revision that it knows of some key.
+    /// The last revision that the client has seen of some key.
     known: i64,
     lease: i64,
 }
@@ -86,14 +87,14 @@ pub struct Watcher {
     start_number: u64,
     pub keys: KeyRange,
     stream: Option<WatchStream>,
-    /// What it must see begins here.
+    /// The first revision that the watcher must see.
     pub from: i64,
-    /// It has been told that everything through this revision has been seen.
+    /// The revision through which the watcher has been told that it has seen everything.
     pub through: i64,
     pub seen: Vec<std::sync::Arc<Batch>>,
-    /// It is busy with something else until then.
+    /// The watcher does not read until this time.
     busy: Duration,
-    /// It wants everything from one member, always the same, to compare members.
+    /// If set, the watcher follows all keys on this one member, so that members can be compared.
     pub follows: Option<u64>,
 }
 
@@ -104,15 +105,15 @@ pub struct Clients {
     pub history: Vec<Deed>,
     pub moment: u64,
     made: u64,
-    /// Nobody asks anything new.
+    /// Clients send no new requests.
     pub resting: bool,
-    /// They compact, and read older revisions within transactions.
+    /// Clients compact, and read older revisions inside transactions.
     pub compacts: bool,
     /// Some values are large, so that logs grow.
     pub large: bool,
 }
 
-/// Bytes of a large value; nothing is formatted that is longer than 65,535.
+/// Size of a large value. A format width cannot exceed 65,535.
 const LARGE: usize = 60 << 10;
 
 const KEYS: [&str; 8] = ["/k/a/1", "/k/a/2", "/k/a/3", "/k/b/1", "/k/b/2", "/k/c", "/k/d", "/k/e"];
@@ -188,7 +189,7 @@ impl User {
 }
 
 impl Clients {
-    /// One more, who does not wait for anything yet.
+    /// Adds a client, which has no request pending.
     pub fn add(&mut self) {
         self.clients.push(User::new(self.clients.len()));
     }
@@ -207,7 +208,7 @@ impl Clients {
         }
     }
 
-    /// Nothing is asked that has no answer.
+    /// Whether every request has a response.
     pub fn are_done(&self) -> bool {
         self.clients.iter().all(|client| client.asking.is_none())
     }
@@ -274,7 +275,7 @@ impl Clients {
         }
     }
 
-    /// What a client wants next.
+    /// Chooses a client's next request.
     fn think(&mut self, client: &User, store: &Store) -> Asked {
         let newest = store.revision();
         let random = &mut self.random;
@@ -322,7 +323,7 @@ impl Clients {
             16 | 17 => {
                 let other = KEYS[(KEYS.iter().position(|one| *one == key).unwrap_or(0) + 1) % KEYS.len()];
                 let older = Range::key(key).revision((newest - random.below(40) as i64).max(1));
-                // Which revision such a read names as the store's is not the same through a mirror.
+                // Through a mirror, such a read reports a different store revision.
                 let older = if self.compacts && random.one_in(2) { Op::Range(older) } else { Op::get(key) };
                 Txn { success: vec![put, Op::put(other, value), older], ..Txn::default() }
             }
@@ -331,7 +332,7 @@ impl Clients {
         Asked::Write(Request::Txn(txn))
     }
 
-    /// Somebody begins to watch.
+    /// Starts a new watcher.
     pub fn add_watcher(&mut self, scene: &Scene, follows: Option<u64>) {
         let random = &mut self.random;
         let keys = match random.below(3) {
@@ -367,7 +368,7 @@ impl Clients {
                 };
                 let Some((id, start, store)) = wanted else { continue };
                 (watcher.at, watcher.start_number) = (*id, *start);
-                // Where it left off, whatever it was told by another member.
+                // Resume where the watcher left off, even if it was on another member.
                 let watch = Watch::new(watcher.keys.clone()).start_revision(watcher.through + 1);
                 watcher.stream = Some(store.watch(watch));
             }
@@ -390,14 +391,14 @@ impl Watcher {
                 Some(Ok(batch)) => {
                     if batch.revision <= self.through {
                         return Err(format!(
-                            "a watcher that knows everything through {} is told of revision {}",
+                            "a watcher that has seen everything through {} got revision {}",
                             self.through, batch.revision
                         ));
                     }
                     self.through = batch.revision;
                     self.seen.push(batch);
                     if random.one_in(4) {
-                        // Also while there is more.
+                        // Check progress even while more events are pending.
                         self.through = self.through.max(stream.progress());
                     }
                 }
@@ -408,7 +409,7 @@ impl Watcher {
                             self.through + 1
                         ));
                     }
-                    // It begins anew, and has no claim to what is between.
+                    // The watcher starts over, and is not expected to see the events in between.
                     self.seen.clear();
                     (self.from, self.through) = (compact_revision, compact_revision - 1);
                     self.stream = None;
@@ -418,7 +419,7 @@ impl Watcher {
                     self.stream = None;
                     return Ok(());
                 }
-                Some(Err(error)) => return Err(format!("a watcher is told: {error}")),
+                Some(Err(error)) => return Err(format!("a watcher got an error: {error}")),
                 None => {
                     self.through = self.through.max(stream.progress());
                     return Ok(());

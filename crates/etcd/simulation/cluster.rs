@@ -1,4 +1,4 @@
-//! Members with their disks, the network between them, and what goes wrong.
+//! The simulated cluster: members, their disks, the network between them, and injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use crate::random::Random;
 
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 pub const ELECTION: Duration = Duration::from_secs(1);
-/// Time goes on in such steps.
+/// The step by which virtual time advances.
 pub const STEP: Duration = Duration::from_millis(5);
 
 pub struct Node {
@@ -21,11 +21,11 @@ pub struct Node {
     member: Member,
     start: Start,
     pub running: Option<Running>,
-    /// It does nothing until then, as a machine that was halted; or its process is started then.
+    /// The time until which the member is paused, or at which its process is restarted.
     pub until: Duration,
-    /// It was removed from the cluster, and said so.
+    /// The member has reported that it was removed from the cluster.
     pub gone: bool,
-    /// Counts the starts.
+    /// How often the member has been started.
     pub start_number: u64,
 }
 
@@ -40,11 +40,11 @@ pub struct Running {
 enum Parcel {
     Message(Vec<u8>),
     Snapshot(Vec<u8>, Box<Transfer>),
-    /// What came of a snapshot, for the one who sent it.
+    /// Tells the sender of a snapshot whether it arrived.
     Sent(bool),
 }
 
-/// How bad the network is: one in so many messages meets it.
+/// Network fault rates. Each fault hits one in this many messages.
 #[derive(Clone, Copy, Default)]
 pub struct Weather {
     pub lost: u64,
@@ -57,9 +57,9 @@ pub struct Cluster {
     pub random: Random,
     pub nodes: BTreeMap<u64, Node>,
     pub weather: Weather,
-    /// Nothing gets from the first to the second.
+    /// Partitions: no message gets from the first member to the second.
     pub cut: BTreeSet<(u64, u64)>,
-    /// Changes of members are refused when they could cost the majority.
+    /// Refuse membership changes that could lose quorum.
     pub strict: bool,
     outbox: Arc<Mutex<Vec<(u64, Outgoing)>>>,
     flying: BTreeMap<(Duration, u64), (u64, u64, Parcel)>,
@@ -67,7 +67,7 @@ pub struct Cluster {
     pub trace: Trace,
 }
 
-/// What happened; the lines are kept only if they are wanted.
+/// The trace of a run. Its lines are kept only on request.
 #[derive(Default)]
 pub struct Trace {
     pub lines: Vec<String>,
@@ -121,7 +121,7 @@ impl Cluster {
         self.trace.tell(self.now, line.into());
     }
 
-    /// Gives a member that has been added a machine.
+    /// Creates a machine for a newly added member.
     pub fn join(&mut self, id: u64, peer_url: &str) {
         if !self.nodes.contains_key(&id) {
             self.tell(format!("{id:x} gets a machine"));
@@ -130,14 +130,14 @@ impl Cluster {
         }
     }
 
-    /// The stores that can be asked, by their members' ids.
+    /// The stores of the reachable members, by member ID.
     pub fn stores(&self) -> impl Iterator<Item = (u64, &Store)> {
         let now = self.now;
         let awake = self.nodes.iter().filter(move |(_, node)| node.until <= now);
         awake.filter_map(|(id, node)| node.running.as_ref().map(|running| (*id, &running.store)))
     }
 
-    /// For clients.
+    /// The clients' view of the cluster.
     pub fn scene(&self) -> Scene {
         let stores = self.stores().map(|(id, store)| (id, self.nodes[&id].start_number, store.clone()));
         Scene {
@@ -149,7 +149,7 @@ impl Cluster {
         }
     }
 
-    /// What clients have done.
+    /// Takes over what the clients have done.
     pub fn take(&mut self, scene: Scene) {
         scene.said.into_iter().for_each(|line| self.tell(line));
         scene.asked.into_iter().for_each(|id| self.wake(id));
@@ -160,7 +160,7 @@ impl Cluster {
         leaders.max_by_key(|(_, store)| store.status().raft_term).map(|(id, _)| id)
     }
 
-    /// The process ends at once, and its machine loses power.
+    /// Kills the member's process and cuts its machine's power.
     pub fn crash(&mut self, id: u64, pause: Duration) {
         self.tell(format!("{id:x} crashes"));
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -170,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the time go on by one step.
+    /// Advances time by one step.
     pub fn step(&mut self) -> Result<(), String> {
         self.now += STEP;
         while let Some(first) = self.flying.first_entry()
@@ -229,17 +229,17 @@ impl Cluster {
                 node.start_number += 1;
                 self.tell(format!("{id:x} starts at revision {revision}"));
             }
-            // The power has failed again, or there is no room.
+            // The power has failed again, or the disk is full.
             Err(OpenError::Io { .. }) => {
                 let pause = Duration::from_millis(500 + self.random.below(1000));
                 self.crash(id, pause);
             }
-            Err(error) => return Err(format!("member {id:x} does not start again: {error}")),
+            Err(error) => return Err(format!("member {id:x} fails to restart: {error}")),
         }
         Ok(())
     }
 
-    /// Somebody asks something of this member, or a message has come.
+    /// Wakes a member that has received a request or a message.
     pub fn wake(&mut self, id: u64) {
         if let Some(running) = self.nodes.get_mut(&id).and_then(|node| node.running.as_mut()) {
             running.awake = true;
@@ -285,7 +285,7 @@ impl Cluster {
         let there = self.nodes.get_mut(&to).and_then(|node| node.running.as_mut());
         match (parcel, there) {
             (Parcel::Message(message), Some(running)) => {
-                assert!(running.mailbox.deliver(from, &message), "a member does not understand another");
+                assert!(running.mailbox.deliver(from, &message), "a member rejected a peer's message");
                 running.awake = true;
             }
             (Parcel::Sent(arrived), Some(running)) => {
@@ -294,7 +294,7 @@ impl Cluster {
             }
             (Parcel::Snapshot(message, transfer), Some(running)) => {
                 let mut incoming = Incoming::default();
-                // It ends early when its sender has compacted meanwhile.
+                // The transfer ends early if its sender has compacted in the meantime.
                 let mut whole = true;
                 for piece in *transfer {
                     whole &= piece.is_ok_and(|piece| incoming.push(&piece));
@@ -311,9 +311,9 @@ impl Cluster {
         }
     }
 
-    /// Ends everything that is wrong.
+    /// Clears all faults.
     pub fn heal(&mut self) {
-        self.tell("everything is well again");
+        self.tell("all faults are cleared");
         self.weather = Weather::default();
         self.cut.clear();
         for node in self.nodes.values_mut() {

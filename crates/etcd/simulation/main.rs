@@ -1,9 +1,10 @@
-//! A cluster in one thread, on virtual time, from one seed: the production code of log, store, leases, watch and Raft
-//! on simulated disks and a simulated network, with clients whose history is checked.
+//! A deterministic simulation of an etcd cluster: one thread, virtual time, one seed. It runs the production
+//! log, store, leases, watches and Raft on simulated disks and a simulated network, and checks the clients'
+//! history.
 //!
-//! `cluster` has the members and what goes wrong with them, `clients` who asks and watches, `checker` the rules, `run`
-//! one seed from its beginning to its verdict. `real` lets the same clients and rules loose on members that are
-//! processes, and makes trouble for them.
+//! `cluster` has the members and their faults, `clients` the workload, `checker` the invariants, and `run`
+//! runs one seed to its verdict. `real` applies the same clients and checker to members that are real
+//! processes, and injects faults there.
 
 #![allow(
     clippy::disallowed_methods,
@@ -21,7 +22,7 @@ use clap::Parser;
 mod checker;
 mod clients;
 mod cluster;
-#[allow(dead_code, reason = "the tests need more of it")]
+#[allow(dead_code, reason = "only the tests use all of it")]
 #[path = "../tests/it/model.rs"]
 mod model;
 #[path = "../tests/it/random.rs"]
@@ -31,7 +32,7 @@ mod run;
 
 use run::Report;
 
-/// Lines of the trace that are shown before a breach.
+/// The number of trace lines printed before a violation.
 const SHOWN: usize = 150;
 
 #[derive(Parser)]
@@ -39,33 +40,33 @@ struct Cli {
     /// How many seeds to run
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them
+    /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Begins no new seed after so many seconds
+    /// Start no new seed after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// Runs this seed alone and shows its whole trace
+    /// Run only this seed, and print its whole trace
     #[arg(long, conflicts_with_all = ["seeds", "from", "seconds"])]
     seed: Option<u64>,
-    /// Asks the members of a real cluster, which must be new, for so many --seconds, whatever happens to it, and checks
-    /// what they answer: their client URLs
+    /// Client URLs of a real, new cluster. Send it requests for --seconds, whatever happens to it, and check
+    /// the responses
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["seeds", "from", "seed"])]
     endpoints: Vec<String>,
-    /// Runs members as processes, on networks and disks of their own, and seeds of what goes wrong with them: kills, cuts,
-    /// full disks, other members. Needs root
+    /// Run members as processes with their own networks and disks, and inject seeded faults: kills,
+    /// partitions, full disks, membership changes. Needs root
     #[arg(long, conflicts_with = "endpoints")]
     real: bool,
-    /// Kills the leader of such members so many times, and tells how long nobody could write
+    /// Kill the leader this many times, and report how long writes were unavailable
     #[arg(long, value_name = "N", requires = "real")]
     fail_overs: Option<u64>,
-    /// The program whose `etcd` they run
+    /// The binary whose `etcd` command the members run
     #[arg(long, value_name = "FILE", requires = "real")]
     corten: Option<PathBuf>,
-    /// This process is where they can be run
+    /// This process is already inside the namespaces for the members
     #[arg(long, hide = true)]
     inside: bool,
-    /// Seeds that run at the same time; as many as there are processors
+    /// How many seeds run in parallel [default: the number of CPUs]
     #[arg(long)]
     threads: Option<usize>,
 }
@@ -88,7 +89,8 @@ fn main() -> ExitCode {
     let (next, last) = (AtomicU64::new(cli.from), cli.from.saturating_add(cli.seeds));
     let until = cli.seconds.map(Duration::from_secs);
     let failed: Mutex<Option<Report>> = Mutex::new(None);
-    // Seeds, requests, revisions, and the longest time without a write after the trouble, in milliseconds.
+    // Seeds, requests, revisions, and the longest time without a write after the faults ended, in
+    // milliseconds.
     let [seeds, deeds, revisions, longest] = [const { AtomicU64::new(0) }; 4];
     let work = || {
         while until.is_none_or(|until| began.elapsed() < until) {
@@ -104,7 +106,8 @@ fn main() -> ExitCode {
             if report.violation.is_some()
                 && let Ok(mut failed) = failed.lock()
             {
-                // Of two at the same time the lower one, so that the same call always tells the same.
+                // If two seeds fail, keep the lower one, so that the same command always reports the same
+                // seed.
                 if failed.as_ref().is_none_or(|other| seed < other.seed) {
                     *failed = Some(report);
                 }
@@ -118,14 +121,14 @@ fn main() -> ExitCode {
     println!(
         "{seeds} seeds in {seconds:.1} s: {deeds} requests, {revisions} revisions; at most {longest} ms of"
     );
-    println!("virtual time without a write once all was well");
+    println!("virtual time without a write after the faults ended");
     let Ok(Some(report)) = failed.into_inner() else { return ExitCode::SUCCESS };
     let skipped = report.trace.len().saturating_sub(SHOWN);
     report.trace.iter().skip(skipped).for_each(|line| println!("{line}"));
     conclude(&report)
 }
 
-/// One seed after the other, or the one that is wanted.
+/// Runs the seeds in sequence, or only the requested one.
 fn play_real(cli: &Cli) -> ExitCode {
     let corten = cli.corten.clone().unwrap_or_else(|| "target/debug/corten".into());
     let task = cli.fail_overs.map(real::Task::FailOvers).or(cli.seed.map(real::Task::Seed));
@@ -143,7 +146,7 @@ fn play_real(cli: &Cli) -> ExitCode {
             Ok(true) => {}
             Ok(false) => return ExitCode::FAILURE,
             Err(error) => {
-                eprintln!("making room for members: {error}");
+                eprintln!("creating namespaces for the members: {error}");
                 return ExitCode::FAILURE;
             }
         }
@@ -162,7 +165,7 @@ fn conclude(report: &Report) -> ExitCode {
 mod tests {
     use super::run::run;
 
-    /// Every other seed, for a minute.
+    /// Runs every second seed, for a minute.
     fn check(first: u64) {
         let began = std::time::Instant::now();
         for seed in (first..).step_by(2).take_while(|_| began.elapsed().as_secs() < 60) {
@@ -172,7 +175,7 @@ mod tests {
         }
     }
 
-    // Two, so that they run side by side.
+    // Split into two tests so that they run in parallel.
     #[test]
     fn rules_hold_0() {
         check(0);

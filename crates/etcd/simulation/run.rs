@@ -1,4 +1,4 @@
-//! One seed from its beginning to its verdict.
+//! Runs one seed from its start to its verdict.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,18 +15,18 @@ use crate::clients::Clients;
 use crate::cluster::{Cluster, ELECTION, Weather};
 use crate::random::Random;
 
-/// After the trouble has ended, everything must be as it should within this time.
+/// The cluster must recover within this time after the faults end.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Report {
     pub seed: u64,
     pub violation: Option<String>,
     pub trace: Vec<String>,
-    /// Of the whole trace.
+    /// The hash of the whole trace.
     pub hash: u64,
     pub deeds: usize,
     pub revisions: usize,
-    /// From the end of the trouble until somebody's write was answered.
+    /// The time from the end of the faults to the first acknowledged write.
     pub recovered: Duration,
 }
 
@@ -37,7 +37,7 @@ struct World {
     clients: Clients,
     truth: Truth,
     random: Random,
-    /// What is being done to the members.
+    /// The membership change in progress.
     changing: Option<Changing>,
     urls: u64,
     recovered: Duration,
@@ -96,17 +96,17 @@ impl World {
         let until = self.cluster.now + PATIENCE;
         while let Err(what) = self.is_settled() {
             if self.cluster.now > until {
-                return Err(format!("{} s after the trouble: {what}", PATIENCE.as_secs()));
+                return Err(format!("{} s after the faults: {what}", PATIENCE.as_secs()));
             }
             self.step()?;
         }
         checker::check(&self.clients.history, &self.clients.watchers, &self.truth)
     }
 
-    /// The cluster must take writes again soon.
+    /// Checks that the cluster soon accepts writes again.
     fn recover(&mut self) -> Result<(), String> {
         let healed = self.cluster.now;
-        // The others may wait for answers that were lost.
+        // The other clients may be waiting for responses that were lost.
         self.clients.add();
         let acknowledged = |clients: &Clients| {
             clients.history.iter().rev().take(200).any(|deed| {
@@ -118,10 +118,10 @@ impl World {
             self.step()?;
             self.recovered = self.cluster.now - healed;
             if self.recovered > PATIENCE {
-                return Err("no write is acknowledged, though all is well".into());
+                return Err("no write is acknowledged, although all faults are cleared".into());
             }
         }
-        // Some more, so that what follows the trouble is seen too.
+        // Run a little longer, to cover the time after the faults too.
         let until = self.cluster.now + 2 * ELECTION;
         while self.cluster.now < until {
             self.step()?;
@@ -170,7 +170,7 @@ impl World {
             }
             5 => {
                 ids.iter().for_each(|id| self.cluster.nodes[id].disk.set_faults(Faults::default()));
-                self.cluster.tell("all disks have room");
+                self.cluster.tell("all disks have space");
             }
             6 => {
                 self.cluster.tell(format!("{id:x} is halted for {pause:?}"));
@@ -188,12 +188,14 @@ impl World {
                         }
                     }
                 }
-                self.cluster
-                    .tell(format!("the network is cut: {side:?}{}", if one_way { ", one way" } else { "" }));
+                self.cluster.tell(format!(
+                    "the network is partitioned: {side:?}{}",
+                    if one_way { ", one way" } else { "" }
+                ));
             }
             9 => {
                 self.cluster.cut.clear();
-                self.cluster.tell("the network is whole");
+                self.cluster.tell("the network is restored");
             }
             10 => {
                 let one_in = |random: &mut Random| if random.one_in(2) { 0 } else { 3 + random.below(60) };
@@ -204,7 +206,7 @@ impl World {
         }
     }
 
-    /// Somebody wants other members.
+    /// Starts a membership change.
     fn begin_change(&mut self) {
         let stores: Vec<(u64, Store)> =
             self.cluster.stores().map(|(id, store)| (id, store.clone())).collect();
@@ -246,19 +248,19 @@ impl World {
             self.changing = None;
             self.cluster.tell(format!("members: {done:?}"));
         }
-        // Also when nobody was told that one has been added.
+        // Also covers members that were added although the response was lost.
         if self.random.one_in(20) {
             let members: Vec<Member> = self.cluster.stores().flat_map(|(_, store)| store.members()).collect();
             members.iter().for_each(|member| self.cluster.join(member.id, &member.peer_urls[0]));
         }
     }
 
-    /// Everybody has the same, and nothing is left to be done.
+    /// Checks that all members hold the same data, and that nothing is pending.
     fn is_settled(&self) -> Result<(), String> {
         if !self.clients.are_done() || self.changing.is_some() {
-            return Err("a request has no answer".into());
+            return Err("a request has no response".into());
         }
-        let leader = self.cluster.leader().ok_or("nobody leads")?;
+        let leader = self.cluster.leader().ok_or("there is no leader")?;
         let running: BTreeMap<u64, &Store> = self.cluster.stores().collect();
         let leading = running[&leader];
         if !leading.leases().is_empty() {
@@ -268,7 +270,7 @@ impl World {
         for member in &members {
             let store = running.get(&member.id).ok_or_else(|| format!("{:x} does not run", member.id))?;
             if !member.is_started() {
-                return Err(format!("{:x} has not told its name", member.id));
+                return Err(format!("{:x} has not published its name", member.id));
             }
             if (store.hash(), store.members(), store.leases()) != (leading.hash(), members.clone(), vec![]) {
                 return Err(format!("{:x} has {:?}, not {:?}", member.id, store.hash(), leading.hash()));
@@ -276,7 +278,7 @@ impl World {
         }
         for (id, node) in &self.cluster.nodes {
             let is_member = members.iter().any(|member| member.id == *id);
-            // Who was removed, and knows nobody of those who are left, has nobody to ask.
+            // A removed member that knows none of the remaining members cannot learn of its removal.
             let is_left = |known: &Member| members.iter().any(|member| member.id == known.id);
             let knows =
                 node.running.as_ref().is_some_and(|running| running.store.members().iter().any(is_left));

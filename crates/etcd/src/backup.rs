@@ -1,4 +1,4 @@
-//! Taking the newest state out of a store, and making a store of it.
+//! Backup and restore of a store's newest state, in the store's own format.
 
 use bytes::Bytes;
 
@@ -12,8 +12,8 @@ use crate::mvcc::View;
 use crate::mvcc::tree::Tree;
 use crate::snapshot::{Content, Encoder, LogEnd};
 
-/// The bytes of a backup, some at a time. It is a snapshot file: it carries its format version and checksums.
-/// It stays as the store was when it was made, whatever is written meanwhile.
+/// A backup, as an iterator over chunks of bytes. It is a snapshot file, with a format version and checksums.
+/// Writes that follow its creation do not affect it.
 pub struct Backup {
     header: Option<FileHeader>,
     encoder: Encoder,
@@ -48,11 +48,11 @@ impl Iterator for Backup {
     }
 }
 
-/// Makes a data directory of a backup, in an empty directory. Gives back the backup's revision, which the
-/// store will begin with; its older revisions count as compacted.
+/// Restores a backup into an empty directory. Returns the backup's revision, at which the store starts; older
+/// revisions count as compacted.
 ///
 /// # Errors
-/// The directory is not empty, or the backup is damaged: then no store has been made.
+/// The directory is not empty, or the backup is damaged. No store has been created then.
 pub fn restore(disk: &dyn Disk, backup: impl IntoIterator<Item = Bytes>) -> Result<i64, OpenError> {
     recovery::restore(disk, backup)
 }

@@ -1,10 +1,10 @@
-//! The ways a request to the store, or opening it, can fail.
+//! The errors of store requests, and of opening a store.
 
 use std::io;
 use std::sync::Arc;
 
-/// Why a request was not served. Where etcd has the same error, the text is etcd's, because it reaches users
-/// of the Kubernetes API.
+/// The error of a request. Where etcd has the same error, the text is etcd's, because it reaches users of the
+/// Kubernetes API.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     #[error("etcdserver: mvcc: required revision has been compacted")]
@@ -18,10 +18,10 @@ pub enum Error {
     DuplicateKey,
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// A put that keeps the value or the lease found none to keep.
+    /// A put that keeps the value or the lease found no existing key.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// Who may do what has changed since the request was checked.
+    /// Users or roles have changed since the request was authorized.
     #[error("etcdserver: revision of auth store is old")]
     AuthOldRevision,
     #[error("etcdserver: too many operations in txn request")]
@@ -36,11 +36,12 @@ pub enum Error {
     LeaseExists,
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// The disk had no room for the write, or the process no descriptor; the store is as before, and the next write may succeed.
+    /// The disk is full, or the process is out of file descriptors. The store is unchanged, and the next
+    /// write may succeed.
     #[error("writing to the store's log: no space left on the disk, or too many open files")]
     NoSpace,
-    /// The log cannot be written any more; what was read before can still be read.
-    #[error("the store accepts no writes any more since {doing} failed")]
+    /// The log can no longer be written. Reads still work.
+    #[error("the store no longer accepts writes because {doing} failed")]
     Broken {
         doing: Arc<str>,
         #[source]
@@ -49,19 +50,20 @@ pub enum Error {
     /// A value of an older revision could not be read back from the log.
     #[error("reading the store's history: {0}")]
     History(Arc<str>),
-    /// Whether it was done shows later.
+    /// The request may or may not have been applied.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// What a store elsewhere has answered, in its words.
+    /// An error from an external etcd, with its message.
     #[error("{0}")]
     Remote(Arc<str>),
-    /// What a [`crate::Transformer`] has against a write, in its words.
+    /// A [`crate::Transformer`] rejected the write, with this message.
     #[error("{0}")]
     Transformation(Arc<str>),
-    /// As [`Error::Timeout`]: the leader that had it leads no more.
+    /// The leader that took the request lost its leadership. The outcome is unknown, as with
+    /// [`Error::Timeout`].
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// This member is not in its cluster any more.
+    /// This member has been removed from its cluster.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     #[error("etcdserver: member not found")]
@@ -80,10 +82,10 @@ pub enum Error {
     Unhealthy,
     #[error("etcdserver: bad leader transferee")]
     BadTransferee,
-    /// The store belongs to one process, and has no way to other members.
+    /// The store is standalone, and has no peer transport.
     #[error("this store has no peers: run it as a member of a cluster to add some")]
     Alone,
-    /// The writer has ended, because the process is stopping.
+    /// The writer has stopped, because the process is shutting down.
     #[error("the store has been stopped")]
     Stopped,
 }
@@ -97,7 +99,7 @@ pub enum OpenError {
     Version { found: u32, expected: u32 },
     #[error("the directory is not a data directory of this store: it holds {found:?}")]
     Foreign { found: String },
-    #[error("the data directory is that of a member of a cluster, and can only be opened as such")]
+    #[error("the data directory belongs to a cluster member, and cannot be opened as a standalone store")]
     Replicated,
     #[error("the data directory holds a store of its own, which cannot become part of this cluster")]
     NotEmpty,

@@ -1,4 +1,4 @@
-//! Checksums over what a store holds, by which members are compared.
+//! Checksums over a store's contents, for comparing members.
 
 use prost::Message as _;
 
@@ -10,14 +10,14 @@ use crate::store::{Hash, Store};
 use crate::txn::Range;
 use crate::watch::EventKind;
 
-/// So many revisions are read from the log at once.
+/// The number of revisions per read from the log.
 const READ: usize = 256;
 
 impl Store {
-    /// A checksum over every version that revisions up to `revision` (0: the newest) can see, as etcd's `HashKV`:
-    /// the same on stores that hold the same and were compacted at the same revision. etcd's own members come to
-    /// the same number, unless one transaction before the compaction has put several keys that are still there, and
-    /// not in their order.
+    /// A checksum over every version that is visible at a revision up to `revision` (0: the newest), like
+    /// etcd's `HashKV`. It is equal on stores with the same data and the same compacted revision. Upstream's
+    /// members compute the same value, unless one transaction before the compaction put several keys out of
+    /// key order that still exist.
     ///
     /// # Errors
     /// As [`Store::range`].
@@ -49,7 +49,7 @@ impl Store {
     }
 }
 
-/// Key-values as etcd's database has them: by revision and place in it.
+/// Hashes key-values as etcd's database stores them: by revision and sub-revision.
 struct Versions {
     /// CRC-32C, as upstream uses.
     crc: u32,

@@ -1,4 +1,4 @@
-//! What the store holds: key-values with their revisions, and ranges of keys.
+//! The data model: key-values with their revisions, and key ranges.
 
 use std::any::Any;
 use std::fmt;
@@ -6,22 +6,23 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-/// One version of one key, as etcd's `mvccpb.KeyValue`. Shared by the map, the watchers and the readers.
+/// One version of one key, like etcd's `mvccpb.KeyValue`. The newest version is one `Arc<KeyValue>` that the
+/// map, watchers and readers share. Older versions are read from the log, and shared while they are in use.
 ///
-/// A deletion is told as a `KeyValue` with only `key` and `mod_revision` set, as in etcd.
+/// As in etcd, a deletion is a `KeyValue` with only `key` and `mod_revision` set.
 #[derive(Debug, Default)]
 pub struct KeyValue {
     pub key: Bytes,
     pub value: Bytes,
     /// Revision of the put that created the key, or recreated it after a deletion.
     pub create_revision: i64,
-    /// Revision of the put that made this version.
+    /// Revision of the put that wrote this version.
     pub mod_revision: i64,
-    /// 1 for the put that created the key, one more with each put.
+    /// 1 when the key is created, and incremented by each put.
     pub version: i64,
-    /// The lease that the key hangs on; 0 is none.
+    /// The lease that the key is attached to, or 0.
     pub lease: i64,
-    /// What a reader worked out from the bytes; not stored.
+    /// A reader's cache of data derived from the value. It is not stored.
     pub derived: Derived,
 }
 
@@ -30,18 +31,18 @@ impl KeyValue {
         Arc::new(KeyValue { key, mod_revision: revision, ..KeyValue::default() })
     }
 
-    /// What this version counts against the store's quota: its bytes and what goes with them.
+    /// The bytes that this version counts against the store's quota, including overhead.
     pub(crate) fn weight(&self) -> u32 {
         u32::try_from(self.key.len() + self.value.len() + 64).unwrap_or(u32::MAX)
     }
 
-    /// Roughly what this version takes in memory.
+    /// The approximate memory use of this version.
     pub(crate) fn size(&self) -> usize {
         self.key.len() + self.value.len() + size_of::<KeyValue>() + 16
     }
 }
 
-/// Two versions are equal when everything stored is; `derived` does not count.
+/// Compares the stored fields, and ignores `derived`.
 impl PartialEq for KeyValue {
     fn eq(&self, other: &Self) -> bool {
         self.key == other.key
@@ -55,16 +56,18 @@ impl PartialEq for KeyValue {
 
 impl Eq for KeyValue {}
 
-/// A once-cell where a reader keeps what it works out from the bytes, so that it dies with the version.
+/// A once-cell in which a reader caches data derived from the value, so that it is freed with the version.
+/// The API server keeps labels and encodings here.
 #[derive(Default)]
 pub struct Derived(OnceLock<Box<Kept>>);
 
-/// In a box, since most versions have none: with 8 bytes less a version fits the allocator's next smaller size.
+/// Boxed, because most versions have none, and 8 bytes less put a version into the allocator's next smaller
+/// size class.
 struct Kept(Arc<dyn Any + Send + Sync>);
 
 impl Derived {
-    /// The kept value, made by `make` on first use. When the cell already holds something of another type,
-    /// a fresh value that is not kept: so use one type per store.
+    /// The cached value, computed by `make` on first use. If the cell holds another type, returns a fresh
+    /// value that is not cached, so use one type per store.
     pub fn get_or_init<T: Any + Send + Sync>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         let mut make = Some(make);
         let cell = self.0.get_or_init(|| match make.take() {
@@ -78,7 +81,7 @@ impl Derived {
         }
     }
 
-    /// The kept value, if there is one of this type.
+    /// The cached value, if there is one of this type.
     pub fn get<T: Any + Send + Sync>(&self) -> Option<&T> {
         self.0.get()?.0.downcast_ref()
     }
@@ -132,7 +135,7 @@ impl KeyRange {
         self.start.as_ref() <= key && self.end.as_ref().is_none_or(|end| key < end.as_ref())
     }
 
-    /// The range is one key, made by [`KeyRange::key`] or equal to it.
+    /// Whether the range is a single key, as from [`KeyRange::key`].
     pub fn is_key(&self) -> bool {
         self.end.as_ref().is_some_and(|end| {
             end.len() == self.start.len() + 1 && end.ends_with(&[0]) && end.starts_with(&self.start)
@@ -182,10 +185,10 @@ mod tests {
         assert!(KeyRange::prefix("a").is_prefix() && !KeyRange::key("a").is_prefix());
     }
 
-    /// A million keys are a million of these.
+    /// There is one of these per key, so its size matters.
     #[test]
     fn a_version_fits_128_bytes() {
-        // With the two counts of its `Arc`.
+        // Including the two reference counts of its `Arc`.
         assert!(size_of::<KeyValue>() + 16 <= 128, "{}", size_of::<KeyValue>());
     }
 

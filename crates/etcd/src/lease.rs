@@ -1,4 +1,4 @@
-//! Leases: keys that go away together unless their lease is kept alive.
+//! Lease types. The keys attached to a lease are deleted together unless it is kept alive.
 
 use std::time::Duration;
 
@@ -19,6 +19,6 @@ pub struct LeaseTimeToLiveResponse {
     /// In seconds, as granted.
     pub granted_ttl: i64,
     pub remaining: Duration,
-    /// The keys on the lease, in order.
+    /// The keys attached to the lease, sorted.
     pub keys: Vec<Bytes>,
 }

@@ -1,18 +1,20 @@
-//! The store: etcd's data model in one process. Revisions, reads at older revisions, transactions with
-//! compares, leases, watches from a revision, compaction; on disk as a group-committed, checksummed log with
-//! streamed snapshots.
+//! The store: etcd's data model in one process. It has revisions, reads at older revisions, transactions with
+//! compares, leases, watches from a revision, and compaction. On disk it is a group-committed, checksummed
+//! log with streamed snapshots.
 //!
-//! Start with [`Store`], the handle that everybody holds, and [`Writer`], the one thread that owns the disk.
-//! A request goes `Store` → queue → `mvcc::sequence` (the state machine) → `log` → visible: the view that
-//! readers load, then the watchers, then the answer. `disk` has the real files and a simulated disk that
-//! loses what was not synced.
+//! Start with [`Store`], a cheap handle, and [`Writer`], a blocking state machine on the one thread that owns
+//! the disk. A request goes `Store` → queue → `mvcc::sequence` (the state machine) → `log`, and then becomes
+//! visible: first in the view that readers load, then to watchers, then in the response. `disk` has the real
+//! files, and a simulated disk that loses unsynced writes.
 //!
-//! **Invariants.** Nobody (reader, watcher, or the sender of a transaction) sees a revision before its batch
-//! is durable. A transaction compares against the sequenced, not yet visible, state. After a crash no revision
-//! that anybody saw is issued again. A failed sync is never tried again as if it could still succeed.
+//! **Invariants.** No reader, watcher or client sees a revision before its batch is durable. A transaction
+//! compares against the sequenced state, which may not be visible yet. After a crash, no revision that was
+//! visible is issued again. A failed sync is never retried.
 //!
-//! It knows no Kubernetes: keys and values are bytes. [`raft`] replicates it and [`server`] serves it. It reads
-//! no clock and makes no threads or randomness: all are given in.
+//! The crate knows nothing of Kubernetes: keys and values are bytes. [`raft`] replicates a store, [`server`]
+//! serves it, and [`mirror`] provides one over an external etcd. A handle can have a [`Transformer`], which
+//! is how encryption at rest works. The store reads no clock, starts no threads and draws no random numbers:
+//! the caller supplies all three.
 
 mod backup;
 pub mod bbolt;

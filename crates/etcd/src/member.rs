@@ -1,4 +1,4 @@
-//! Who takes part in a cluster, and how one of them stands in it.
+//! Cluster membership, and a member's status.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -6,24 +6,24 @@ use prost::Message as _;
 use crate::mvcc::View;
 use crate::proto::etcdserverpb;
 
-/// The settings that hold the members, by their ids in hexadecimal digits.
+/// The prefix of the settings that hold the members, followed by the hexadecimal ID.
 const MEMBER: &str = "member/";
 
 pub(crate) fn member_key(id: u64) -> Bytes {
     format!("{MEMBER}{id:016x}").into()
 }
 
-/// Says that a member has been removed, and must not come back.
+/// The setting that records that a member was removed, and must not rejoin.
 pub(crate) fn removed_key(id: u64) -> Bytes {
     format!("removed/{id:016x}").into()
 }
 
-/// The setting is about who is a member.
+/// Whether a setting is about membership.
 pub(crate) fn is_key(key: &Bytes) -> bool {
     key.starts_with(MEMBER.as_bytes()) || key.starts_with(b"removed/")
 }
 
-/// The members of a cluster, by their ids.
+/// The members of a cluster, sorted by ID.
 pub(crate) fn of(view: &View) -> Vec<Member> {
     let settings = view.settings.range(MEMBER.as_bytes(), None);
     let members = settings.take_while(|(key, _)| key.starts_with(MEMBER.as_bytes()));
@@ -38,7 +38,7 @@ pub struct Member {
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
-    /// Gets everything, and has no vote.
+    /// A learner replicates the log, but does not vote.
     pub is_learner: bool,
 }
 
@@ -46,12 +46,12 @@ pub struct Member {
 pub(crate) fn is_alone(view: &View, id: u64) -> bool {
     let settings = view.settings.range(MEMBER.as_bytes(), None);
     let mut members = settings.map_while(|(key, _)| std::str::from_utf8(key).ok()?.strip_prefix(MEMBER));
-    // Asked at every read, so without making a key.
+    // Called on every read, so it avoids allocating a key.
     members.next().is_some_and(|key| u64::from_str_radix(key, 16) == Ok(id)) && members.next().is_none()
 }
 
 impl Member {
-    /// As it is kept in the settings.
+    /// Encodes the member for the settings.
     pub(crate) fn write(&self) -> Bytes {
         let member = etcdserverpb::Member {
             id: self.id,
@@ -74,37 +74,37 @@ impl Member {
         })
     }
 
-    /// It has told its name, so it has started once.
+    /// Whether the member has published its name, which it does on its first start.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
 }
 
 impl Default for Member {
-    /// A store that nobody but its own process talks to.
+    /// The member of a store that only its own process uses.
     fn default() -> Self {
         Member { id: 1, name: "default".into(), peer_urls: vec![], client_urls: vec![], is_learner: false }
     }
 }
 
-/// How a member stands in its cluster, as etcd's `StatusResponse` and response headers tell it.
+/// A member's status, as in etcd's `StatusResponse` and response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// 0 while there is none.
+    /// 0 while there is no leader.
     pub leader: u64,
     pub raft_term: u64,
-    /// Of the last entry of the log.
+    /// The index of the last log entry.
     pub raft_index: u64,
-    /// Of the last entry that can be read.
+    /// The index of the last applied entry.
     pub raft_applied_index: u64,
-    /// It leads, and has applied everything that was acknowledged before it did.
+    /// The member is the leader, and has applied everything that was acknowledged before its term.
     pub leads: bool,
     pub is_learner: bool,
 }
 
-/// A change of who takes part.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberChange {
     Add {
@@ -116,6 +116,6 @@ pub enum MemberChange {
         id: u64,
         peer_urls: Vec<String>,
     },
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     Promote(u64),
 }

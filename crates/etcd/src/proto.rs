@@ -1,6 +1,6 @@
-//! What goes over the wire: messages and services made from `proto/`.
+//! The gRPC messages and services, generated from `proto/`.
 
-/// Made code is as it is made.
+/// Includes generated code, with lints off.
 macro_rules! package {
     ($(#[$about:meta])* $name:ident, $package:literal) => {
         $(#[$about])*

@@ -1,4 +1,4 @@
-//! Requests on their way to the writer. What comes in while it syncs forms its next batch.
+//! The queue of requests for the writer. Requests that arrive during a sync form the next batch.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, PoisonError};
@@ -16,7 +16,7 @@ pub(crate) struct Proposal {
 
 pub(crate) struct Queue {
     state: std::sync::Mutex<State>,
-    /// For a writer that blocks, and for one that is a task.
+    /// Wake-ups for a blocking writer, and for one that is an async task.
     arrived: Condvar,
     notify: Notify,
     max: usize,
@@ -26,9 +26,9 @@ pub(crate) struct Queue {
 struct State {
     proposals: VecDeque<Proposal>,
     closed: Option<Error>,
-    /// The writer waits.
+    /// The writer is waiting.
     waiting: bool,
-    /// There is something to do beside proposals.
+    /// There is work other than proposals.
     woken: bool,
     stopping: bool,
 }
@@ -58,7 +58,7 @@ impl Queue {
         answer.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Moves up to `max` proposals to `into`, or fewer when they have more than `max_bytes`.
+    /// Moves up to `max` proposals to `into`, or fewer if they exceed `max_bytes`.
     pub(crate) fn take(&self, max: usize, max_bytes: usize, into: &mut Vec<Proposal>) {
         let mut state = self.lock();
         let mut bytes = 0;
@@ -79,7 +79,7 @@ impl Queue {
         self.lock().proposals.is_empty()
     }
 
-    /// Wakes a writer that waits, also without a proposal.
+    /// Wakes a waiting writer, even without a proposal.
     pub(crate) fn wake(&self) {
         let mut state = self.lock();
         state.woken = true;
@@ -88,14 +88,14 @@ impl Queue {
 
     fn ring(&self, mut state: std::sync::MutexGuard<'_, State>) {
         if std::mem::take(&mut state.waiting) {
-            // First, or the writer wakes only to wait for the lock.
+            // Unlock first, or the writer wakes only to wait for the lock.
             drop(state);
             self.arrived.notify_one();
             self.notify.notify_one();
         }
     }
 
-    /// Blocks until something is there, or for `timeout`. False when the writer is to stop.
+    /// Blocks until there is work, or for `timeout`. Returns false when the writer should stop.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut state = self.lock();
         let nothing = state.proposals.is_empty() && !std::mem::take(&mut state.woken);
@@ -113,7 +113,7 @@ impl Queue {
         !state.stopping
     }
 
-    /// As [`Queue::wait`], for a writer that is a task.
+    /// Like [`Queue::wait`], for a writer that is an async task.
     pub(crate) async fn arrived(&self) -> bool {
         loop {
             {
@@ -130,7 +130,7 @@ impl Queue {
         }
     }
 
-    /// Lets the writer finish what is queued and end.
+    /// Tells the writer to finish the queued requests and stop.
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -138,17 +138,17 @@ impl Queue {
         self.notify.notify_one();
     }
 
-    /// Refuses everything that comes from now on.
+    /// Rejects all new requests.
     pub(crate) fn refuse(&self, error: Error) {
         self.lock().closed.get_or_insert(error);
     }
 
-    /// Refuses everything from now on, also what is queued.
+    /// Rejects all new and queued requests.
     pub(crate) fn close(&self, error: Error) {
         self.refuse(error.clone());
         let refused = std::mem::take(&mut self.lock().proposals);
         for proposal in refused {
-            // The asker may have gone.
+            // The caller may have stopped waiting.
             let _ = proposal.reply.send(Err(error.clone()));
         }
     }

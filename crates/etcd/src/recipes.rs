@@ -1,5 +1,6 @@
-//! Locks and elections, as etcd's clients agree on them: who wants something puts a key on a lease under its name, and
-//! the oldest key has it. These are the requests; `ctl` sends them, and `server` does them for clients that cannot.
+//! The requests for locks and elections, following etcd's `concurrency` package: each contender puts a key
+//! with a lease under the name, and the oldest key wins. `etcdctl` sends these requests, and `server` runs
+//! them for its `Lock` and `Election` services.
 
 use bytes::Bytes;
 
@@ -11,12 +12,12 @@ use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::*;
 use crate::proto::mvccpb::KeyValue;
 
-/// What the keys of a lock or an election begin with.
+/// The key prefix of a lock or an election.
 pub(crate) fn prefix(name: &Bytes) -> Bytes {
     [name.as_ref(), b"/"].concat().into()
 }
 
-/// A key in the queue.
+/// A contender's key in the queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub key: Bytes,
@@ -30,7 +31,8 @@ impl Place {
         [prefix(name).as_ref(), format!("{lease:x}").as_bytes()].concat().into()
     }
 
-    /// Queues up with a value that others can see; whoever has queued up before keeps the place.
+    /// The request that joins the queue, with a value that other clients can read. An existing key keeps its
+    /// position.
     pub fn take(key: Bytes, value: Bytes, lease: i64) -> TxnRequest {
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let compare = vec![created(&key, 0)];
@@ -42,7 +44,7 @@ impl Place {
         }
     }
 
-    /// The place that the answer to [`Place::take`] gives, and what was there before.
+    /// Parses the response to [`Place::take`] into the queue entry and the existing key, if there was one.
     pub fn taken(key: Bytes, answer: TxnResponse) -> (Place, Option<KeyValue>) {
         let there = answer.responses.into_iter().find_map(|op| match op.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
@@ -52,13 +54,13 @@ impl Place {
         (Place { key, created: there.as_ref().map_or(revision, |kv| kv.create_revision) }, there)
     }
 
-    /// Asks for the key right before this one.
+    /// The request for the key just ahead of this one.
     pub fn before(&self, name: &Bytes) -> RangeRequest {
         let created = self.created - 1;
         RangeRequest { sort_order: SortOrder::Descend.into(), max_create_revision: created, ..leader(name) }
     }
 
-    /// Does something if the place has not been lost.
+    /// A transaction that runs `request` if this key is still in the queue.
     pub fn still(&self, request: Request) -> TxnRequest {
         TxnRequest {
             compare: vec![created(&self.key, self.created)],
@@ -83,11 +85,11 @@ fn created(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Asks for the oldest key under `name`.
+/// The request for the oldest key under `name`.
 pub(crate) fn leader(name: &Bytes) -> RangeRequest {
     let key = prefix(name);
     RangeRequest {
-        // There is one, since the prefix ends with a slash.
+        // The range has an end, because the prefix ends with a slash.
         range_end: KeyRange::prefix(key.clone()).end.unwrap_or_default(),
         key,
         limit: 1,

@@ -1,26 +1,26 @@
-//! What belongs to the cluster and not to its users' keys: members, alarms, users and roles. Logged, replicated and
-//! backed up like keys, but without revisions, and no watcher sees it.
+//! Settings: cluster metadata such as members, alarms, users and roles. They are logged, replicated and
+//! backed up like keys, but have no revisions, and cannot be watched.
 
 use bytes::Bytes;
 
-/// Whether there is authentication, and the revision of users and roles: an encoded `AuthStatusResponse` without
-/// header. Absent is the same as off.
+/// Whether authentication is enabled, and the auth revision: an encoded `AuthStatusResponse` without a
+/// header. If absent, authentication is off.
 pub const AUTH: &[u8] = b"auth/state";
-/// Before a user's name: an encoded `authpb.User`.
+/// The prefix of a user's name. The value is an encoded `authpb.User`.
 pub const USERS: &[u8] = b"auth/user/";
-/// Before a role's name: an encoded `authpb.Role`.
+/// The prefix of a role's name. The value is an encoded `authpb.Role`.
 pub const ROLES: &[u8] = b"auth/role/";
-/// What simple tokens are signed with; new whenever authentication is switched on.
+/// The secret that signs simple tokens. It is regenerated whenever authentication is enabled.
 pub const SECRET: &[u8] = b"auth/secret";
-/// Before an alarm's name and its member's id in hexadecimal: an encoded `AlarmMember`.
+/// The prefix of an alarm's type and hexadecimal member ID. The value is an encoded `AlarmMember`.
 pub const ALARMS: &[u8] = b"alarm/";
-/// Before everything that the v2 API keeps.
+/// The prefix of all data of the v2 API.
 pub const V2: &[u8] = b"v2/";
 
-/// A change of settings, done as one if everything is as expected.
+/// An atomic compare-and-swap of settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SettingsChange {
-    /// Names with the values that they must have; `None` is absent.
+    /// Names with their expected values. `None` means absent.
     pub expect: Vec<(Bytes, Option<Bytes>)>,
     /// Names with their new values; `None` removes.
     pub changes: Vec<(Bytes, Option<Bytes>)>,

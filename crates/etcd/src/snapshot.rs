@@ -1,9 +1,9 @@
-//! Snapshots: the whole state in one file, so that a start reads only the log after it and old segments can
-//! go.
+//! Snapshots: the whole state in one file, so that startup replays only the log after it, and old segments
+//! can be deleted.
 //!
-//! A snapshot is written from a view, which nothing changes any more, a block at a time between batches. It
-//! also says where each revision that can still be read lies in the log. The format is the log's: records of
-//! the kinds below, one after the other. What the file has behind the last one means nothing.
+//! A snapshot is written from an immutable view, one block at a time between batches. It also records the log
+//! position of each readable revision. It uses the log's record format, with the record kinds below. Data
+//! after the last record is ignored.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const END: u32 = 15;
 const SETTINGS: u32 = 16;
 const RAFT: u32 = 17;
 
-/// A block is closed when it has so many bytes.
+/// A block is closed at this size.
 const BLOCK: usize = 64 << 10;
 const TEMPORARY: &str = "snapshot.tmp";
 
@@ -42,7 +42,7 @@ pub(crate) fn snapshot_seq(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// Where the log goes on after a snapshot.
+/// The point at which the log continues after a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogEnd {
     pub position: Position,
@@ -56,7 +56,7 @@ pub(crate) struct Content {
     pub view: View,
     pub positions: Positions,
     pub end: LogEnd,
-    /// Of a member of a cluster.
+    /// Set for a cluster member.
     pub raft: Option<Standing>,
 }
 
@@ -72,7 +72,7 @@ enum Phase {
     Done,
 }
 
-/// Turns a content into bytes, block by block.
+/// Encodes a snapshot, block by block.
 pub(crate) struct Encoder {
     content: Content,
     phase: Phase,
@@ -80,7 +80,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// The header and the blocks to come.
+    /// Returns the file header, and an encoder for the blocks.
     pub(crate) fn new(content: Content, cluster_id: u64) -> (FileHeader, Encoder) {
         let header = FileHeader {
             kind: FileKind::Snapshot,
@@ -113,7 +113,7 @@ impl Encoder {
                 ] {
                     put_number(into, number);
                 }
-                // A lone store has none, and its files are as they have always been.
+                // A standalone store has no Raft block, so its file format is unchanged.
                 (META, if self.content.raft.is_some() { Phase::Raft } else { Phase::Leases(Bytes::new()) })
             }
             Phase::Raft => {
@@ -189,7 +189,7 @@ impl Encoder {
     }
 }
 
-/// Most stores have none, and then there is no block of them, as in files of older builds.
+/// Most stores have no settings. The block is then omitted, as in files of older builds.
 fn settings(view: &View) -> Phase {
     if view.settings.len() == 0 { Phase::End } else { Phase::Settings(Bytes::new()) }
 }
@@ -217,7 +217,7 @@ fn put_history(into: &mut Vec<u8>, key: &Bytes, history: &History) {
 
 fn read_history(reader: &mut Reader<'_>, view: &View) -> Option<(Bytes, Vec<Older>)> {
     let key = reader.bytes()?;
-    // Not written: taken to be what the key's newest version weighs.
+    // The weight is not stored, so estimate it from the key's newest version.
     let weight = view.keys.get(&key).map_or(0, |kv| kv.weight());
     let count = reader.count()?;
     let mut history = Vec::with_capacity(count);
@@ -233,7 +233,7 @@ fn read_history(reader: &mut Reader<'_>, view: &View) -> Option<(Bytes, Vec<Olde
     ordered.then_some((key, history))
 }
 
-/// Puts a content together from the blocks.
+/// Decodes a snapshot from its blocks.
 pub(crate) struct Decoder {
     content: Content,
     begun: bool,
@@ -255,7 +255,7 @@ impl Decoder {
         Decoder { content, begun: false, done: false }
     }
 
-    /// `None` when the block makes no sense.
+    /// Returns `None` if the block is malformed.
     pub(crate) fn block(&mut self, kind: u32, payload: &[u8]) -> Option<()> {
         let mut reader = Reader(payload);
         let view = &mut self.content.view;
@@ -319,7 +319,7 @@ pub(crate) enum Unreadable {
     Io(io::Error),
 }
 
-/// Reads a whole snapshot, a stretch at a time.
+/// Reads a whole snapshot, in chunks.
 pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable> {
     let mut buffer = vec![0; FILE_HEADER];
     let len = file.read_at(0, &mut buffer).map_err(Unreadable::Io)?;
@@ -337,11 +337,11 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
         let rest = buffer.get(at..).unwrap_or_default();
         let need = Header::read(rest).map_or(HEADER, |header| record::room(header.len));
         if rest.len() < need {
-            // Limited by the file, so that a wrong length reserves no memory.
+            // Cap at the file size, so that a corrupt length reserves no memory.
             let left = size.saturating_sub(here);
             let want = (need.max(1 << 20) as u64).min(left) as usize;
             if want <= rest.len() {
-                return Err(damaged("a record of the snapshot is cut short"));
+                return Err(damaged("a record of the snapshot is truncated"));
             }
             offset = here;
             at = 0;
@@ -349,7 +349,7 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
             let read = file.read_at(offset, &mut buffer).map_err(Unreadable::Io)?;
             buffer.truncate(read);
             if read < want {
-                return Err(damaged("a record of the snapshot is cut short"));
+                return Err(damaged("a record of the snapshot is truncated"));
             }
             continue;
         }
@@ -357,16 +357,16 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
             chain.next(rest).ok_or_else(|| damaged("the checksum of a record of the snapshot is wrong"))?;
         decoder
             .block(header.kind, payload)
-            .ok_or_else(|| damaged("a record of the snapshot makes no sense"))?;
+            .ok_or_else(|| damaged("a record of the snapshot is malformed"))?;
         at += record::room(header.len);
     }
     if decoder.content.end.next_seq != header.number {
-        return Err(Unreadable::Damaged(0, "the snapshot is not the one that its name says"));
+        return Err(Unreadable::Damaged(0, "the snapshot does not match its file name"));
     }
     Ok((header, decoder.content))
 }
 
-/// A snapshot in the making.
+/// A snapshot that is being written.
 pub(crate) struct SnapshotWriter {
     file: Arc<dyn File>,
     offset: u64,
@@ -389,7 +389,7 @@ impl SnapshotWriter {
         Ok(SnapshotWriter { file, offset: FILE_HEADER as u64, encoder, buffer: Vec::new(), end })
     }
 
-    /// Writes a few blocks. True when the snapshot is complete, durable and has its name.
+    /// Writes a few blocks. Returns true when the snapshot is complete, durable and renamed.
     pub(crate) fn step(&mut self, disk: &dyn Disk) -> io::Result<bool> {
         self.buffer.clear();
         let mut more = true;
@@ -398,7 +398,7 @@ impl SnapshotWriter {
         }
         self.file.write_at(self.offset, &self.buffer)?;
         self.offset += self.buffer.len() as u64;
-        // At each step, so that no sync, and no batch after it, takes long.
+        // Sync at each step, so that no single sync delays the next batch for long.
         self.file.sync()?;
         if !more {
             disk.rename(TEMPORARY, &snapshot_name(self.end.next_seq))?;
@@ -414,7 +414,7 @@ impl SnapshotWriter {
 
     /// Removes what has been written.
     pub(crate) fn abandon(self, disk: &dyn Disk) {
-        // What stays is removed at the next start.
+        // If this fails, the next startup removes the file.
         let _ = disk.remove(TEMPORARY);
     }
 }

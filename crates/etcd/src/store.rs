@@ -1,4 +1,4 @@
-//! The handle: everything that can be asked of a store.
+//! [`Store`], the handle through which all requests are made.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,33 +29,36 @@ use crate::txn::{
 use crate::watch::{Batch, Event, EventKind, Hub, Watch, WatchStream};
 use crate::writer::Writer;
 
-/// A watcher that catches up reads about so much of the log at once.
+/// The approximate bytes of log that a lagging watcher reads at once.
 const READ: usize = 256 << 10;
 
-/// How a store is laid out and limited. The defaults are for production.
+/// A store's sizes and limits. The defaults are for production.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Names the cluster in an empty directory; random. Ignored when the directory has one.
+    /// The cluster ID for an empty directory, which should be random. Ignored if the directory has one.
     pub cluster_id: u64,
     /// The size of a log segment, which is preallocated.
     pub segment_bytes: u64,
-    /// A snapshot is written when the log after the last one has so many bytes (or as many as that snapshot,
-    /// if it is larger).
+    /// A snapshot is written when the log since the last one reaches this size, or that snapshot's size if
+    /// larger.
     pub snapshot_bytes: u64,
-    /// A lone store logs a value of so many bytes or more as its difference from an earlier one, if that is small.
+    /// A standalone store logs a value of at least this size as a delta from an earlier version, if the delta
+    /// is small.
     pub delta_bytes: usize,
-    /// So many files that are no longer needed, of a segment's size at most, are kept to be written over;
-    /// unless it is none, a longer one for snapshots, too.
+    /// The number of obsolete files, each of at most a segment's size, that are kept for reuse. Unless it is
+    /// 0, one longer file is also kept for snapshots.
     pub spare_files: usize,
-    /// Recent events are kept in memory up to so many bytes, for watchers, until the second compaction beyond them.
+    /// The bytes of recent events that are kept in memory for watchers. An event is dropped at the latest by
+    /// the second compaction past it.
     pub window_bytes: usize,
     /// Operations in one branch of a transaction; etcd's `--max-txn-ops`.
     pub max_txn_ops: usize,
     /// Keys and values in one transaction; etcd's `--max-request-bytes`.
     pub max_txn_bytes: usize,
-    /// Who this member is, as other members and clients are told.
+    /// This member's identity, as reported to peers and clients.
     pub member: Member,
-    /// Requests that wait for the writer; more are refused with [`Error::TooManyRequests`].
+    /// The maximum number of requests that wait for the writer. More are refused with
+    /// [`Error::TooManyRequests`].
     pub max_queue: usize,
 }
 
@@ -84,8 +87,8 @@ pub struct Hash {
     pub hash: u32,
 }
 
-/// A handle to the store; a clone is the same store. Reads answer at once from what is durable; writes go
-/// through the [`Writer`] and answer when they are durable.
+/// A cheap handle to the store; clones share it. Reads are served at once from the durable state. Writes go
+/// through the [`Writer`], and return when they are durable.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -93,35 +96,35 @@ pub struct Store {
 }
 
 pub(crate) struct Shared {
-    /// What everybody may see.
+    /// The published view.
     pub view: ArcSwap<View>,
     pub hub: Hub,
     pub queue: Queue,
-    /// The newest visible revision, for those who wait for one.
+    /// The newest visible revision, for callers that wait for one.
     pub visible: tokio::sync::watch::Sender<i64>,
-    /// What the writer has tidied up, for those who wait for that.
+    /// The progress of upkeep, for callers that wait for it.
     pub tidied: tokio::sync::watch::Sender<Tidied>,
-    /// Somebody asks for a snapshot.
+    /// A caller has requested a snapshot.
     pub snapshot_wanted: AtomicBool,
-    /// The last write of a lone store found no room.
+    /// A standalone store's last write ran out of space.
     pub is_full: AtomicBool,
     pub segments: Arc<Segments>,
-    /// Of the last record of the log.
+    /// The sequence number of the log's last record.
     pub sequence: AtomicU64,
     pub cluster_id: u64,
     pub config: Config,
-    /// How it stands in its cluster; none for a lone store.
+    /// The member's status, or `None` for a standalone store.
     pub status: Option<Mutex<Status>>,
-    /// The first that a handle was given. A mirror lets it prepare for what others write.
+    /// The first transformer given to a handle. A mirror lets it prepare for values that other servers write.
     pub transformer: OnceLock<Arc<dyn Transformer>>,
 }
 
-/// How far upkeep has come.
+/// The progress of upkeep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Tidied {
-    /// Nothing is left that only revisions before this one could see.
+    /// All versions that are visible only before this revision have been dropped.
     pub trimmed: i64,
-    /// Written since the store was opened.
+    /// The number of snapshots written since the store was opened.
     pub snapshots: u64,
 }
 
@@ -136,20 +139,21 @@ impl Store {
         Store { shared, transformer: None }
     }
 
-    /// A handle to the same store whose values go through a transformer: on their way in by [`Store::txn`], and out by that,
-    /// [`Store::get`], [`Store::range`] and [`Store::watch`]. Comparisons of values, hashes and backups are of what is stored.
+    /// A handle to the same store whose values pass through a transformer: on writes by [`Store::txn`], and
+    /// on reads by that, [`Store::get`], [`Store::range`] and [`Store::watch`]. Value compares, hashes and
+    /// backups use the stored bytes.
     pub fn transformed(&self, transformer: Arc<dyn Transformer>) -> Store {
         self.shared.transformer.get_or_init(|| Arc::clone(&transformer));
         Store { shared: Arc::clone(&self.shared), transformer: Some(transformer) }
     }
 
-    /// Changes when versions that were read before may read otherwise now: who keeps what they have said reads all anew. Only a
-    /// transformer brings that about.
+    /// A counter that changes when stored versions may now read differently than before, so that caches must
+    /// reload. Only a transformer changes it.
     pub fn rereadings(&self) -> u64 {
         self.transformer.as_ref().map_or(0, |transformer| transformer.rereadings())
     }
 
-    /// What can be read now.
+    /// The published view.
     pub(crate) fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
     }
@@ -184,8 +188,8 @@ impl Store {
         view.keys.range(prefix, None).next().is_some_and(|(key, _)| key.starts_with(prefix))
     }
 
-    /// Reads a snapshot; blocks no writer, whatever its size. Versions of older revisions may be read from
-    /// disk.
+    /// Reads from a consistent view, and never blocks the writer, whatever the range's size. Versions of
+    /// older revisions may be read from disk.
     ///
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::History`].
@@ -197,8 +201,9 @@ impl Store {
         Ok(found)
     }
 
-    /// The first `limit` (0: all) versions at `revision` (0: the newest) that are `wanted`. Unlike [`Store::range`] it does not count
-    /// what lies behind them, so that a page costs the same however many follow.
+    /// The first `limit` (0: all) versions at `revision` (0: the newest) that match `wanted`. Unlike
+    /// [`Store::range`] it does not count the remaining keys, so a page's cost does not depend on how many
+    /// follow.
     ///
     /// # Errors
     /// As [`Store::range`].
@@ -216,13 +221,13 @@ impl Store {
         self.shared.read(|view, load| range::select(view, (keys, revision, limit), load, &pick))
     }
 
-    /// See [`Txn`]. Answers when its changes are durable.
+    /// Runs a [`Txn`], and returns when its changes are durable.
     ///
     /// # Errors
     /// [`Error::DuplicateKey`], [`Error::EmptyKey`], [`Error::TooManyOps`], [`Error::TooLarge`],
-    /// [`Error::TooManyRequests`], [`Error::LeaseNotFound`], [`Error::Compacted`],
-    /// [`Error::FutureRevision`], [`Error::Transformation`]: nothing was changed. [`Error::NoSpace`]: nothing was changed, and a later
-    /// write may succeed. [`Error::Broken`], [`Error::Stopped`]: whether it was changed shows after a restart.
+    /// [`Error::TooManyRequests`], [`Error::LeaseNotFound`], [`Error::Compacted`], [`Error::FutureRevision`],
+    /// [`Error::Transformation`]: nothing was changed. [`Error::NoSpace`]: nothing was changed, and a later
+    /// write may succeed. [`Error::Broken`], [`Error::Stopped`]: the outcome is unknown until a restart.
     pub async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, Error> {
         if let Some(transformer) = &self.transformer {
             transformer.write_txn(&mut txn)?;
@@ -233,7 +238,7 @@ impl Store {
         } else {
             match self.ask(Request::Txn(txn)).await? {
                 Reply::Txn(response) => response,
-                other => unreachable!("a transaction was answered with {other:?}"),
+                other => unreachable!("unexpected reply to a transaction: {other:?}"),
             }
         };
         if let Some(transformer) = &self.transformer {
@@ -242,7 +247,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Has a request sequenced, which must have been checked.
+    /// Submits a request, which must already be validated.
     pub(crate) async fn ask(&self, request: Request) -> Result<Reply, Error> {
         self.shared.queue.propose(request).await
     }
@@ -252,7 +257,7 @@ impl Store {
         let txn = Txn { success: vec![Op::Put(put)], ..Txn::default() };
         match self.txn(txn).await?.responses.pop() {
             Some(OpResponse::Put(response)) => Ok(response),
-            other => unreachable!("a put was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a put: {other:?}"),
         }
     }
 
@@ -261,12 +266,12 @@ impl Store {
         let txn = Txn { success: vec![Op::Delete(keys)], ..Txn::default() };
         match self.txn(txn).await?.responses.pop() {
             Some(OpResponse::Delete(response)) => Ok(response),
-            other => unreachable!("a deletion was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a delete: {other:?}"),
         }
     }
 
-    /// Puts if the key's newest version was made at `mod_revision` (0: if it is absent). Otherwise the
-    /// current version, or `None` if there is none, comes back in `Err`.
+    /// Puts if the key's mod revision is `mod_revision` (0: if the key is absent). Otherwise returns `Err`
+    /// with the current version, or with `None` if there is none.
     pub async fn put_if(
         &self,
         put: Put,
@@ -277,11 +282,11 @@ impl Store {
         match response.responses.pop() {
             Some(OpResponse::Put(response)) => Ok(Ok(response)),
             Some(OpResponse::Range(mut response)) => Ok(Err(response.kvs.pop())),
-            other => unreachable!("a put was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a put: {other:?}"),
         }
     }
 
-    /// Deletes one key if its newest version was made at `mod_revision`; otherwise as [`Store::put_if`].
+    /// Deletes one key if its mod revision is `mod_revision`. Otherwise behaves like [`Store::put_if`].
     pub async fn delete_if(
         &self,
         key: impl Into<Bytes>,
@@ -292,7 +297,7 @@ impl Store {
         match response.responses.pop() {
             Some(OpResponse::Delete(response)) => Ok(Ok(response)),
             Some(OpResponse::Range(mut response)) => Ok(Err(response.kvs.pop())),
-            other => unreachable!("a deletion was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a delete: {other:?}"),
         }
     }
 
@@ -312,37 +317,37 @@ impl Store {
         WatchStream::new(Arc::clone(&self.shared), self.transformer.clone(), &watch)
     }
 
-    /// Waits until everything through `revision` can be read.
+    /// Waits until `revision` is readable.
     ///
     /// # Errors
-    /// [`Error::Stopped`] when it will not come any more.
+    /// [`Error::Stopped`] if the store stops first.
     pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
         let mut visible = self.shared.visible.subscribe();
         let reached = visible.wait_for(|newest| *newest >= revision).await;
-        // i64::MAX says that nothing will come.
+        // i64::MAX signals that the store has stopped.
         if reached.is_ok() && self.revision() >= revision { Ok(()) } else { Err(Error::Stopped) }
     }
 
-    /// Makes a lease of `ttl` seconds; id 0 lets the store choose.
+    /// Grants a lease of `ttl` seconds. With ID 0, the store chooses one.
     ///
     /// # Errors
     /// [`Error::LeaseExists`], [`Error::LeaseTtlTooLarge`], and as [`Store::txn`].
     pub async fn lease_grant(&self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Error> {
         match self.shared.queue.propose(Request::Grant { id, ttl }).await? {
             Reply::Grant(response) => Ok(response),
-            other => unreachable!("a lease grant was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a lease grant: {other:?}"),
         }
     }
 
-    /// Lets the lease run its whole time again; gives back that time in seconds.
+    /// Renews a lease, and returns its TTL in seconds.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<i64, Error> {
         match self.shared.queue.propose(Request::KeepAlive(id)).await? {
             Reply::KeepAlive(ttl) => Ok(ttl),
-            other => unreachable!("a lease keep-alive was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a lease keep-alive: {other:?}"),
         }
     }
 
-    /// Ends the lease and deletes its keys. Gives back the store's revision.
+    /// Revokes a lease and deletes its keys. Returns the store's revision.
     pub async fn lease_revoke(&self, id: i64) -> Result<i64, Error> {
         self.done(Request::Revoke(id)).await
     }
@@ -350,7 +355,7 @@ impl Store {
     pub async fn lease_time_to_live(&self, id: i64) -> Result<LeaseTimeToLiveResponse, Error> {
         match self.shared.queue.propose(Request::TimeToLive(id)).await? {
             Reply::TimeToLive(response) => Ok(response),
-            other => unreachable!("a lease time-to-live was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a lease time-to-live: {other:?}"),
         }
     }
 
@@ -359,7 +364,7 @@ impl Store {
         self.shared.view.load().leases.iter().map(|(_, lease)| lease.id).collect()
     }
 
-    /// A checksum over the newest state; equal on stores that hold the same.
+    /// A checksum over the newest state, which is equal on stores with the same data.
     pub fn hash(&self) -> Hash {
         let view = self.shared.view.load_full();
         let mut hasher = crc32fast::Hasher::new();
@@ -380,31 +385,33 @@ impl Store {
         Backup::new(&self.shared.view.load(), self.shared.cluster_id)
     }
 
-    /// Forgets what only revisions before `revision` can see. Gives back the store's revision.
+    /// Discards the versions that are visible only before `revision`. Returns the store's revision.
     ///
     /// # Errors
-    /// [`Error::Compacted`] when that was done already, [`Error::FutureRevision`], and as [`Store::txn`].
+    /// [`Error::Compacted`] if `revision` is already compacted, [`Error::FutureRevision`], and as
+    /// [`Store::txn`].
     pub async fn compact(&self, revision: i64) -> Result<i64, Error> {
         self.done(Request::Compact(revision)).await
     }
 
-    /// As [`Store::compact`], and waits until what was forgotten takes no memory and no disk any more.
+    /// Like [`Store::compact`], and waits until the discarded versions are freed from memory and disk.
     pub async fn compact_and_wait(&self, revision: i64) -> Result<i64, Error> {
         let now = self.compact(revision).await?;
         self.tidied(|tidied| tidied.trimmed >= revision).await?;
         Ok(now)
     }
 
-    /// Writes a snapshot now, and removes the log before it and the spare files. Nobody waits for that but the caller.
+    /// Writes a snapshot now, and removes the log before it and the spare files. Only the caller waits for
+    /// that.
     pub async fn defragment(&self) -> Result<(), Error> {
         let before = self.shared.tidied.borrow().snapshots;
         self.shared.snapshot_wanted.store(true, Ordering::Release);
-        // Changes nothing, and wakes the writer.
+        // An empty change, to wake the writer.
         self.change_settings(SettingsChange::default()).await?;
         self.tidied(|tidied| tidied.snapshots > before).await
     }
 
-    /// Returns once a reader of an older revision has found the log damaged, and says where.
+    /// Waits until a read of an older revision finds the log corrupt, and returns the location.
     pub async fn damage(&self) -> String {
         self.shared.segments.damage().await
     }
@@ -415,29 +422,31 @@ impl Store {
         if reached.snapshots == u64::MAX { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    /// Watchers have been given everything through this revision, which may be a moment behind [`Store::revision`]. Who
-    /// reads watches by now and then knows everything through here, and no more.
+    /// The revision through which all events have been delivered to watchers. It may briefly lag
+    /// [`Store::revision`]. A caller that drains its watches then has everything through this revision, and
+    /// may assume no more.
     pub fn published(&self) -> i64 {
         self.shared.hub.revision()
     }
 
-    /// As [`Store::published`], and no reader or watcher has been given a later commit. May wait for one to be handed on.
+    /// Like [`Store::published`], but also guarantees that no reader or watcher has seen a later commit. It
+    /// may wait for a publication in progress.
     pub fn settled(&self) -> i64 {
         let published = self.published();
         if self.revision() > published { self.shared.hub.settled() } else { published }
     }
 
-    /// Changes that wait for their turn.
+    /// The number of queued requests.
     pub fn waiting(&self) -> usize {
         self.shared.queue.len()
     }
 
-    /// The bytes of everything that can be read, older revisions included. What a quota is about.
+    /// The bytes of all readable versions, including older revisions. The quota applies to this.
     pub fn size(&self) -> u64 {
         self.shared.view.load().bytes
     }
 
-    /// What the cluster keeps beside its users' keys, those whose names begin with `prefix`, in order.
+    /// The settings whose names start with `prefix`, sorted.
     pub fn settings(&self, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
         let view = self.shared.view.load();
         let from_prefix = view.settings.range(prefix, None);
@@ -445,30 +454,31 @@ impl Store {
         inside.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    /// See [`SettingsChange`]. False when something was not as expected; then nothing has changed.
+    /// Applies a [`SettingsChange`]. Returns false, and changes nothing, if an expected value differs.
     pub async fn change_settings(&self, change: SettingsChange) -> Result<bool, Error> {
         match self.shared.queue.propose(Request::Set(change)).await? {
             Reply::Set(changed) => Ok(changed),
-            other => unreachable!("a change of settings was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a settings change: {other:?}"),
         }
     }
 
-    /// Returns when everything that was acknowledged by any member before this call can be read here.
+    /// Waits until everything that any member acknowledged before this call is readable here.
     ///
     /// # Errors
-    /// [`Error::Stopped`], [`Error::Timeout`]. One member alone always knows.
+    /// [`Error::Stopped`], [`Error::Timeout`]. A single member never needs to wait.
     pub async fn linearizable(&self) -> Result<(), Error> {
         if self.shared.hub.stopped() {
             return Err(Error::Stopped);
         }
         let status = self.shared.status.as_ref().map(|status| *status.lock());
-        // Without one that leads alone, others may know more; and before it leads, so may its own log.
+        // Only a sole member that is the leader can skip the barrier. Otherwise a peer, or its own unapplied
+        // log, may be ahead.
         let alone =
             |status: Status| status.leads && member::is_alone(&self.shared.view.load(), status.member_id);
         if status.is_none_or(alone) { Ok(()) } else { self.done(Request::Barrier).await.map(|_| ()) }
     }
 
-    /// The members of the cluster, by their ids.
+    /// The members of the cluster, sorted by ID.
     pub fn members(&self) -> Vec<Member> {
         match self.shared.status {
             Some(_) => member::of(&self.shared.view.load()),
@@ -476,7 +486,7 @@ impl Store {
         }
     }
 
-    /// How this member stands in its cluster.
+    /// This member's status.
     pub fn status(&self) -> Status {
         if let Some(status) = &self.shared.status {
             return *status.lock();
@@ -495,11 +505,12 @@ impl Store {
         }
     }
 
-    /// Adds a member, which is then to be started with these URLs. Gives back how it is known until then.
+    /// Adds a member, which must then be started with these URLs. Returns its record as it is until that
+    /// start.
     ///
     /// # Errors
-    /// [`Error::PeerUrlExists`], [`Error::TooManyLearners`], [`Error::NotEnoughStarted`], [`Error::Unhealthy`], and
-    /// as [`Store::txn`].
+    /// [`Error::PeerUrlExists`], [`Error::TooManyLearners`], [`Error::NotEnoughStarted`],
+    /// [`Error::Unhealthy`], and as [`Store::txn`].
     pub async fn member_add(&self, peer_urls: Vec<String>, is_learner: bool) -> Result<Member, Error> {
         let change = MemberChange::Add { peer_urls: peer_urls.clone(), is_learner };
         let added = self.change_members(vec![change]).await?;
@@ -519,28 +530,30 @@ impl Store {
         self.change_members(vec![MemberChange::Update { id, peer_urls }]).await.map(|_| ())
     }
 
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
-    /// [`Error::MemberNotFound`], [`Error::NotLearner`], [`Error::LearnerNotReady`], and as [`Store::member_add`].
+    /// [`Error::MemberNotFound`], [`Error::NotLearner`], [`Error::LearnerNotReady`], and as
+    /// [`Store::member_add`].
     pub async fn member_promote(&self, id: u64) -> Result<(), Error> {
         self.change_members(vec![MemberChange::Promote(id)]).await.map(|_| ())
     }
 
-    /// Makes several changes of the members as one: before it the old ones decide, after it the new ones, and never
-    /// some that overlap with neither. Gives back the ids of those that were added.
+    /// Applies several membership changes atomically, by joint consensus, so that no quorum is disjoint from
+    /// both the old and the new voters. Returns the IDs of the added members.
     ///
     /// # Errors
-    /// As those of the single changes.
+    /// Those of the individual changes.
     pub async fn change_members(&self, changes: Vec<MemberChange>) -> Result<Vec<u64>, Error> {
         match self.shared.queue.propose(Request::Members(changes)).await? {
             Reply::Members(added) => Ok(added),
-            other => unreachable!("a change of members was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a membership change: {other:?}"),
         }
     }
 
-    /// Puts a new member with the same peer URLs in the place of one that has lost its data, in one change; gives its id.
-    /// The old id must not go on: it has promised votes and entries that it no longer knows of.
+    /// Atomically replaces a member that has lost its data with a new one that has the same peer URLs, and
+    /// returns the new ID. The old ID must not continue: it has promised votes and entries that it no longer
+    /// has.
     ///
     /// # Errors
     /// Those of removing and of adding a member.
@@ -551,7 +564,7 @@ impl Store {
         self.change_members(changes).await?.pop().ok_or(Error::MemberNotFound)
     }
 
-    /// Lets another member lead. Returns when it does.
+    /// Transfers leadership to another member, and returns when that member is the leader.
     ///
     /// # Errors
     /// [`Error::BadTransferee`], [`Error::Timeout`].
@@ -562,11 +575,11 @@ impl Store {
     async fn done(&self, request: Request) -> Result<i64, Error> {
         match self.shared.queue.propose(request).await? {
             Reply::Done(revision) => Ok(revision),
-            other => unreachable!("a request was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a request: {other:?}"),
         }
     }
 
-    /// Lets the writer finish what is queued, close the log and end.
+    /// Tells the writer to finish the queued requests, close the log and stop.
     pub fn stop(&self) {
         self.shared.queue.stop();
     }
@@ -592,16 +605,16 @@ impl Shared {
         }
     }
 
-    /// Makes the next view visible, and tells watchers what has led to it.
+    /// Publishes the next view, and delivers its events to watchers.
     pub(crate) fn show(&self, view: View, batches: Vec<Arc<Batch>>) {
         let (revision, view) = (view.revision, Arc::new(view));
-        // Freed last: nobody is to wait for that.
+        // Drop the old view last, so that no reader or watcher waits for that.
         let _former = self.hub.publish(batches, revision, || self.view.swap(view));
         self.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
     }
 
-    /// Reads from the newest view. A compaction may meanwhile take away a place in the log that the view names, but not
-    /// the version: a newer view has it elsewhere, and is read then.
+    /// Reads from the newest view. A concurrent compaction may remove a log position that the view refers to.
+    /// A newer view has that version elsewhere, so the read is then retried on it.
     pub(crate) fn read<T>(&self, read: impl Fn(&View, Load<'_>) -> Result<T, Error>) -> Result<T, Error> {
         let mut tries = 0;
         loop {
@@ -615,7 +628,7 @@ impl Shared {
         }
     }
 
-    /// Puts another state in the place of this one, which it is newer than.
+    /// Replaces the whole state with a newer one.
     pub(crate) fn replace(&self, view: View, positions: Positions) {
         let revision = view.revision;
         let _former = self.hub.replace(revision, || {
@@ -626,10 +639,10 @@ impl Shared {
         self.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
     }
 
-    /// A version that is no longer the newest.
+    /// Loads a superseded version.
     ///
     /// # Errors
-    /// [`Error::Compacted`] when the log does not hold that revision any more, [`Error::History`].
+    /// [`Error::Compacted`] if the log no longer has that revision, [`Error::History`].
     pub(crate) fn version(&self, revision: i64, key: &Bytes) -> Result<Arc<KeyValue>, Error> {
         if let Some(kv) = self.hub.version(key, revision) {
             return Ok(kv);
@@ -643,8 +656,8 @@ impl Shared {
         Error::Compacted { compact_revision: self.view.load().compact_revision }
     }
 
-    /// The batches of `from..=to` in `keys`, up to `max`, and the revision to go on from; sometimes fewer than
-    /// there are, so that one call does not take long.
+    /// Reads up to `max` batches of `from..=to` in `keys`, and returns them with the revision to continue
+    /// from. It may return fewer than exist, to bound the time of one call.
     pub(crate) fn events(
         &self,
         keys: &KeyRange,
@@ -653,8 +666,9 @@ impl Shared {
         max: usize,
         prev_kv: bool,
     ) -> Result<(Vec<Arc<Batch>>, i64), Error> {
-        // In this order: a compaction becomes visible before its revisions leave the index. So what is before
-        // the index and not compacted has no events: the revision that a store begins with.
+        // Read the index before the view: a compaction is published before its revisions leave the index. So
+        // a revision that precedes the index and is not compacted has no events. That is the store's initial
+        // revision.
         let first = {
             let positions = self.segments.positions();
             if positions.list.is_empty() { to + 1 } else { positions.first }
@@ -666,16 +680,17 @@ impl Shared {
         if let Some(recent) = self.hub.recent(keys, from, to, max) {
             return Ok(recent);
         }
-        // A restored store has the state of the revision that it begins with, and not what changed in it.
+        // A restored store has the state of its initial revision, but not that revision's events.
         if from > 1 && from == view.compact_revision && from < first {
             return Err(Error::Compacted { compact_revision: from + 1 });
         }
         let mut cursor = self.segments.cursor();
         let mut batches = Vec::new();
-        // The versions before are read from elsewhere, and a deletion of a mebibyte is a few bytes here.
+        // Count the previous versions too: they are read separately, and deleting a 1 MiB value takes only a
+        // few bytes of log.
         let mut earlier = 0;
         for revision in from.max(first)..=to {
-            // A store that follows another one has a state to begin with, and no events of it.
+            // A store that mirrors another has an initial state, but no events for it.
             let next = || Error::Compacted { compact_revision: view.compact_revision.max(revision + 1) };
             let entry = cursor.entry(revision)?.ok_or_else(next)?;
             let mut events = Vec::new();

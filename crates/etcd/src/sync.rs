@@ -1,5 +1,4 @@
-//! A mutex whose lock does not fail: what it guards is consistent at every moment at which a thread may
-//! panic, so poisoning says nothing.
+//! A mutex that ignores poisoning. The guarded data is consistent wherever a thread may panic.
 
 use std::sync::{MutexGuard, PoisonError};
 

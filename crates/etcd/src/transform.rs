@@ -1,4 +1,5 @@
-//! Values that are stored otherwise than their user sees them, as encrypted ones are. See [`Store::transformed`].
+//! Transforms values between their stored form and the user's, for example to encrypt them. See
+//! [`Store::transformed`].
 
 use std::sync::Arc;
 
@@ -12,18 +13,18 @@ use crate::store::Store;
 use crate::txn::{Op, OpResponse, Txn, TxnResponse};
 use crate::watch::{Batch, Event, EventKind};
 
-/// Stands between a store and one of its users.
+/// Transforms the values of one store handle.
 pub trait Transformer: Send + Sync {
-    /// A stored version as the user sees it: one with another value, or `None` for the same.
+    /// Transforms a stored version for the user. Returns `None` if it is unchanged.
     fn read(&self, stored: &KeyValue) -> Option<Arc<KeyValue>>;
 
-    /// What is stored for a value.
+    /// Transforms a value for storage.
     ///
     /// # Errors
-    /// Why there is nothing; then nothing of the transaction is done.
+    /// The reason for rejecting the value. No part of the transaction is applied then.
     fn write(&self, key: &[u8], value: Bytes) -> Result<Bytes, String>;
 
-    /// What has to be waited for before a value that somebody else has written can be read, if anything.
+    /// A future to await, if any, before a value that another process wrote can be read.
     fn prepare(&self, key: &[u8], stored: &Bytes) -> Option<BoxFuture<'static, ()>>;
 
     /// See [`Store::rereadings`].
@@ -64,7 +65,7 @@ impl dyn Transformer {
         }
     }
 
-    /// All watchers share a batch; one of its own gets only who sees something else in it.
+    /// All watchers share a batch. It is copied only if the transformer changes one of its values.
     pub(crate) fn read_batch(&self, stored: Arc<Batch>) -> Arc<Batch> {
         let mut own: Option<Vec<Event>> = None;
         for (at, event) in stored.events.iter().enumerate() {

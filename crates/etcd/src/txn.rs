@@ -8,13 +8,13 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
 
-/// Which key-values to read.
+/// A request to read a key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
     pub keys: KeyRange,
     /// 0 is the newest revision.
     pub revision: i64,
-    /// At most so many key-values; 0 is no limit.
+    /// The maximum number of key-values, or 0 for no limit.
     pub limit: usize,
     /// Return the key-values with empty values.
     pub keys_only: bool,
@@ -60,20 +60,20 @@ pub struct RangeResponse {
     pub revision: i64,
     /// In key order.
     pub kvs: Vec<Arc<KeyValue>>,
-    /// How many keys the range holds at that revision, whatever the limit.
+    /// The number of keys in the range at that revision, regardless of the limit.
     pub count: usize,
-    /// The limit cut something off.
+    /// The limit truncated the result.
     pub more: bool,
 }
 
-/// What [`crate::Store::select`] has found.
+/// The result of [`crate::Store::select`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selected {
-    /// The one that was read.
+    /// The revision that was read.
     pub revision: i64,
     /// In key order.
     pub kvs: Vec<Arc<KeyValue>>,
-    /// The limit cut off something that is wanted.
+    /// More matching versions follow the limit.
     pub more: bool,
 }
 
@@ -105,7 +105,7 @@ pub enum Target {
 }
 
 impl Compare {
-    /// The key's newest version was made at `revision`; 0: the key is absent.
+    /// Compares the key's mod revision with `revision`. 0 means that the key is absent.
     pub fn mod_revision(key: impl Into<Bytes>, revision: i64) -> Self {
         Compare { keys: KeyRange::key(key), relation: Relation::Equal, target: Target::ModRevision(revision) }
     }
@@ -138,15 +138,15 @@ impl Compare {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Put {
     pub key: Bytes,
-    /// Kept as given: a slice of a larger buffer keeps the whole buffer alive.
+    /// Stored without copying: a slice of a larger buffer keeps the whole buffer alive.
     pub value: Bytes,
-    /// 0 is none.
+    /// The lease ID, or 0 for none.
     pub lease: i64,
-    /// Take value or lease from the version before, which must exist.
+    /// Keep the value or lease of the previous version, which must exist.
     pub keep: Keep,
 }
 
-/// What a put leaves as it is.
+/// The fields that a put leaves unchanged: etcd's `ignore_value` and `ignore_lease`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Keep {
     pub value: bool,
@@ -194,7 +194,8 @@ impl Op {
     }
 }
 
-/// If all of `compare` hold, `success` is done, else `failure`; all of it at one revision, or none of it.
+/// A transaction. If all of `compare` hold, `success` runs, otherwise `failure`. It is atomic, and creates at
+/// most one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Txn {
     pub compare: Vec<Compare>,
@@ -224,7 +225,7 @@ pub enum OpResponse {
 pub struct PutResponse {
     /// The revision of the put.
     pub revision: i64,
-    /// The new version, the very one that the map and the watchers hold.
+    /// The new version: the same `Arc` that the map and the watchers hold.
     pub kv: Arc<KeyValue>,
     pub prev: Option<Arc<KeyValue>>,
 }
@@ -249,7 +250,7 @@ impl Txn {
         Ok(())
     }
 
-    /// An inner transaction may have as many operations as the outer one leaves.
+    /// A nested transaction may have as many operations as the outer one leaves of the limit.
     fn validate_ops(&self, max_ops: usize) -> Result<(), Error> {
         let most = self.compare.len().max(self.success.len()).max(self.failure.len());
         let left = max_ops.checked_sub(most).ok_or(Error::TooManyOps)?;
@@ -266,7 +267,7 @@ impl Txn {
     /// Refuses a key that is put twice, or put and deleted, in one branch.
     pub(crate) fn validate_overlaps(&self) -> Result<(), Error> {
         for branch in [&self.success, &self.failure] {
-            // By far the most common, and never in its own way.
+            // A single operation is by far the most common case, and cannot conflict with itself.
             if !matches!(branch.as_slice(), [] | [Op::Put(_) | Op::Delete(_) | Op::Range(_)]) {
                 touched(branch)?;
             }
@@ -294,9 +295,11 @@ impl Txn {
     }
 }
 
-/// The keys that a branch puts, and what it deletes, with its inner transactions; an error when they overlap.
+/// The keys that a branch puts and the ranges that it deletes, including nested transactions. Fails if they
+/// overlap.
 ///
-/// etcd lets a later inner transaction delete what an earlier one has put. Here a key changes once in a revision.
+/// etcd lets a later nested transaction delete what an earlier one has put. Here a key changes at most once
+/// per revision.
 fn touched(branch: &[Op]) -> Result<(BTreeSet<&Bytes>, Vec<&KeyRange>), Error> {
     let (mut puts, mut deletes) = (BTreeSet::new(), Vec::new());
     for op in branch {

@@ -1,5 +1,5 @@
-//! What the writer does between batches, a small piece at a time: trimming what was compacted, writing
-//! snapshots, retiring log segments that nothing needs any more.
+//! Background work that the writer does in small steps between batches: trimming compacted history, writing
+//! snapshots, and retiring obsolete log segments.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -18,27 +18,28 @@ use crate::mvcc::{Effect, Entry, compact};
 use crate::snapshot::{Content, LogEnd, SnapshotWriter, snapshot_name};
 use crate::store::{Config, Shared};
 
-/// Keys whose history is trimmed in one step.
+/// The number of keys whose history is trimmed in one step.
 const TRIM: usize = 256;
-/// So many segments to read again at a start are a reason for a snapshot, however small they are.
+/// A snapshot is due when startup would replay this many segments, however small they are.
 const MAX_SEGMENTS: u64 = 16;
-/// Where what is visible stands in the log, if that is not its end; and what else a snapshot of it has to say.
+/// The log position of the visible state, which may precede the log's end, and the Raft state for a snapshot
+/// of it.
 pub(crate) struct Point {
     pub end: LogEnd,
     pub raft: Option<Standing>,
 }
 
-/// After a snapshot or a trimming that failed, the next try is so much later.
+/// The retry delay after a failed snapshot or trim.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// The spare file for snapshots is as long as so many segments at most.
+/// The maximum size of the spare snapshot file, in segments.
 const LONG: u64 = 3;
-/// A file that is too long to be kept loses so many bytes in one step.
+/// A file that is too long to keep is truncated by this many bytes per step.
 const SHRINK: u64 = 4 << 20;
 
 enum Useless {
     Closed(String),
-    /// Somebody may still read it: it must stay as it is.
+    /// The file may still have readers, so it must not be modified.
     Open(String),
     Spares,
 }
@@ -47,19 +48,19 @@ pub(crate) struct Upkeep {
     disk: Arc<dyn Disk>,
     cluster_id: u64,
     snapshot_bytes: u64,
-    /// Log that a start would have to read again. A delta counts as its value, which takes as long.
+    /// The bytes of log that startup would replay. A delta counts at its full size, because it takes as long.
     replay: u64,
-    /// Where the log stood when `replay` was last counted.
+    /// The log's end when `replay` was last updated.
     end: Option<Position>,
-    /// The segment at which a start begins to read.
+    /// The segment at which a replay would start.
     from_segment: u64,
     /// Size of the last snapshot: writing one is worth it only when the log has grown by as much.
     last_size: u64,
     last_snapshot: Option<u64>,
     snapshot: Option<(SnapshotWriter, u64)>,
-    /// Files that the last snapshot has made useless.
+    /// The files that the last snapshot made obsolete.
     useless: VecDeque<Useless>,
-    /// The snapshot was asked for, by somebody who wants room back: spare files go, too.
+    /// The snapshot was requested in order to free space, so spare files are removed too.
     frees: bool,
     /// The last key trimmed; `None` when there is nothing to trim.
     trim: Option<Option<Bytes>>,
@@ -80,13 +81,14 @@ impl Upkeep {
             snapshot: None,
             useless: VecDeque::new(),
             frees: false,
-            // A compaction may have been cut short by a crash.
+            // A crash may have interrupted a compaction.
             trim: Some(None),
             retry: Duration::ZERO,
         }
     }
 
-    /// Takes note of entries that have become durable. So many bytes of their values are `in_deltas`.
+    /// Accounts for entries that have become durable. `in_deltas` is the full size of their values that were
+    /// logged as deltas.
     pub(crate) fn committed(&mut self, entries: &[Entry], in_deltas: u64, shared: &Shared, log: &Log) {
         let end = log.end().position;
         let before = self.end.replace(end).unwrap_or(Position::new(end.segment(), 0));
@@ -105,17 +107,18 @@ impl Upkeep {
         }
     }
 
-    /// Something waits for a moment at which everything that was sequenced is visible.
+    /// Whether work is waiting for a moment at which everything sequenced is visible.
     pub(crate) fn is_due(&self, shared: &Shared, log: &Log, now: Duration) -> bool {
         now >= self.retry && !self.is_writing() && (self.trim.is_some() || self.wants_snapshot(shared, log))
     }
 
-    /// A snapshot is being written, or what it replaces is being removed. That can go on whatever happens beside it.
+    /// Whether a snapshot is being written, or the files that it replaces are being removed. Both can proceed
+    /// during commits.
     pub(crate) fn is_writing(&self) -> bool {
         self.snapshot.is_some() || !self.useless.is_empty()
     }
 
-    /// Another snapshot has taken the place of everything.
+    /// Called when another member's snapshot has replaced the whole state.
     pub(crate) fn replaced(&mut self, by: &SnapshotWriter, keep: u64, shared: &Shared, log: &Log) {
         self.replay = 0;
         self.end = Some(log.end().position);
@@ -123,15 +126,15 @@ impl Upkeep {
         self.finished(by, keep, shared);
     }
 
-    /// Gives up what is being written.
+    /// Abandons the snapshot in progress.
     pub(crate) fn abandon(&mut self) {
         if let Some((snapshot, _)) = self.snapshot.take() {
             snapshot.abandon(&*self.disk);
         }
     }
 
-    /// Does one piece; true when there is more to do. Everything that was sequenced must be visible. `point` tells
-    /// where that stands in the log.
+    /// Does one step, and returns true if more work remains. Everything sequenced must be visible. `point`
+    /// returns that state's position in the log.
     pub(crate) fn step(
         &mut self,
         shared: &Shared,
@@ -161,7 +164,7 @@ impl Upkeep {
         let load = |revision, key: &_| shared.version(revision, key);
         match compact::step(&mut core.head, from_bound, TRIM, &load) {
             Ok(next) => {
-                // Between batches everything sequenced is visible, so this only takes away.
+                // Between batches everything sequenced is visible, so this publishes only the removals.
                 shared.view.store(Arc::new(core.head.clone()));
                 match next {
                     Some(last) => self.trim = Some(Some(last)),
@@ -173,7 +176,7 @@ impl Upkeep {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "trimming the store's history");
+                tracing::error!(%error, "trimming the store's history failed");
                 self.trim = Some(from);
                 self.retry = now.saturating_add(RETRY);
             }
@@ -220,7 +223,7 @@ impl Upkeep {
         }
     }
 
-    /// What the snapshot before needed, and this one does not, is to go.
+    /// Schedules the removal of the files that only the previous snapshot needed.
     fn finished(&mut self, snapshot: &SnapshotWriter, keep: u64, shared: &Shared) {
         self.last_size = snapshot.size();
         self.from_segment = snapshot.end.position.segment();
@@ -237,7 +240,7 @@ impl Upkeep {
         }
     }
 
-    /// A little at a time: more takes the file system longer than anybody should wait for a commit.
+    /// Frees a little at a time, because freeing more would stall the file system and delay commits.
     fn retire(&mut self, useless: Useless, shared: &Shared, log: &Log) {
         let (disk, most) = (&*self.disk, shared.config.segment_bytes);
         let done = match &useless {
@@ -255,7 +258,7 @@ impl Upkeep {
             Ok(true) => {}
             Ok(false) => self.useless.push_front(useless),
             // The next start removes it.
-            Err(error) => tracing::warn!(%error, "removing a file that the store no longer needs"),
+            Err(error) => tracing::warn!(%error, "removing an obsolete store file failed"),
         }
         if self.useless.is_empty() {
             shared.tidied.send_modify(|tidied| tidied.snapshots += 1);
@@ -264,7 +267,7 @@ impl Upkeep {
 
     fn snapshot_failed(&mut self, error: &std::io::Error, log: &Log, now: Duration) {
         log.spares.remove_all(&*self.disk);
-        tracing::error!(%error, "writing a snapshot of the store");
+        tracing::error!(%error, "writing a snapshot of the store failed");
         self.replay = self.snapshot_bytes.max(self.last_size);
         self.retry = now.saturating_add(RETRY);
     }

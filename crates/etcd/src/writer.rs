@@ -1,4 +1,5 @@
-//! The one who writes: takes what is queued, sequences it, makes it durable, makes it visible, answers.
+//! A standalone store's writer: it takes queued requests, sequences them, makes them durable, publishes them,
+//! and replies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,41 +18,41 @@ use crate::store::{Config, Shared, Store, Tidied};
 use crate::upkeep::{Point, Upkeep};
 use crate::watch::{self, Batch};
 
-/// So many requests, or so many bytes, at most become durable with one sync.
+/// The maximum number of requests, and of bytes, per sync.
 const MAX_BATCH: usize = 4096;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// After a write that failed for want of room, leases that have run out are tried again so much later.
+/// The delay before lease expiry is retried after a write ran out of space.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Owns the disk. Run it in a thread of its own, or step it by hand. When it is dropped, everything that
-/// waits gets [`Error::Stopped`].
+/// Owns the disk. Run it on a dedicated thread, or step it manually. When it is dropped, all pending requests
+/// get [`Error::Stopped`].
 pub struct Writer {
     shared: Arc<Shared>,
     core: Core,
     log: Log,
     upkeep: Upkeep,
     started: bool,
-    /// Why nothing can be written any more.
+    /// The error that stopped all writes.
     broken: Option<Error>,
-    /// Leases are not revoked before.
+    /// No lease is revoked before this time.
     retry: Duration,
 }
 
 /// What a [`Writer::step`] did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// Requests answered, and leases that ran out.
+    /// The number of requests handled and leases expired.
     pub handled: usize,
-    /// There is upkeep (a snapshot, compaction) to go on with: step again soon.
+    /// Upkeep (a snapshot or compaction) is in progress: step again soon.
     pub busy: bool,
-    /// When the next lease runs out.
+    /// When the next lease expires.
     pub next_expiry: Option<Duration>,
 }
 
 type Answer = Result<Reply, Error>;
 
-/// One group commit: what was sequenced together.
+/// One group commit: the requests that were sequenced together.
 #[derive(Default)]
 struct Group {
     entries: Vec<Entry>,
@@ -75,13 +76,13 @@ impl Writer {
         Ok((store, Writer { shared, core, log, upkeep, started: false, broken: None, retry }))
     }
 
-    /// Blocks until [`Store::stop`], or until the disk has failed. `now` is a clock that never goes back; only differences matter.
+    /// Blocks until [`Store::stop`], or until the disk fails. `now` is a monotonic clock.
     pub fn run(self, now: impl FnMut() -> Duration) {
         self.run_gathering(now, || {});
     }
 
-    /// As [`Writer::run`]. `gather` is called before requests are taken up, and may wait for more to share their sync.
-    /// Gives back the failure that has ended it: only a new start finds out what the disk has kept.
+    /// Like [`Writer::run`]. `gather` is called before each batch, and may wait for more requests to share
+    /// the sync. Returns the failure that stopped the writer; only a restart shows what the disk has kept.
     pub fn run_gathering(mut self, mut now: impl FnMut() -> Duration, gather: impl Fn()) -> Option<Error> {
         loop {
             if !self.shared.queue.is_empty() {
@@ -105,8 +106,8 @@ impl Writer {
         None
     }
 
-    /// As [`Writer::run`] with the runtime's (perhaps virtual) time, for simulations in one thread: between
-    /// its awaits it does its disk work in place, so it is not for a real disk.
+    /// Like [`Writer::run`], on the runtime's possibly virtual clock, for single-threaded simulations. It
+    /// does disk I/O inline, so do not use it with a real disk.
     pub async fn drive(mut self) {
         let start = tokio::time::Instant::now();
         loop {
@@ -146,8 +147,8 @@ impl Writer {
         }
     }
 
-    /// Handles what is queued as one batch, revokes leases that have run out by `now`, and does one small
-    /// piece of upkeep.
+    /// Handles the queued requests as one batch, revokes the leases that have expired by `now`, and does one
+    /// small step of upkeep.
     pub fn step(&mut self, now: Duration) -> Step {
         if !std::mem::replace(&mut self.started, true) {
             self.core = Core::new(self.core.head.clone(), now);
@@ -176,7 +177,7 @@ impl Writer {
         *handled += proposals.len();
         let shared = &*self.shared;
         for Proposal { request, reply } in proposals {
-            // What this group itself has just overwritten is not in the log yet.
+            // Versions that this group has just overwritten are not in the log yet.
             let load = |revision, key: &Bytes| match watch::version(&group.batches, revision, key) {
                 Some(kv) => Ok(kv),
                 None => shared.version(revision, key),
@@ -200,7 +201,7 @@ impl Writer {
                         group.batches.extend(handled.batch);
                     }
                     Err(error) => {
-                        tracing::error!(%error, lease = id, "revoking a lease that has run out");
+                        tracing::error!(%error, lease = id, "revoking an expired lease failed");
                         self.retry = now.saturating_add(RETRY);
                         break;
                     }
@@ -210,8 +211,8 @@ impl Writer {
         group
     }
 
-    /// Makes the group durable, then visible, then answers. Between the first and the second is where a
-    /// replicated log waits for its majority.
+    /// Makes the group durable, publishes it, and replies. A replicated log waits for its quorum between the
+    /// first two.
     fn commit(&mut self, group: Group, now: Duration) {
         if !group.entries.is_empty() {
             let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
@@ -233,16 +234,16 @@ impl Writer {
             self.upkeep.committed(&group.entries, in_deltas, &self.shared, &self.log);
         }
         for (reply, answer) in group.answers {
-            // The asker may have gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(answer);
         }
     }
 
-    /// Nobody has seen anything of this group: goes back to what is visible.
+    /// Rolls back to the visible state. No part of this group was ever visible.
     fn fail(&mut self, group: Group, failed: Failed, now: Duration) {
         let broken = matches!(failed, Failed::Broken(..));
         let error = Error::from(failed);
-        tracing::error!(%error, cause = std::error::Error::source(&error), "a write has failed");
+        tracing::error!(%error, cause = std::error::Error::source(&error), "writing to the store's log failed");
         self.core.reset(View::clone(&self.shared.view.load()), now);
         self.retry = now.saturating_add(RETRY);
         for (reply, _) in group.answers {

@@ -1,4 +1,4 @@
-//! The store as its users see it.
+//! Integration tests of the store, through its public API.
 
 mod it {
     mod backup;

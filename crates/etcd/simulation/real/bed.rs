@@ -1,6 +1,7 @@
-//! Members as processes, each on a machine of its own: a network namespace on one switch, and a small disk in memory.
+//! A testbed for members that are real processes. Each gets its own machine: a network namespace on a shared
+//! switch, and a small in-memory disk.
 //!
-//! All of it is made within namespaces of this process, and goes with it.
+//! Everything is created inside this process's namespaces, and disappears when it exits.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,11 +14,11 @@ use linux::process::{Pidfd, UnixSignal};
 
 use super::certificates::Authority;
 
-/// Clients are here, and always reach every member.
+/// The clients' address. They can always reach every member.
 const HERE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
-/// Room for the log with its next segments, and for a snapshot.
+/// Enough space for the log, its next segments and a snapshot.
 const DISK: u64 = 128 << 20;
-/// A process that has ended is started again after this time.
+/// The delay before an exited process is restarted.
 const AGAIN: Duration = Duration::from_millis(500);
 
 const SWITCH: &str = "
@@ -29,7 +30,8 @@ ip link add switch type bridge
 ip address add 10.77.0.254/24 dev switch
 ip link set switch up";
 
-/// `$N` is the machine's number. What others send is dropped if they are in the set `cut`, and some of it by `loss`.
+/// `$N` is the machine's number. Packets from addresses in the set `cut` are dropped, and the chain `loss`
+/// drops a share of the rest.
 const MACHINE: &str = "
 ip netns add m$N
 ip link add m$N type veth peer name eth0 netns m$N
@@ -58,10 +60,10 @@ pub struct Machine {
     /// `--initial-cluster` and its state.
     cluster: (String, &'static str),
     process: Option<Child>,
-    /// It stands still, or does not run, until then.
+    /// The time until which the process is paused or down.
     until: Duration,
     halted: bool,
-    /// The cluster has removed it.
+    /// The member has been removed from the cluster.
     pub gone: bool,
 }
 
@@ -78,7 +80,7 @@ fn peer_url(number: u8) -> String {
 }
 
 impl Bed {
-    /// So many machines, which begin a cluster. What their members say is written into the folder.
+    /// Creates `size` machines that form a new cluster. The members' output goes to `logs`.
     pub fn new(corten: &Path, logs: &Path, size: u8) -> Result<Bed> {
         shell(SWITCH, 0)?;
         let authority = Authority::new(Path::new("/mnt"))?;
@@ -92,12 +94,12 @@ impl Bed {
         Ok(bed)
     }
 
-    /// What the member of the next machine is to be added as.
+    /// The peer URL under which the next machine's member must be added.
     pub fn next_peer_url(&self) -> String {
         peer_url(self.machines.len() as u8 + 1)
     }
 
-    /// One more machine, whose member joins the others.
+    /// Adds a machine whose member joins the cluster.
     pub fn join(&mut self) -> Result<u8> {
         let number = self.machines.len() as u8 + 1;
         let there = self.machines.iter().filter(|machine| !machine.gone).map(|machine| machine.number);
@@ -116,12 +118,12 @@ impl Bed {
         Ok(())
     }
 
-    /// Gives a member another certificate, which it must take up by itself.
+    /// Issues a new certificate to a member, which must reload it by itself.
     pub fn certify(&self, number: u8) -> Result<()> {
         self.authority.sign(&format!("m{number}"), IpAddr::from([10, 77, 0, number]))
     }
 
-    /// How to reach these members.
+    /// A client configuration for these members.
     pub fn client(&self, numbers: impl IntoIterator<Item = u8>) -> client::Config {
         let endpoints = numbers.into_iter().map(|number| format!("https://10.77.0.{number}:2379"));
         client::Config {
@@ -131,7 +133,7 @@ impl Bed {
         }
     }
 
-    /// Starts what should run, and lets go on what has stood still for long enough.
+    /// Starts the members that should run, and resumes those whose pause is over.
     pub fn step(&mut self, now: Duration) -> Result<()> {
         for at in 0..self.machines.len() {
             let machine = &mut self.machines[at];
@@ -184,12 +186,12 @@ impl Bed {
         &mut self.machines[usize::from(number) - 1]
     }
 
-    /// Nothing that the first sends gets to the second.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: u8, to: u8) -> Result<()> {
         shell(&format!("ip netns exec m$N nft 'add element ip trouble cut {{ 10.77.0.{from} }}'"), to)
     }
 
-    /// Of what the machines send each other, so much is lost.
+    /// Drops this percentage of the packets between machines.
     pub fn lose(&self, percent: u64) -> Result<()> {
         let script = format!(
             "ip netns exec m$N nft 'flush chain ip trouble loss
@@ -198,7 +200,7 @@ impl Bed {
         self.machines.iter().try_for_each(|machine| shell(&script, machine.number))
     }
 
-    /// Everything gets everywhere.
+    /// Removes all partitions and packet loss.
     pub fn mend(&self) -> Result<()> {
         let script = "ip netns exec m$N nft 'flush set ip trouble cut; flush chain ip trouble loss'";
         self.machines.iter().try_for_each(|machine| shell(script, machine.number))
@@ -217,7 +219,7 @@ impl Machine {
         Ok(())
     }
 
-    /// `kill -9`; it is started again then.
+    /// Kills the member with `kill -9`. It is restarted at `until`.
     pub fn kill(&mut self, until: Duration) -> Result<()> {
         if let Some(mut process) = self.process.take() {
             process.kill()?;
@@ -227,7 +229,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Asks it to end, as a service is; it is started again.
+    /// Stops the member gracefully, as a service manager does. It is restarted.
     pub fn terminate(&mut self) -> Result<()> {
         self.signal(UnixSignal::SIGTERM)
     }
@@ -237,12 +239,12 @@ impl Machine {
         self.signal(UnixSignal::SIGSTOP)
     }
 
-    /// Leaves about so many bytes on its disk.
+    /// Fills the member's disk until about `left` bytes are free.
     pub fn fill(&self, left: u64) -> Result<()> {
         let file = File::create(disk(self.number).join("filler"))?;
         let room = linux::mount::usage(&disk(self.number))?.available;
         match linux::disk::allocate(&file, room.saturating_sub(left).max(1)) {
-            // The member has written meanwhile: there is less than that.
+            // The member has written in the meantime, so even less is free.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
             done => Ok(done?),
         }
@@ -255,7 +257,7 @@ impl Machine {
         }
     }
 
-    /// Nothing is wrong with it any more.
+    /// Clears all faults of this machine.
     pub fn heal(&mut self) -> Result<()> {
         self.until = Duration::ZERO;
         self.empty()

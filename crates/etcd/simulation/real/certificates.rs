@@ -1,4 +1,4 @@
-//! An authority, and what it signs for members and clients.
+//! A CA, and the certificates that it signs for members and clients.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ pub struct Authority {
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 impl Authority {
-    /// Writes its certificate into the folder.
+    /// Creates a CA, and writes its certificate into `folder`.
     pub fn new(folder: &Path) -> Result<Authority> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -24,7 +24,7 @@ impl Authority {
         Ok(Authority { issuer, folder: folder.to_owned() })
     }
 
-    /// Writes a new certificate and its key, for whoever has this address, as `NAME.crt` and `NAME.key`.
+    /// Writes a new certificate for this address, and its key, as `NAME.crt` and `NAME.key`.
     pub fn sign(&self, name: &str, address: IpAddr) -> Result<()> {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::IpAddress(address)];
@@ -39,7 +39,7 @@ impl Authority {
         self.folder.join(name)
     }
 
-    /// For a client that shows the certificate of this name.
+    /// TLS settings for a client that presents the certificate `name`.
     pub fn tls(&self, name: &str) -> Tls {
         Tls {
             ca: Some(self.file("ca.crt")),

@@ -1,4 +1,4 @@
-//! How long nobody can write after the leader was killed.
+//! Measures how long writes are unavailable after the leader is killed.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use etcd::proto::etcdserverpb::PutRequest;
 use super::bed::{Bed, Result};
 use super::trouble::{leader, members};
 
-/// A put that has no answer by then is asked again.
+/// A put is retried after this timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The members have all been well for so long before the next one is killed.
+/// How long all members must be healthy before the next kill.
 const REST: Duration = Duration::from_secs(2);
 
-/// Kills the leader so many times while one client puts, one after the other, to whoever answers.
+/// Kills the leader `count` times, while one client sends sequential puts to any member that responds.
 pub async fn fail_over(mut bed: Bed, count: u64) -> Result<String> {
     let began = Instant::now();
     let client = Client::new(bed.client(1..=bed.machines.len() as u8))?;
@@ -46,7 +46,7 @@ async fn put(client: &Client) -> bool {
     within(PATIENCE, client.kv().put(request)).await.is_ok()
 }
 
-/// Everybody answers, which needs a leader.
+/// Whether every member responds, which requires a leader.
 async fn is_well(bed: &Bed) -> bool {
     for machine in &bed.machines {
         let Ok(client) = Client::new(bed.client([machine.number])) else { return false };

@@ -1,5 +1,5 @@
-//! The same clients and the same checker, for members that are processes: those of a cluster that is there, or on
-//! machines of their own (`bed`), where things go wrong (`trouble`).
+//! Runs the simulation's clients and checker against real processes: an existing cluster, or members in a
+//! testbed (`testbed`) with injected faults (`faults`).
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -18,21 +18,22 @@ use way::Way;
 use crate::checker::{self, Truth};
 use crate::clients::{Clients, Scene};
 
-/// After the time is over, all members must agree within this time.
+/// All members must converge within this time after the run.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long things go wrong under one seed.
+/// How long faults are injected for one seed.
 const TROUBLE: Duration = Duration::from_secs(40);
-/// How often it is looked whether members agree.
+/// The interval between checks for convergence.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What this process is to do within namespaces of its own.
+/// What this process runs inside its own namespaces.
 pub enum Task {
     Seed(u64),
-    /// Kills the leader so many times.
+    /// Kills the leader this many times.
     FailOvers(u64),
 }
 
-/// Runs this program again, where it can make networks and disks that end with it.
+/// Re-executes this program in new namespaces, where it can create networks and disks that disappear when it
+/// exits.
 pub fn enter(corten: &Path, task: &Task) -> Result<bool> {
     let (flag, number) = match task {
         Task::Seed(seed) => ("--seed", seed),
@@ -44,11 +45,11 @@ pub fn enter(corten: &Path, task: &Task) -> Result<bool> {
     Ok(command.arg("--corten").arg(corten).status()?.success())
 }
 
-/// What [`enter`] has begun.
+/// The entry point of the process that [`enter`] starts.
 pub fn inside(corten: &Path, task: &Task) -> ExitCode {
     let logs = std::env::temp_dir().join("corten-members");
     let played = || {
-        // Those of the run before.
+        // Remove the previous run's logs.
         let _ = std::fs::remove_dir_all(&logs);
         std::fs::create_dir_all(&logs)?;
         let bed = Bed::new(corten, &logs, 3)?;
@@ -81,7 +82,7 @@ pub fn inside(corten: &Path, task: &Task) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// For members that others look after.
+/// Tests an externally managed cluster.
 pub fn run(endpoints: &[String], time: Duration) -> ExitCode {
     let played = || {
         let config = |endpoint: &String| etcd::client::Config {
@@ -106,7 +107,7 @@ pub fn run(endpoints: &[String], time: Duration) -> ExitCode {
     }
 }
 
-/// Lets clients ask and watch for this time, and until all members hold the same; then all of it is checked.
+/// Runs clients and watchers for this time, waits until the members converge, and checks the history.
 async fn play(
     seed: u64,
     mut ways: Vec<Way>,
@@ -117,10 +118,10 @@ async fn play(
     let mut clients = Clients::new(seed, 8);
     (clients.compacts, clients.large) = (false, trouble.is_some());
     let mut truth = Truth::default();
-    // The longest time without a write, and when the last one was; how long it took after the trouble.
+    // The longest gap between writes, the time of the last write, and the recovery time after the faults.
     let (mut longest, mut last, mut looked, mut recovered) = (Duration::ZERO, Duration::ZERO, 0, None);
     let (mut healed, mut next_look) = (false, Duration::ZERO);
-    let mut missing = "requests have no answer".to_owned();
+    let mut missing = "requests have no response".to_owned();
     loop {
         let mut now = began.elapsed();
         if let Some(trouble) = &mut trouble {
@@ -128,7 +129,7 @@ async fn play(
                 trouble.step(now).await?;
             } else if !std::mem::replace(&mut healed, true) {
                 trouble.heal(now)?;
-                // The others may wait for answers that were lost.
+                // The other clients may be waiting for responses that were lost.
                 clients.add();
             } else {
                 trouble.bed.step(now)?;
@@ -159,10 +160,10 @@ async fn play(
         if clients.random.one_in(2000) && clients.watchers.len() < 40 {
             clients.add_watcher(&scene(&ways, now), None);
         }
-        // A little longer, so that it is seen whether writes are taken again.
+        // Run a little longer, to see whether writes succeed again.
         clients.resting = now >= time && (trouble.is_none() || recovered.is_some());
         clients.step(&mut scene(&ways, now))?;
-        // Not before it was seen: leases must not seem to end early.
+        // Use the time at which an event was seen, so that leases do not appear to expire early.
         truth.learn(&clients.watchers, began.elapsed())?;
         if truth.revisions.len() > looked {
             looked = truth.revisions.len();
@@ -183,7 +184,7 @@ async fn play(
             let same = stores.windows(2).all(|pair| hash(pair[0]) == hash(pair[1]));
             match agreed {
                 Ok(()) if same => break,
-                Ok(()) => missing = "members tell different things".into(),
+                Ok(()) => missing = "members report different data".into(),
                 Err(what) => missing = what,
             }
         }
@@ -192,7 +193,7 @@ async fn play(
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    // What is still on its way to watchers.
+    // Wait for events that are still on their way to watchers.
     tokio::time::sleep(Duration::from_secs(1)).await;
     clients.step(&mut scene(&ways, began.elapsed()))?;
     truth.learn(&clients.watchers, began.elapsed())?;
@@ -202,9 +203,9 @@ async fn play(
     }
     let answered = clients.history.iter().filter(|deed| !deed.is_open()).count();
     let recovered =
-        recovered.map_or(String::new(), |time| format!(", {} ms after the trouble", time.as_millis()));
+        recovered.map_or(String::new(), |time| format!(", {} ms after the faults", time.as_millis()));
     Ok(format!(
-        "{} requests, {answered} with an answer, {} revisions, at most {} ms without one{recovered}: all as it should be",
+        "{} requests, {answered} with a response, {} revisions, at most {} ms without one{recovered}: all checks passed",
         clients.history.len(),
         truth.revisions.len(),
         longest.as_millis()

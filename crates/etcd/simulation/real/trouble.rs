@@ -1,4 +1,4 @@
-//! What goes wrong with real members, one thing after the other, as a seed says.
+//! Injects faults into real members, one at a time, as chosen by a seed.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use tokio::task::JoinHandle;
 use super::bed::{Bed, Result};
 use crate::random::Random;
 
-/// A call to a member that may not be there.
+/// The timeout of a call to a member that may be down.
 const SOON: Duration = Duration::from_secs(2);
-/// A change of members.
+/// The timeout of a membership change.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// No more members at one time.
+/// The maximum cluster size.
 const MOST: usize = 5;
 
 pub struct Trouble {
@@ -21,11 +21,11 @@ pub struct Trouble {
     random: Random,
     next: Duration,
     changing: Option<JoinHandle<std::result::Result<(), tonic::Status>>>,
-    /// What was done, with its second.
+    /// The faults injected so far, each with its time in seconds.
     pub told: Vec<String>,
 }
 
-/// Who leads, as its machine's number.
+/// The number of the leader's machine.
 pub async fn leader(bed: &Bed) -> Option<u8> {
     let ask = |number| async move {
         let client = Client::new(bed.client([number])).ok()?;
@@ -37,7 +37,7 @@ pub async fn leader(bed: &Bed) -> Option<u8> {
     futures::future::join_all(there).await.into_iter().flatten().max().map(|(_, number)| number)
 }
 
-/// The members, as a majority knows them.
+/// The member list, as agreed by a quorum.
 pub async fn members(bed: &Bed) -> std::result::Result<Vec<pb::Member>, tonic::Status> {
     let client = any(bed)?;
     let list =
@@ -45,13 +45,13 @@ pub async fn members(bed: &Bed) -> std::result::Result<Vec<pb::Member>, tonic::S
     Ok(list.members)
 }
 
-/// A client that goes to whoever answers.
+/// A client that uses any member that responds.
 fn any(bed: &Bed) -> std::result::Result<Client, tonic::Status> {
     let there = bed.machines.iter().filter(|machine| !machine.gone).map(|machine| machine.number);
     Client::new(bed.client(there)).map_err(|error| tonic::Status::internal(error.to_string()))
 }
 
-/// The machine that a member is on.
+/// The number of the machine that a member runs on.
 pub fn number(member: &pb::Member) -> u8 {
     let host = member.peer_ur_ls.first().and_then(|url| url.strip_prefix("https://10.77.0."));
     host.and_then(|host| host.split(':').next()?.parse().ok()).unwrap_or(0)
@@ -66,13 +66,15 @@ impl Trouble {
         self.told.push(format!("{:7.2} {line}", now.as_secs_f64()));
     }
 
-    /// Does what is due.
+    /// Injects the next fault, if it is due.
     pub async fn step(&mut self, now: Duration) -> Result<()> {
         self.bed.step(now)?;
         if let Some(changing) = self.changing.take_if(|changing| changing.is_finished()) {
             let line = match changing.await? {
-                Ok(()) => "the members are others".to_owned(),
-                Err(status) => format!("the members are as they were, or not: {}", status.message()),
+                Ok(()) => "the membership change succeeded".to_owned(),
+                Err(status) => {
+                    format!("the outcome of the membership change is unknown: {}", status.message())
+                }
             };
             self.tell(now, line);
         }
@@ -107,11 +109,11 @@ impl Trouble {
             }
             5 => {
                 self.bed.machine(one).terminate()?;
-                format!("m{one} is asked to end")
+                format!("m{one} is terminated")
             }
             6 => {
                 self.bed.machine(one).halt(until)?;
-                format!("m{one} stands still until {:.2}", until.as_secs_f64())
+                format!("m{one} is paused until {:.2}", until.as_secs_f64())
             }
             7..=9 => {
                 let side: Vec<bool> = there.iter().map(|_| random.one_in(2)).collect();
@@ -123,16 +125,16 @@ impl Trouble {
                         }
                     }
                 }
-                format!("the network is cut: {side:?}{}", if one_way { ", one way" } else { "" })
+                format!("the network is partitioned: {side:?}{}", if one_way { ", one way" } else { "" })
             }
             10 | 11 => {
                 self.bed.mend()?;
-                "the network is whole".into()
+                "the network is restored".into()
             }
             12 => {
                 let percent = 1 + random.below(30);
                 self.bed.lose(percent)?;
-                format!("{percent} % are lost")
+                format!("{percent} % of packets are lost")
             }
             13 => {
                 self.bed.machine(one).fill(random.below(64 << 10))?;
@@ -140,7 +142,7 @@ impl Trouble {
             }
             14 => {
                 there.iter().try_for_each(|number| self.bed.machine(*number).empty())?;
-                "all disks have room".into()
+                "all disks have space".into()
             }
             15 => {
                 there.iter().try_for_each(|number| self.bed.certify(*number))?;
@@ -150,9 +152,11 @@ impl Trouble {
         })
     }
 
-    /// Lets somebody want other members.
+    /// Starts a membership change.
     async fn change(&mut self, one: u8) -> Result<String> {
-        let Ok(members) = members(&self.bed).await else { return Ok("nobody knows the members".into()) };
+        let Ok(members) = members(&self.bed).await else {
+            return Ok("the member list is unavailable".into());
+        };
         if self.changing.is_some() {
             return Ok("the members are changing".into());
         }
@@ -171,7 +175,7 @@ impl Trouble {
             (_, Some(id)) => {
                 let request = pb::MemberPromoteRequest { id };
                 let promote = async move { call(client.cluster().member_promote(request)).await };
-                ("the learner is to get its vote".into(), tokio::spawn(promote))
+                ("promoting the learner".into(), tokio::spawn(promote))
             }
             (1, None) if members.len() > 3 => {
                 let request = pb::MemberRemoveRequest { id };
@@ -179,7 +183,7 @@ impl Trouble {
                 (format!("m{one} is to be removed"), tokio::spawn(remove))
             }
             _ => {
-                let Some(leader) = leader(&self.bed).await else { return Ok("nobody leads".into()) };
+                let Some(leader) = leader(&self.bed).await else { return Ok("there is no leader".into()) };
                 let client = Client::new(self.bed.client([leader]))?;
                 let request = pb::MoveLeaderRequest { target_id: id };
                 let lead = async move { call(client.maintenance().move_leader(request)).await };
@@ -190,7 +194,8 @@ impl Trouble {
         Ok(line)
     }
 
-    /// Gives members their machines, also when nobody was told that they were added; and takes those of others away.
+    /// Creates machines for new members, even if the response to the add was lost, and retires those of
+    /// removed members.
     fn settle(&mut self, members: &[pb::Member]) -> Result<()> {
         let next = self.bed.machines.len() as u8 + 1;
         if members.iter().any(|member| number(member) == next) {
@@ -204,14 +209,15 @@ impl Trouble {
         Ok(())
     }
 
-    /// Ends all trouble.
+    /// Clears all faults.
     pub fn heal(&mut self, now: Duration) -> Result<()> {
-        self.tell(now, "everything is well again".into());
+        self.tell(now, "all faults are cleared".into());
         self.bed.mend()?;
         self.bed.machines.iter_mut().try_for_each(|machine| machine.heal())
     }
 
-    /// After the trouble: all members run, have their votes, and hold the same. What is not so yet is the error.
+    /// Checks, after the faults, that all members are running, are voters, and hold the same data. The error
+    /// says what is still missing.
     pub async fn is_settled(&mut self) -> std::result::Result<(), String> {
         if self.changing.as_ref().is_some_and(|changing| !changing.is_finished()) {
             return Err("the members are changing".into());
@@ -233,7 +239,7 @@ impl Trouble {
             let leases = within(SOON, client.lease().lease_leases(pb::LeaseLeasesRequest {})).await;
             let leases = leases.map_err(text)?.leases.len();
             if leases > 0 {
-                return Err(format!("m{} has {leases} leases that nobody keeps alive", number(member)));
+                return Err(format!("m{} has {leases} leases that should have expired", number(member)));
             }
         }
         match hashes.windows(2).all(|pair| pair[0] == pair[1]) {

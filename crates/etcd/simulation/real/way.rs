@@ -1,4 +1,4 @@
-//! The way to one member: a mirror of what it tells, to write and to watch through, and a client for plain reads.
+//! The connection to one real member: a mirror for writes and watches, and a client for plain reads.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use super::bed::Result;
 
-/// A member that cannot answer yet is asked again after this time.
+/// The retry interval for a member that is not ready.
 const AGAIN: Duration = Duration::from_millis(500);
 
 pub struct Way {
@@ -25,7 +25,7 @@ enum State {
 }
 
 impl Way {
-    /// Within a runtime.
+    /// Must be called inside a tokio runtime.
     pub fn new(number: u64, config: client::Config) -> Result<Way> {
         let client = Client::new(config.clone())?;
         let opening = tokio::spawn(async move {
@@ -41,10 +41,10 @@ impl Way {
         Ok(Way { number, client, state: State::Opening(opening) })
     }
 
-    /// Whether clients can go this way; it begins to be so by itself.
+    /// Whether clients can use this connection. It connects in the background.
     ///
     /// # Errors
-    /// It does not go on, which must not be while the member is one.
+    /// The mirror has stopped, which must not happen while the member is in the cluster.
     pub async fn is_open(&mut self) -> Result<bool> {
         self.state = match std::mem::replace(&mut self.state, State::Closed) {
             State::Opening(opening) if opening.is_finished() => {
@@ -53,7 +53,7 @@ impl Way {
             }
             State::Open(_, running) if running.is_finished() => {
                 let ended = running.await?;
-                return Err(format!("the way to member {} has ended: {ended:?}", self.number).into());
+                return Err(format!("the mirror of member {} has stopped: {ended:?}", self.number).into());
             }
             state => state,
         };
@@ -67,7 +67,7 @@ impl Way {
         }
     }
 
-    /// The member is one no more. Who waits for it is told so.
+    /// Closes the connection to a removed member. Pending requests get an error.
     pub fn close(&mut self) {
         match std::mem::replace(&mut self.state, State::Closed) {
             State::Opening(opening) => opening.abort(),

@@ -1,4 +1,4 @@
-//! Reading what upstream's etcd has written, and making a data directory of it.
+//! Reads an upstream etcd database, and converts it into a data directory.
 
 use std::sync::Arc;
 
@@ -17,17 +17,18 @@ use crate::proto::etcdserverpb::{AlarmMember, AuthStatusResponse};
 use crate::proto::mvccpb;
 use crate::settings;
 
-/// No store begins at a higher revision, so none overflows: the rest lasts a million writes a second for 140,000 years.
+/// The highest revision at which a store may start. It prevents overflow: the rest lasts for 140,000 years at
+/// a million writes per second.
 const MAX_REVISION: i64 = i64::MAX / 2;
 
-/// A database that has been looked through and found sound. Its keys stay in the file until they are wanted.
+/// A database that has been scanned and validated. Its keys stay in the file until they are needed.
 pub struct Contents {
     database: Database,
     keys: Bucket,
     rest: Rest,
 }
 
-/// Everything that is not keys.
+/// Everything except the keys.
 #[derive(Default)]
 struct Rest {
     leases: Vec<schema::Lease>,
@@ -36,28 +37,28 @@ struct Rest {
     meta: Meta,
 }
 
-/// What the numbers in a database say of all of it.
+/// A database's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Meta {
     /// The newest revision.
     pub revision: i64,
     /// The oldest revision that can be read; 0 before the first compaction.
     pub compact_revision: i64,
-    /// Of the last entry of upstream's log that is in the database.
+    /// The index of the last entry of upstream's WAL that has been applied to the database.
     pub consistent_index: u64,
     pub term: u64,
-    /// The minor version of etcd 3 whose fields there are; `None` before 3.6, which does not say.
+    /// The storage version, as a minor version of etcd 3. `None` before 3.6, which introduced the field.
     pub storage_version: Option<u64>,
 }
 
-/// What becomes of a database's contents in a new data directory.
+/// Options for restoring a database into a new data directory.
 #[derive(Debug, Clone, Default)]
 pub struct Restore {
     pub cluster_id: u64,
-    /// Settings beside those that come from the database, and before them.
+    /// Extra settings. They are applied first, so one of the same name in the database overrides them.
     pub settings: Vec<(Bytes, Bytes)>,
-    /// Forget the history and go on so many revisions later, so that nobody who has seen revisions that the
-    /// database lacks takes newer ones for them.
+    /// Drop the history and bump the revision by this amount, so that a client that has seen revisions
+    /// missing from the database does not mistake new revisions for them.
     pub skip_revisions: Option<i64>,
 }
 
@@ -66,10 +67,10 @@ fn content(bucket: &'static str, what: impl Into<String>) -> Error {
 }
 
 impl Contents {
-    /// Reads all of the file, which may end with a checksum.
+    /// Reads the whole file, which may end with a checksum.
     ///
     /// # Errors
-    /// The file is damaged, or not a database of etcd's.
+    /// The file is damaged, or is not an etcd database.
     pub fn open(file: Arc<dyn File>) -> Result<Contents, Error> {
         let database = Database::open(file)?;
         let mut seen = database.seen();
@@ -120,7 +121,7 @@ impl Contents {
         if auth != AuthStatusResponse::default() {
             rest.setting(settings::AUTH, b"", auth.encode_to_vec().into());
         }
-        // What lies before a gap cannot be told from what a compaction has left.
+        // Revisions before a gap are indistinguishable from what a compaction leaves behind.
         let meta = &mut rest.meta;
         if last > 0 && gap > meta.compact_revision.max(1) {
             meta.compact_revision = gap;
@@ -138,14 +139,14 @@ impl Contents {
         &self.rest.members
     }
 
-    /// Makes a data directory of it in an empty one: the same revisions, with the history since the last
-    /// compaction. Gives back the newest revision.
+    /// Restores the database into an empty directory, with the same revisions and the history since the last
+    /// compaction. Returns the newest revision.
     ///
     /// # Errors
-    /// Then the directory is as empty as before.
+    /// After any error, the directory is empty again.
     pub fn restore(&self, disk: &Arc<dyn Disk>, restore: Restore) -> Result<i64, Error> {
         if self.rest.meta.revision.saturating_add(restore.skip_revisions.unwrap_or(0)) > MAX_REVISION {
-            return Err(content(schema::KEY, "too few revisions would be left"));
+            return Err(content(schema::KEY, "the revision is too high"));
         }
         let mut seen = self.database.seen();
         let mut changes = Changes::new(&self.database, &self.keys, &mut seen)?;
@@ -157,7 +158,7 @@ impl Contents {
         for (name, value) in restore.settings.iter().chain(&self.rest.settings) {
             view.settings.insert(name.clone(), value.clone());
         }
-        // The compacted revision itself can be read and watched, so its changes belong into the log.
+        // The compacted revision itself can be read and watched, so its changes go into the log.
         let before = if restore.skip_revisions.is_some() { i64::MAX } else { compacted - 1 };
         while let Some(change) = changes.next_through(before) {
             match change?.1 {
@@ -194,7 +195,7 @@ impl Rest {
 impl Meta {
     fn read(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         match std::str::from_utf8(key).unwrap_or_default() {
-            // One that was begun and not finished is finished here.
+            // An interrupted compaction is completed here.
             schema::SCHEDULED_COMPACTION | schema::FINISHED_COMPACTION => {
                 let revision = Revision::read(value);
                 let revision =
@@ -213,7 +214,7 @@ impl Meta {
     }
 }
 
-/// An alarm's name and its member's id.
+/// An alarm's type and its member's ID.
 fn alarm_name(alarm: &AlarmMember) -> String {
     format!("{}/{:016x}", alarm.alarm().as_str_name(), alarm.member_id)
 }
@@ -221,7 +222,7 @@ fn alarm_name(alarm: &AlarmMember) -> String {
 pub(super) fn plain(item: Item) -> Result<(Bytes, Bytes), Error> {
     match item.value {
         Value::Bytes(value) => Ok((item.key, value)),
-        Value::Bucket(_) => Err(content("key", "there is a bucket in a bucket")),
+        Value::Bucket(_) => Err(content("key", "nested buckets are not supported")),
     }
 }
 
@@ -230,7 +231,7 @@ pub(super) fn revision(key: &[u8]) -> Result<Revision, Error> {
 }
 
 fn number(bucket: &'static str, value: &[u8]) -> Result<u64, Error> {
-    let bytes = value.try_into().map_err(|_| content(bucket, "a number does not have eight bytes"))?;
+    let bytes = value.try_into().map_err(|_| content(bucket, "a number is not eight bytes long"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -238,7 +239,7 @@ pub(super) fn decode<M: Message + Default>(bucket: &'static str, bytes: &[u8]) -
     M::decode(bytes).map_err(|error| content(bucket, error.to_string()))
 }
 
-/// The history, change by change; as an iterator: revision by revision.
+/// Reads the history one change at a time, or, as an iterator, one revision at a time.
 struct Changes<'a> {
     items: std::iter::Peekable<super::file::Entries<'a>>,
 }
@@ -265,7 +266,7 @@ impl<'a> Changes<'a> {
 
 fn change(at: Revision, value: &[u8]) -> Result<(i64, Effect), Error> {
     let stored: mvccpb::KeyValue = decode(schema::KEY, value)?;
-    // Copies, since what was read is a part of a page.
+    // Copy, because the slices would keep the whole page alive.
     let key = Bytes::copy_from_slice(&stored.key);
     // A restore that skips revisions leaves an entry without a key at the last one.
     if at.deletion || key.is_empty() {
@@ -285,7 +286,7 @@ fn change(at: Revision, value: &[u8]) -> Result<(i64, Effect), Error> {
         true => Ok((at.main, Effect::Put(Arc::new(kv)))),
         false => Err(content(
             schema::KEY,
-            format!("the entry of revision {} says that it is another one", at.main),
+            format!("the entry of revision {} holds a different mod revision", at.main),
         )),
     }
 }

@@ -1,7 +1,7 @@
-//! Reading a file: its buckets, and their entries in order.
+//! Reads a bbolt file: its buckets, and their entries in order.
 //!
-//! Nothing in a file is believed. A walk holds one page (with those that continue it) per level of the tree,
-//! takes no page twice, and checks that keys ascend.
+//! The file is untrusted. A traversal holds one page (with its overflow pages) per tree level, visits no page
+//! twice, and checks that keys ascend.
 
 use std::sync::Arc;
 
@@ -13,22 +13,22 @@ use super::page::{
 };
 use crate::disk;
 
-/// A page with those that continue it is not longer: far above any value that etcd takes.
+/// The maximum size of a page with its overflow pages, far above any value that etcd accepts.
 const MAX_PAGES: u64 = 256 << 20;
-/// A tree of two pages each would have 2⁶⁴ leaves.
+/// At this depth, a tree with two children per page would have 2⁶⁴ leaves.
 const MAX_DEPTH: usize = 64;
 
-/// An open file, as it is at its last transaction.
+/// An open database, as of its last transaction.
 pub(crate) struct Database {
     file: Arc<dyn disk::File>,
     meta: Meta,
 }
 
-/// Where a bucket's entries are.
+/// The location of a bucket's entries.
 #[derive(Debug, Clone)]
 pub(crate) enum Bucket {
     Pages(u64),
-    /// Its only page, within the value that stands for it.
+    /// An inline bucket: its only page is stored in the bucket's value.
     Inline(Bytes),
 }
 
@@ -42,11 +42,11 @@ pub(crate) enum Value {
     Bucket(Bucket),
 }
 
-/// The pages that a walk has seen, one bit each.
+/// A bitmap of the pages that a traversal has visited.
 pub(crate) struct Seen(Vec<u64>);
 
 impl Seen {
-    /// Marks a page; false when it was marked.
+    /// Marks a page. Returns false if it was already marked.
     fn mark(&mut self, page: u64) -> bool {
         let bit = 1 << (page % 64);
         match self.0.get_mut((page / 64) as usize) {
@@ -72,7 +72,7 @@ impl Database {
             Ok::<_, Error>(Meta::read(bytes.get(HEADER..read).unwrap_or_default()))
         };
         let first = meta_at(0)?;
-        // When the first page is damaged, the second may be at any page size.
+        // If the first meta page is damaged, the page size is unknown, so try each size for the second.
         let sizes = match first {
             Ok(meta) => vec![u64::from(meta.page_size)],
             Err(_) => (10..17).map(|shift| 1 << shift).collect(),
@@ -87,20 +87,20 @@ impl Database {
         }
         let meta = best.map_err(|what| damaged(0, what))?;
         if !meta.page_size.is_power_of_two() || !(1 << 10..=1 << 16).contains(&meta.page_size) {
-            return Err(damaged(0, "the size of the pages makes no sense"));
+            return Err(damaged(0, "invalid page size"));
         }
         if meta.end.checked_mul(meta.page_size.into()).is_none_or(|end| end > size) {
-            return Err(damaged(0, "the file is cut short"));
+            return Err(damaged(0, "the file is truncated"));
         }
         Ok(Database { file, meta })
     }
 
-    /// The bytes that the pages take; a checksum may follow.
+    /// The size of all pages in bytes. A checksum may follow them.
     pub(crate) fn size(&self) -> u64 {
         self.meta.end * u64::from(self.meta.page_size)
     }
 
-    /// For one walk through the whole file, or a part of it.
+    /// An empty bitmap, for one traversal of the file or of a part of it.
     pub(crate) fn seen(&self) -> Seen {
         let mut seen = Seen(vec![0; self.meta.end.div_ceil(64) as usize]);
         seen.mark(0);
@@ -113,7 +113,7 @@ impl Database {
         self.entries(&Bucket::Pages(self.meta.root), seen)?
             .map(|entry| match entry? {
                 Entry { key, value: Value::Bucket(bucket) } => Ok((key, bucket)),
-                _ => Err(damaged(self.meta.root, "there is an entry outside of all buckets")),
+                _ => Err(damaged(self.meta.root, "the root bucket has an entry that is not a bucket")),
             })
             .collect()
     }
@@ -129,18 +129,18 @@ impl Database {
 
     fn page(&self, id: u64, seen: &mut Seen) -> Result<Page, Error> {
         if !seen.mark(id) {
-            return Err(damaged(id, "the page is used twice, or outside of the file"));
+            return Err(damaged(id, "the page is referenced twice, or is outside the file"));
         }
         let size = u64::from(self.meta.page_size);
         let mut header = [0; HEADER];
         self.read(id * size, &mut header)?;
-        let header = Header::read(&header).ok_or_else(|| damaged(id, "the page is cut short"))?;
+        let header = Header::read(&header).ok_or_else(|| damaged(id, "the page is truncated"))?;
         if header.id != id {
-            return Err(damaged(id, "the page says that it is another one"));
+            return Err(damaged(id, "the page header has the wrong page ID"));
         }
         let overflow = u64::from(header.overflow);
         if !(id + 1..=id + overflow).all(|more| seen.mark(more)) || (overflow + 1) * size > MAX_PAGES {
-            return Err(damaged(id, "the page is longer than it can be"));
+            return Err(damaged(id, "the page has too many overflow pages"));
         }
         let mut bytes = vec![0; ((overflow + 1) * size) as usize];
         self.read(id * size, &mut bytes)?;
@@ -150,21 +150,21 @@ impl Database {
     fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), Error> {
         let read = self.file.read_at(offset, into).map_err(Error::reading)?;
         if read < into.len() {
-            return Err(damaged(offset / u64::from(self.meta.page_size), "the file is cut short"));
+            return Err(damaged(offset / u64::from(self.meta.page_size), "the file is truncated"));
         }
         Ok(())
     }
 
-    /// After a walk through everything: each page must be in use or known to be free.
+    /// After a full traversal, checks that every page is either in use or on the freelist.
     pub(crate) fn check_free(&self, mut seen: Seen) -> Result<(), Error> {
         if self.meta.freelist == NO_FREELIST {
             return Ok(());
         }
         let page = self.page(self.meta.freelist, &mut seen)?;
         if page.header.kind != FREE {
-            return Err(damaged(page.id, "the page is no list of free pages"));
+            return Err(damaged(page.id, "the page is not a freelist"));
         }
-        // A list that is too long for the header's count has it in front.
+        // If the count overflows the header's field, it is stored as the first element.
         let (first, count) = match page.header.count {
             u16::MAX => (1, u64_at(&page.bytes, HEADER).unwrap_or(u64::MAX)),
             count => (0, count.into()),
@@ -172,7 +172,7 @@ impl Database {
         for at in 0..count {
             let place = usize::try_from(at).ok().and_then(|at| (at + first).checked_mul(8));
             let free = place.and_then(|place| u64_at(&page.bytes, place.checked_add(HEADER)?));
-            let free = free.ok_or_else(|| damaged(page.id, "the list of free pages is cut short"))?;
+            let free = free.ok_or_else(|| damaged(page.id, "the freelist is truncated"))?;
             if !seen.mark(free) {
                 return Err(damaged(free, "the page is free and in use"));
             }
@@ -192,7 +192,7 @@ struct Page {
 
 impl Page {
     fn read(id: u64, bytes: Bytes) -> Result<Page, Error> {
-        let header = Header::read(&bytes).ok_or_else(|| damaged(id, "the page is cut short"))?;
+        let header = Header::read(&bytes).ok_or_else(|| damaged(id, "the page is truncated"))?;
         Ok(Page { id, header, bytes })
     }
 
@@ -227,11 +227,11 @@ impl Page {
     }
 }
 
-/// A walk through one bucket. After an error there is nothing more.
+/// An iterator over one bucket. It ends after an error.
 pub(crate) struct Entries<'a> {
     database: &'a Database,
     seen: &'a mut Seen,
-    /// From the root down, with the next element of each.
+    /// The pages from the root down, each with the index of its next element.
     stack: Vec<(Page, usize)>,
     last: Bytes,
 }
@@ -247,7 +247,7 @@ impl Entries<'_> {
             }
             *at += 1;
             let element = *at - 1;
-            let broken = || damaged(page.id, "an entry lies outside of its page");
+            let broken = || damaged(page.id, "an entry extends beyond its page");
             match page.header.kind {
                 LEAF => {
                     let entry = page.leaf(element).ok_or_else(broken)?;

@@ -1,12 +1,14 @@
-//! Upstream's database files (bbolt, a tree of pages that is written as a whole), read and written, so that a
-//! backup of either etcd restores into the other.
+//! Reads and writes upstream etcd's database files (bbolt, a B+ tree of pages, here always written as a
+//! whole), so that a backup of either implementation restores into the other.
 //!
-//! Start with [`Snapshot`], which writes what a store holds as upstream would, and [`Contents`], which reads such a
-//! file and makes a data directory of it. `page`, `file` and `write` are the format; `schema` is what etcd keeps
-//! in it. [`status`], [`hash_kv`], [`checksum`] and [`rewrite`] are for `etcdutl`.
+//! Start with [`Snapshot`], which writes a store's contents as upstream would, and [`Contents`], which reads
+//! such a file and converts it into a data directory. `page`, `file` and `write` implement the file format,
+//! and `schema` etcd's buckets. [`status`], [`hash_kv`], [`checksum`] and [`rewrite`] are for `etcdutl`. The
+//! store does not depend on this module.
 //!
-//! **Invariants.** Neither way holds more than a few pages beside what the store itself keeps in memory. Whatever
-//! a file says, it is read without a panic and without taking more memory than the file is long.
+//! **Invariants.** Neither direction holds more than a few pages beyond what the store itself keeps in
+//! memory. Any file, however malformed, is read without a panic and without using more memory than the file's
+//! size.
 
 mod contents;
 mod file;
@@ -26,7 +28,7 @@ pub(crate) use rewrite::{Change, rewrite};
 pub use snapshot::Snapshot;
 pub use status::{Checksum, HashKv, Status, checksum, hash_kv, status};
 
-/// Why a file was not read or written.
+/// An error in reading or writing a database.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{doing}")]
@@ -35,21 +37,21 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// Damage, or a file of something else.
+    /// The file is damaged, or is not a bbolt file.
     #[error("page {page} of the database: {what}")]
     Damaged { page: u64, what: &'static str },
-    /// The pages are sound, and what etcd keeps in them is not.
+    /// The pages are valid, but etcd's data in them is not.
     #[error("bucket {bucket} of the database: {what}")]
     Content { bucket: &'static str, what: String },
-    #[error("the database does not take keys that are empty or longer than 32768 bytes")]
+    #[error("database keys must be 1 to 32768 bytes long")]
     Key,
-    #[error("the database does not take values of 2 GiB or more")]
+    #[error("database values must be smaller than 2 GiB")]
     Value,
     #[error("the entries of the database are not in order")]
     Order,
-    #[error("the entries of the database have changed while they were written")]
+    #[error("the entries of the database changed while they were being written")]
     Changed,
-    /// What is written could not be read from the store.
+    /// The data to write could not be read from the store.
     #[error(transparent)]
     Store(#[from] crate::Error),
     #[error(transparent)]

@@ -1,12 +1,12 @@
-//! How the bytes of a page lie: its header, its elements, and the two pages that say where everything begins.
+//! The bbolt page layout: page header, elements, and the two meta pages.
 //!
-//! All numbers are little-endian. A page begins with 16 bytes: its id (8), its kind (2), how many elements it
-//! has (2), and how many pages after it belong to it (4). Its elements follow, 16 bytes each, then their keys
-//! and values. An element says how far behind its own beginning its key lies.
+//! All numbers are little-endian. A page starts with 16 bytes: its ID (8), its kind (2), its element count
+//! (2), and its number of overflow pages (4). Its elements follow, 16 bytes each, then their keys and values.
+//! An element holds the offset of its key, relative to the element itself.
 
 use std::hash::Hasher;
 
-/// What this crate writes, and what upstream writes on nearly all machines.
+/// The page size that this crate writes, and that upstream writes on nearly all machines.
 pub(crate) const PAGE: usize = 4096;
 pub(crate) const HEADER: usize = 16;
 pub(crate) const ELEMENT: usize = 16;
@@ -16,19 +16,19 @@ pub(crate) const LEAF: u16 = 0x02;
 pub(crate) const META: u16 = 0x04;
 pub(crate) const FREE: u16 = 0x10;
 
-/// An element of a leaf whose value is a bucket.
+/// Flags a leaf element whose value is a bucket.
 pub(crate) const BUCKET: u32 = 0x01;
-/// A bucket's value begins with so many bytes: the page where it begins, and a sequence number. Page 0 says that
-/// its only page follows in the value itself.
+/// The size of the header of a bucket's value: its root page and a sequence number. Root page 0 marks an
+/// inline bucket, whose only page follows in the value.
 pub(crate) const BUCKET_HEADER: usize = 16;
-/// The longest key that upstream takes.
+/// The longest key that upstream accepts.
 pub(crate) const MAX_KEY: usize = 32_768;
-/// Stands for a list of free pages that was not written.
+/// Marks a freelist that was not written.
 pub(crate) const NO_FREELIST: u64 = u64::MAX;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// The bytes of the description that its checksum covers, and all of them.
+/// The number of bytes of a meta record that its checksum covers, and its full length.
 const CHECKED: usize = 56;
 const META_LEN: usize = 64;
 
@@ -70,30 +70,30 @@ impl Header {
     }
 }
 
-/// What the first two pages hold; the one with the higher `txid` counts.
+/// The content of a meta page. Of the two, the one with the higher `txid` is current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub page_size: u32,
-    /// The page where the bucket of all buckets begins.
+    /// The root page of the root bucket.
     pub root: u64,
     pub freelist: u64,
-    /// All pages are below this one.
+    /// The high-water mark: all page IDs are below it.
     pub end: u64,
     pub txid: u64,
 }
 
 impl Meta {
-    /// Reads a description behind its page's header, or says what is wrong with it.
+    /// Parses the meta record that follows the page header, or returns what is wrong with it.
     pub(crate) fn read(bytes: &[u8]) -> Result<Meta, &'static str> {
-        let short = "it is too short";
+        let short = "the meta page is truncated";
         let bytes = bytes.get(..META_LEN).ok_or(short)?;
         let u32_at = |at| u32_at(bytes, at).ok_or(short);
         let u64_at = |at| u64_at(bytes, at).ok_or(short);
         if u32_at(0)? != MAGIC {
-            return Err("it is no database of etcd's");
+            return Err("not an etcd database");
         }
         if u32_at(4)? != VERSION {
-            return Err("its format has another version");
+            return Err("unsupported bbolt format version");
         }
         if u64_at(CHECKED)? != checksum(bytes) {
             return Err("the checksum is wrong");
@@ -107,7 +107,7 @@ impl Meta {
         })
     }
 
-    /// The whole page that holds it.
+    /// Encodes the whole meta page.
     pub(crate) fn page(&self, id: u64) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE);
         Header { id, kind: META, count: 0, overflow: 0 }.write(&mut page);

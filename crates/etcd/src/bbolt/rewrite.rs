@@ -1,4 +1,4 @@
-//! Writing a database anew, without its free pages.
+//! Rewrites a database without its free pages.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -9,14 +9,15 @@ use super::file::Database;
 use super::write::{self, Buckets};
 use crate::disk::File;
 
-/// An entry with its new value, or without one.
+/// An entry to set, or to delete if it has no value.
 pub(crate) struct Change<'a> {
     pub bucket: &'static str,
     pub key: &'static str,
     pub value: Option<&'a [u8]>,
 }
 
-/// Writes the same entries but for one `change`, as close together as they go. Gives back the bytes written.
+/// Writes the same entries, except for one `change`, packed as densely as possible. Returns the number of
+/// bytes written.
 pub(crate) fn rewrite(
     file: Arc<dyn File>,
     change: Option<&Change<'_>>,
@@ -30,7 +31,8 @@ pub(crate) fn rewrite(
             buckets.bucket(&name, |new| {
                 database.entries(&bucket, &mut seen)?.try_for_each(|item| {
                     let (key, value) = plain(item?)?;
-                    // It goes before the first entry that is not less, and takes the place of its own.
+                    // Insert it before the first key that is not smaller, replacing an entry with the same
+                    // key.
                     if let Some(due) = change.take_if(|change| *key >= *change.key.as_bytes()) {
                         due.value.map_or(Ok(()), |value| new.put(due.key.as_bytes(), value))?;
                         if key == due.key {
@@ -63,7 +65,7 @@ mod tests {
         file
     }
 
-    /// One entry comes, changes and goes; the rest stays as it is.
+    /// Adds, changes and deletes one entry, and checks that the others are unchanged.
     #[test]
     fn an_entry_is_changed() {
         let rewritten = |bytes: &[u8], change: Option<Change<'_>>| {

@@ -1,5 +1,5 @@
-//! What etcd keeps in which bucket, and how. From upstream's package `storage/schema` and its packages `mvcc`
-//! and `lease`; as of version 3.5, which later versions read too.
+//! etcd's buckets and their encodings, from upstream's packages `storage/schema`, `mvcc` and `lease`. The
+//! schema is that of version 3.5, which later versions also read.
 
 use crate::kv::KeyValue;
 use crate::member::Member;
@@ -15,17 +15,17 @@ pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
 pub(crate) const AUTH: &str = "auth";
 pub(crate) const AUTH_USERS: &str = "authUsers";
 pub(crate) const AUTH_ROLES: &str = "authRoles";
-/// The nodes of the v2 API, as the store's settings have them. Upstream keeps its own elsewhere, in no backup of v3, and
-/// leaves buckets alone that it does not know.
+/// The nodes of the v2 API, encoded as in the store's settings. Upstream stores its own elsewhere, outside v3
+/// backups, and ignores buckets that it does not know.
 pub(crate) const V2: &str = "corten_v2";
 
-/// In [`META`]: compactions that were begun, and that are done.
+/// Keys in [`META`]: the scheduled and the finished compaction.
 pub(crate) const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
 pub(crate) const FINISHED_COMPACTION: &str = "finishedCompactRev";
 pub(crate) const CONSISTENT_INDEX: &str = "consistent_index";
 pub(crate) const TERM: &str = "term";
 pub(crate) const CONF_STATE: &str = "confState";
-/// Since 3.6: which version's fields there are.
+/// The storage version, since 3.6.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 
 /// In [`AUTH`].
@@ -35,11 +35,11 @@ pub(crate) const AUTH_REVISION: &str = "authRevision";
 /// In [`CLUSTER`].
 pub(crate) const CLUSTER_VERSION: &str = "clusterVersion";
 
-/// Where a change lies in the history: the key of an entry in [`KEY`].
+/// A change's position in the history: the key of an entry in [`KEY`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Revision {
     pub main: i64,
-    /// Which of the changes of that revision.
+    /// The index of the change within its revision.
     pub sub: i64,
     pub deletion: bool,
 }
@@ -87,7 +87,7 @@ pub(crate) struct Lease {
     pub id: i64,
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// Since a checkpoint; 0 is none.
+    /// The remaining TTL at the last checkpoint, or 0 if there was none.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }

@@ -1,4 +1,4 @@
-//! Writing what a store holds as upstream's etcd would.
+//! Writes a store's contents as an upstream etcd snapshot.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -22,14 +22,14 @@ use crate::settings;
 use crate::store::Store;
 use crate::txn::Range;
 
-/// A store as it was at one moment, with its history since the last compaction, ready to be written as the file
-/// that `etcdctl snapshot save` makes. It costs no copy and stops nobody.
+/// A point-in-time view of a store, with its history since the last compaction, which can be written in the
+/// format of `etcdctl snapshot save`. It copies no data and blocks no other request.
 pub struct Snapshot {
     view: Arc<View>,
     log: Segments,
-    /// What the compacted revision still sees and the log does not hold, by revision.
+    /// The versions that are visible at the compacted revision but are not in the log, by revision.
     compacted: Vec<Arc<KeyValue>>,
-    /// From here on the log holds everything.
+    /// The first revision from which the log is complete.
     logged: i64,
     status: Status,
     members: Vec<Member>,
@@ -37,8 +37,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Looks through the whole history once, to know how the file will lie: so this takes time, like
-    /// [`Snapshot::write`], and belongs into a thread that may block.
+    /// Scans the whole history once to compute the file's layout. Like [`Snapshot::write`], this is slow and
+    /// belongs on a blocking thread.
     ///
     /// # Errors
     /// The history cannot be read.
@@ -47,7 +47,7 @@ impl Snapshot {
         let (view, log, (compacted, logged)) = loop {
             let (view, log) = history(store);
             match compacted(&view, &log) {
-                // A compaction was quicker than we: a newer view has what it needs.
+                // A concurrent compaction won the race. A newer view has what is needed.
                 Err(crate::Error::Compacted { .. }) if tries < 10 => tries += 1,
                 compacted => break (view, log, compacted?),
             }
@@ -59,17 +59,17 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// The newest revision in it.
+    /// The snapshot's newest revision.
     pub fn revision(&self) -> i64 {
         self.view.revision
     }
 
-    /// The bytes that [`Snapshot::write`] writes.
+    /// The number of bytes that [`Snapshot::write`] writes.
     pub fn size(&self) -> u64 {
         self.shape.size() + Sha256::output_size() as u64
     }
 
-    /// Writes the database and, behind it, its SHA-256, which tells a whole file from a part.
+    /// Writes the database, followed by its SHA-256, which detects a truncated file.
     pub fn write(&self, out: &mut dyn Write) -> Result<(), Error> {
         let mut out = Hashed { out, hash: Sha256::new() };
         write::write(self.shape, &mut out, &|buckets| self.fill(buckets))?;
@@ -86,7 +86,8 @@ impl Snapshot {
         all.insert(schema::AUTH, self.auth()?);
         all.insert(schema::AUTH_ROLES, self.settings(settings::ROLES).collect());
         all.insert(schema::AUTH_USERS, self.settings(settings::USERS).collect());
-        // The oldest that has these buckets: no etcd takes the data of a cluster that is newer than itself.
+        // The oldest version that has these buckets, because etcd refuses data of a cluster newer than
+        // itself.
         all.insert(schema::CLUSTER, vec![(schema::CLUSTER_VERSION.into(), "3.5.0".into())]);
         all.insert(schema::LEASE, self.leases().collect());
         all.insert(schema::MEMBERS, self.members.iter().map(member).collect::<Result<_, _>>()?);
@@ -107,7 +108,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The settings whose names begin with `prefix`, without it.
+    /// The settings whose names start with `prefix`, with the prefix removed.
     fn settings(&self, prefix: &'static [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
         let from = self.view.settings.range(prefix, None);
         let inside = from.take_while(|(name, _)| name.starts_with(prefix));
@@ -157,7 +158,7 @@ impl Snapshot {
         Ok(meta)
     }
 
-    /// The history: first what was there when the rest was compacted, then every change since.
+    /// Writes the history: first the versions that survived the compaction, then every later change.
     fn keys(&self, bucket: &mut Bucket<'_, '_>) -> Result<(), Error> {
         let (mut key, mut value) = (Vec::new(), Vec::new());
         let mut put = |revision: Revision, kv: mvccpb::KeyValue| {
@@ -168,7 +169,7 @@ impl Snapshot {
         };
         let mut last = Revision { main: 0, sub: 0, deletion: false };
         for kv in &self.compacted {
-            // Which of the changes of its revision it was is no longer known, and means nothing.
+            // The original sub-revision is no longer known, and does not matter.
             let sub = if kv.mod_revision == last.main { last.sub + 1 } else { 0 };
             last = Revision { main: kv.mod_revision, sub, deletion: false };
             put(last, schema::key_value(kv))?;
@@ -193,10 +194,10 @@ impl Snapshot {
     }
 }
 
-/// The newest view, and the log as far back as the view can be read.
+/// The newest view, and the log back to the view's oldest readable revision.
 fn history(store: &Store) -> (Arc<View>, Segments) {
     let shared = store.shared();
-    // In this order: what the view needs is in the log.
+    // This order ensures that the log has everything that the view needs.
     (shared.view.load_full(), shared.segments.pin())
 }
 
@@ -210,7 +211,8 @@ fn member(member: &Member) -> Result<(Bytes, Bytes), Error> {
     Ok((format!("{:x}", member.id).into(), json.into()))
 }
 
-/// The versions that the compacted revision sees, up to the first revision that the log holds, which comes back too.
+/// Returns the versions that are visible at the compacted revision and precede the log, and the log's first
+/// revision.
 fn compacted(view: &View, log: &Segments) -> Result<(Vec<Arc<KeyValue>>, i64), crate::Error> {
     let compacted = view.compact_revision;
     let gone = || crate::Error::Compacted { compact_revision: compacted };
@@ -218,8 +220,8 @@ fn compacted(view: &View, log: &Segments) -> Result<(Vec<Arc<KeyValue>>, i64), c
         let positions = log.positions();
         if positions.list.is_empty() { i64::MAX } else { positions.first }
     };
-    // A new store is at revision 1, which changed nothing. One that was restored has no log of the revision that it
-    // began with.
+    // A new store is at revision 1, which changed nothing. A restored store has no log entry for its first
+    // revision.
     let needed = compacted.max(1) + 1;
     if view.revision >= needed && first > needed {
         return Err(gone());

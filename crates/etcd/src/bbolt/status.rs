@@ -1,4 +1,4 @@
-//! What a file is like, told in the numbers that upstream tells of the same file.
+//! Statistics and checksums of a database file, equal to those that upstream's `etcdutl` reports.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use super::{Error, schema};
 use crate::disk::File;
 use crate::proto::mvccpb;
 
-/// As `etcdutl snapshot status` tells it.
+/// The output of `etcdutl snapshot status`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// Over the names of all buckets and everything in them.
+    /// A checksum over the names and contents of all buckets.
     pub hash: u32,
     pub revision: i64,
-    /// The entries of all buckets, as in version 3.5.
+    /// The number of entries in all buckets, as in version 3.5.
     pub total_key: u64,
     pub total_size: u64,
 }
 
-/// Reads all of the file.
+/// Reads the whole file.
 ///
 /// # Errors
-/// It is damaged, or not a database of etcd's.
+/// The file is damaged, or is not an etcd database.
 pub fn status(file: Arc<dyn File>) -> Result<Status, Error> {
     let database = Database::open(file)?;
     let mut status = Status { total_size: database.size(), ..Status::default() };
@@ -50,7 +50,7 @@ pub fn status(file: Arc<dyn File>) -> Result<Status, Error> {
     Ok(status)
 }
 
-/// As `etcdutl hashkv` tells it: what members compare with each other.
+/// The output of `etcdutl hashkv`: the hash by which members are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HashKv {
@@ -59,7 +59,7 @@ pub struct HashKv {
     pub compact_revision: i64,
 }
 
-/// A checksum over every version that revisions up to `through` (0: the newest) can see.
+/// A checksum over every version that is visible at a revision up to `through` (0: the newest).
 ///
 /// # Errors
 /// As [`status`]; and [`crate::Error::Compacted`], [`crate::Error::FutureRevision`].
@@ -76,8 +76,8 @@ pub fn hash_kv(file: Arc<dyn File>, through: i64) -> Result<HashKv, Error> {
     let mut seen = database.seen();
     let buckets = database.buckets(&mut seen)?;
     let bucket = buckets.iter().find(|(name, _)| name == schema::KEY).map(|(_, bucket)| bucket);
-    // Of what was compacted, only what is still current counts, so that it does not matter when a member has got
-    // around to forgetting the rest.
+    // Of compacted versions, only those that are still current count, so that the hash does not depend on
+    // when a member physically removed the rest.
     let mut current = HashMap::new();
     let mut hash = 0;
     hash = crc32c_append(hash, schema::KEY.as_bytes());
@@ -104,10 +104,10 @@ pub fn hash_kv(file: Arc<dyn File>, through: i64) -> Result<HashKv, Error> {
     Ok(HashKv { hash: hash, hash_revision: through, compact_revision: meta.compact_revision })
 }
 
-/// What stands behind a database that came over the network.
+/// The state of the checksum that is appended to a database sent over the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Checksum {
-    /// Nothing: the file was copied from a data directory.
+    /// There is no checksum: the file was copied from a data directory.
     Missing,
     Right,
     Wrong {
@@ -120,7 +120,7 @@ pub enum Checksum {
 pub fn checksum(file: &dyn File) -> Result<Checksum, Error> {
     const LEN: u64 = 32;
     let size = file.size().map_err(Error::reading)?;
-    // Upstream's rule: databases come in whole sectors.
+    // Upstream's rule: a database's size is a multiple of the sector size.
     if size % 512 != LEN {
         return Ok(Checksum::Missing);
     }

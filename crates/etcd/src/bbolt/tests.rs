@@ -1,4 +1,4 @@
-//! Trees of all shapes, written and read.
+//! Round-trip tests of trees of all shapes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::disk::{Disk, SimDisk};
 
 type Items = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Writes the buckets, reads them back, and lets every page be accounted for.
+/// Writes the buckets, reads them back, and checks that every page is accounted for.
 fn check(buckets: &[(&str, Items)]) {
     let fill = |file: &mut Buckets<'_>| {
         buckets.iter().try_for_each(|(name, items)| {
@@ -58,9 +58,9 @@ fn shapes() {
     check(&[("a", items(1, 4, 0)), ("b", items(20, 4, 10)), ("c", items(100, 8, 3))]);
     // Three levels, of short and of long keys.
     check(&[("deep", items(60_000, 17, 30)), ("long", items(3000, 1300, 5))]);
-    // Pages that go on in others, of branches too.
+    // Overflow pages, of branches too.
     check(&[("large", items(9, 32_768, 3_000_000)), ("more", items(40, 30_000, 100))]);
-    // One more and one fewer than a branch holds.
+    // Counts just above and below a branch's capacity.
     for count in 160..180 {
         check(&[("edge", items(count, 9, 2100))]);
     }
@@ -75,7 +75,7 @@ fn what_does_not_fit_is_refused() {
         let error = write::measure(&fill).expect_err(expected);
         assert_eq!(error.to_string(), expected);
     };
-    let keys = "the database does not take keys that are empty or longer than 32768 bytes";
+    let keys = "database keys must be 1 to 32768 bytes long";
     check(vec![(vec![], vec![])], keys);
     check(items(1, 32_769, 0), keys);
     check(vec![(b"b".to_vec(), vec![]), (b"a".to_vec(), vec![])], &Error::Order.to_string());

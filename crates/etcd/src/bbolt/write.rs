@@ -1,14 +1,14 @@
-//! Writing a file from sorted entries, without holding them.
+//! Streams sorted entries into a bbolt file, without buffering them.
 //!
-//! The first two pages name the page where everything begins, which lies at the end. A stream cannot go back,
-//! so the same entries are given twice: once to see how they lie, and once to be written.
+//! The two meta pages come first but point to the root page, which comes last. A stream cannot seek, so the
+//! entries are supplied twice: once to compute the layout, and once to be written.
 
 use std::io::Write;
 
 use super::Error;
 use super::page::{BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, FREE, HEADER, Header, LEAF, MAX_KEY, Meta, PAGE};
 
-/// How a file's entries lie in it.
+/// The layout of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Shape {
     root: u64,
@@ -16,25 +16,25 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// The bytes of the file.
+    /// The file's size in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.pages * PAGE as u64
     }
 }
 
-/// Puts buckets into a file, in the order of their names.
+/// A callback that adds the buckets to a file, in name order.
 pub(crate) type Fill<'a> = &'a dyn Fn(&mut Buckets<'_>) -> Result<(), Error>;
 
-/// Finds out how the entries will lie.
+/// Computes the file's layout.
 pub(crate) fn measure(fill: Fill<'_>) -> Result<Shape, Error> {
     lay(None, fill)
 }
 
-/// Writes the file. `fill` must give what it gave to [`measure`].
+/// Writes the file. `fill` must supply the same entries as it did to [`measure`].
 pub(crate) fn write(shape: Shape, out: &mut dyn Write, fill: Fill<'_>) -> Result<(), Error> {
     let meta = Meta { page_size: PAGE as u32, root: shape.root, freelist: 2, end: shape.pages, txid: 2 };
     let mut start = meta.page(0);
-    // Both are the same but for this number, as in a file that upstream has copied.
+    // The two meta pages differ only in this number, as in a file that upstream has copied.
     start.extend(Meta { txid: 1, ..meta }.page(1));
     Header { id: 2, kind: FREE, count: 0, overflow: 0 }.write(&mut start);
     start.resize(3 * PAGE, 0);
@@ -55,14 +55,14 @@ fn lay(out: Option<&mut dyn Write>, fill: Fill<'_>) -> Result<Shape, Error> {
 
 /// The pages after the first three, in order.
 struct Pages<'a> {
-    /// `None`: they are only counted.
+    /// If `None`, pages are only counted.
     out: Option<&'a mut dyn Write>,
     next: u64,
     page: Vec<u8>,
 }
 
 impl Pages<'_> {
-    /// Gives back the id of the page.
+    /// Writes a page and returns its ID.
     fn put(&mut self, node: &Node, kind: u16) -> Result<u64, Error> {
         let id = self.next;
         let pages = node.len().div_ceil(PAGE);
@@ -77,21 +77,21 @@ impl Pages<'_> {
     }
 }
 
-/// What a page says of one of its keys.
+/// A page's element for one key.
 struct Element {
     key: u32,
-    /// In a leaf: the length of the value, and what it is.
+    /// In a leaf: the value's length and its flags.
     value: u32,
     flags: u32,
-    /// In a branch: the page that begins with the key.
+    /// In a branch: the child page that starts with this key.
     page: u64,
 }
 
-/// The elements of one page, of either kind.
+/// The elements of one leaf or branch page.
 #[derive(Default)]
 struct Node {
     elements: Vec<Element>,
-    /// Their keys and values.
+    /// The elements' keys and values.
     data: Vec<u8>,
 }
 
@@ -100,7 +100,7 @@ impl Node {
         HEADER + self.elements.len() * ELEMENT + self.data.len()
     }
 
-    /// Whether another `more` bytes would take another page.
+    /// Whether `more` additional bytes would overflow the page.
     fn full(&self, more: usize) -> bool {
         !self.elements.is_empty() && self.len() + ELEMENT + more > self.len().next_multiple_of(PAGE)
     }
@@ -124,11 +124,11 @@ impl Node {
     }
 }
 
-/// One bucket in the making: the leaf that is being filled, and above it the branches.
+/// The tree of a bucket under construction: the current leaf, and the branches above it.
 #[derive(Default)]
 struct Tree {
     leaf: Node,
-    /// The first key of each page that is written and has no branch yet; from the leaves up.
+    /// Per level, from the leaves up: the first key of each written page that has no parent yet.
     branches: Vec<Vec<(Vec<u8>, u64)>>,
     last: Vec<u8>,
 }
@@ -162,8 +162,8 @@ impl Tree {
         self.page_done(pages, 0, key, id)
     }
 
-    /// Hangs a page into the branch above it. A branch is written when it is full and at least two pages are left
-    /// for the next, because upstream wants two in each.
+    /// Adds a page to its parent branch. A branch is written when it is full and at least two pages remain
+    /// for the next one, because upstream requires two children per branch.
     fn page_done(&mut self, pages: &mut Pages<'_>, level: usize, key: Vec<u8>, id: u64) -> Result<(), Error> {
         if self.branches.len() == level {
             self.branches.push(Vec::new());
@@ -200,12 +200,12 @@ impl Tree {
         self.page_done(pages, level + 1, first, id)
     }
 
-    /// Whether all of it can lie in the value that stands for it: upstream's rule is a quarter of a page.
+    /// Whether the bucket can be inline. Upstream's limit is a quarter of a page.
     fn is_small(&self) -> bool {
         self.branches.is_empty() && self.leaf.len() <= PAGE / 4
     }
 
-    /// Writes what is left. Gives back the page where the bucket begins.
+    /// Writes the remaining pages, and returns the bucket's root page.
     fn finish(mut self, pages: &mut Pages<'_>) -> Result<u64, Error> {
         if !self.leaf.elements.is_empty() || self.branches.is_empty() {
             self.end_leaf(pages)?;
@@ -223,18 +223,18 @@ impl Tree {
             }
             self.branch(pages, level, children)?;
         }
-        unreachable!("there is one page above all others")
+        unreachable!("the tree has a root page")
     }
 }
 
-/// A file in the making.
+/// A file under construction.
 pub(crate) struct Buckets<'a> {
     pages: Pages<'a>,
     root: Tree,
 }
 
 impl<'a> Buckets<'a> {
-    /// Adds a bucket, whose name must come after those before.
+    /// Adds a bucket. Names must be added in ascending order.
     pub(crate) fn bucket(
         &mut self,
         name: &[u8],
@@ -255,14 +255,14 @@ impl<'a> Buckets<'a> {
     }
 }
 
-/// One bucket in the making.
+/// A bucket under construction.
 pub(crate) struct Bucket<'a, 'b> {
     pages: &'a mut Pages<'b>,
     tree: Tree,
 }
 
 impl Bucket<'_, '_> {
-    /// Adds an entry, whose key must come after those before.
+    /// Adds an entry. Keys must be added in ascending order.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         self.tree.put(self.pages, key, value, 0)
     }

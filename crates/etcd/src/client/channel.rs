@@ -1,4 +1,5 @@
-//! One connection that all calls share. When it breaks, the next call makes another, perhaps to another member.
+//! The gRPC channel: one connection that all calls share. When it breaks, the next call reconnects, possibly
+//! to another member.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,31 +29,32 @@ use crate::sync::Mutex;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Pause after all endpoints have failed; doubled each time, up to `MAX_PAUSE`.
+/// The back-off after all endpoints have failed. It doubles each time, up to `MAX_PAUSE`.
 const PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// Servers end connections that ping more often.
+/// Servers close connections that ping more often than this.
 const MIN_KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// Received ahead of the reader, per stream and in all.
+/// HTTP/2 flow-control windows, per stream and per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const WINDOW: u32 = 16 << 20;
-/// The calls whose requests are streams: they cannot be kept for another try.
+/// The calls with streaming requests, which cannot be buffered for a retry.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
-/// How a member refuses a token that has run out, one from before users or roles changed, and the lack of one.
+/// The server's errors for an expired token, a token that predates a change of users or roles, and a missing
+/// token.
 const STALE: [&str; 3] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
 ];
 
-/// What the generated clients send their calls through; a clone is the same connection.
+/// The transport of the generated clients. Clones share the connection.
 ///
-/// A call waits until a member can be reached, for as long as its caller does. It is never sent twice,
-/// unless it was refused for its token.
+/// A call waits until a member is reachable, or until its caller gives up. It is sent twice only if its token
+/// was rejected.
 #[derive(Clone)]
 pub struct Channel {
     inner: Arc<Inner>,
-    /// For the call that asks for the token.
+    /// Set for the call that fetches the token.
     without_token: bool,
 }
 
@@ -60,7 +62,7 @@ struct Inner {
     config: Config,
     endpoints: Vec<Endpoint>,
     state: Mutex<State>,
-    /// Held while a connection or a token is got, so that calls which come at once share it.
+    /// Held while connecting or fetching a token, so that concurrent calls share the result.
     dialing: tokio::sync::Mutex<()>,
     authenticating: tokio::sync::Mutex<()>,
 }
@@ -70,7 +72,7 @@ struct State {
     /// The endpoint to try first.
     next: usize,
     live: Option<Live>,
-    /// Connections made so far.
+    /// The number of connections opened so far.
     made: u64,
     /// Why the last attempt to connect failed.
     failure: Option<String>,
@@ -81,7 +83,7 @@ struct State {
 enum Token {
     #[default]
     Unknown,
-    /// The cluster asks for none.
+    /// The cluster requires no token.
     None,
     Is(HeaderValue),
 }
@@ -108,7 +110,7 @@ impl Channel {
             return Err(Error::Config("at least one endpoint is required".into()));
         }
         if endpoints.iter().any(|endpoint| endpoint.tls.unwrap_or(config.tls.is_set())) {
-            // Tells early what is wrong with the files.
+            // Report bad certificate files early.
             config.tls.client_config()?;
         }
         let inner = Inner {
@@ -121,7 +123,7 @@ impl Channel {
         Ok(Channel { inner: Arc::new(inner), without_token: false })
     }
 
-    /// Why no member could be reached when that was last tried; `None` after a success.
+    /// The error of the last attempt to connect, or `None` if it succeeded.
     pub(super) fn failure(&self) -> Option<String> {
         self.inner.state.lock().failure.clone()
     }
@@ -130,7 +132,7 @@ impl Channel {
         self.inner.state.lock().made
     }
 
-    /// Lets later calls go to the next endpoint, if there are several.
+    /// Switches later calls to the next endpoint, if there are several.
     pub(super) fn leave(&self) {
         let number = self.inner.state.lock().live.as_ref().map(|live| live.number);
         if let Some(number) = number {
@@ -138,7 +140,7 @@ impl Channel {
         }
     }
 
-    /// The token for the configured user, if the cluster wants one.
+    /// The token for the configured user, if the cluster requires one.
     pub(super) async fn token(&self) -> Result<Option<HeaderValue>, Status> {
         let Some((name, password)) = &self.inner.config.user else { return Ok(None) };
         let known = || match self.inner.state.lock().token.clone() {
@@ -158,7 +160,7 @@ impl Channel {
         let token = match AuthClient::new(channel).authenticate(request).await {
             Ok(answer) => {
                 let token = HeaderValue::try_from(answer.into_inner().token)
-                    .map_err(|_| Status::internal("the member's token cannot be sent back"))?;
+                    .map_err(|_| Status::internal("the member's auth token is not a valid header value"))?;
                 Some(token)
             }
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => None,
@@ -168,7 +170,7 @@ impl Channel {
         Ok(token)
     }
 
-    /// Forgets the token if a refusal in these words calls for a new one. True when another try is worth it.
+    /// Drops the token if this error message calls for a new one. Returns true if a retry is worthwhile.
     pub(super) fn forget_stale_token(&self, refusal: &str) -> bool {
         let stale = self.inner.config.user.is_some() && STALE.iter().any(|text| refusal.ends_with(text));
         if stale {
@@ -177,7 +179,8 @@ impl Channel {
         stale
     }
 
-    /// Sends, and once more with a new token if the old one is refused: then nothing was done.
+    /// Sends a request, and retries with a new token if the old one is rejected. A rejected request had no
+    /// effect.
     async fn send_renewing(self, request: Request<Body>) -> Result<Response<Incoming>, Status> {
         if self.without_token || self.inner.config.user.is_none() || STREAMS.contains(&request.uri().path()) {
             return self.send(request).await;
@@ -207,7 +210,7 @@ impl Channel {
                     self.look_at(&response, live.number);
                     return Ok(response);
                 }
-                // The connection was found closed before the request left.
+                // The connection was already closed, and the request was not sent.
                 Err(failure) => match failure.unsent {
                     Some(unsent) => {
                         self.inner.forget(live.number);
@@ -219,7 +222,7 @@ impl Channel {
         }
     }
 
-    /// An answer that is an error may say that the next call had better do something else.
+    /// Inspects an error response, which may mean that the next call should be sent differently.
     fn look_at(&self, response: &Response<Incoming>, number: u64) {
         let code = response.headers().get("grpc-status").map(|status| Code::from_bytes(status.as_bytes()));
         match code {
@@ -244,7 +247,7 @@ impl Service<Request<Body>> for Channel {
     }
 }
 
-/// HTTP/2 wants the whole address; the generated clients give the path.
+/// HTTP/2 needs the full URI, but the generated clients supply only the path.
 fn address(request: &mut Request<Body>, live: &Live) -> Result<(), Status> {
     let mut parts = request.uri().clone().into_parts();
     parts.scheme = Some(live.scheme.clone());
@@ -254,7 +257,7 @@ fn address(request: &mut Request<Body>, live: &Live) -> Result<(), Status> {
 }
 
 impl Inner {
-    /// Calls after this one go to the next endpoint. Streams of the connection run on.
+    /// Switches later calls to the next endpoint. The connection's open streams continue.
     fn leave(&self, number: u64) {
         let mut state = self.state.lock();
         if self.endpoints.len() > 1 && state.live.as_ref().is_some_and(|live| live.number == number) {
@@ -298,7 +301,7 @@ impl Inner {
                         return live;
                     }
                     Ok(Err(error)) => chain(&*error),
-                    Err(_) => "no answer in time".to_owned(),
+                    Err(_) => "timed out".to_owned(),
                 };
                 state.failure = Some(format!("connecting to {}: {failure}", endpoint.authority()));
                 state.next = (next + 1) % self.endpoints.len();
@@ -335,7 +338,7 @@ impl Inner {
             .await?;
         Ok(Sender::spawn(sender, async move {
             if let Err(error) = connection.await {
-                tracing::debug!(error = chain(&error), "a connection to etcd has ended");
+                tracing::debug!(error = chain(&error), "connection to etcd closed");
             }
         }))
     }

@@ -1,4 +1,4 @@
-//! Where a member listens, as etcd's clients write it.
+//! Parses endpoints in the syntax of etcd's clients.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub address: Address,
-    /// Whether TLS is spoken; `None` leaves it to whether the caller has any certificates.
+    /// Whether to use TLS. If `None`, that depends on whether any certificates are configured.
     pub tls: Option<bool>,
 }
 
@@ -29,28 +29,28 @@ impl Endpoint {
             "http" => Some(false),
             "https" | "unixs" => Some(true),
             "unix" | "" => None,
-            _ => return Err("its scheme is none of http, https, unix and unixs"),
+            _ => return Err("the scheme must be http, https, unix or unixs"),
         };
         if scheme.starts_with("unix") {
             return match rest {
-                "" => Err("it names no socket"),
+                "" => Err("the socket path is missing"),
                 path => Ok(Endpoint { address: Address::Unix(path.into()), tls }),
             };
         }
         // What follows the port is ignored, as upstream does.
         let place = rest.split('/').next().unwrap_or_default();
-        let (host, port) = place.rsplit_once(':').ok_or("it has no port")?;
+        let (host, port) = place.rsplit_once(':').ok_or("the port is missing")?;
         let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
             Some(inner) => inner,
-            None if host.contains(':') => return Err("an IPv6 address stands in brackets"),
+            None if host.contains(':') => return Err("an IPv6 address must be in brackets"),
             None => host,
         };
         let host = if host.is_empty() { "localhost" } else { host };
-        let port = port.parse().map_err(|_| "its port is not a number")?;
+        let port = port.parse().map_err(|_| "the port is not a number")?;
         Ok(Endpoint { address: Address::Tcp { host: host.into(), port }, tls })
     }
 
-    /// The name that the server's certificate must have.
+    /// The name to verify the server's certificate against.
     pub(super) fn server_name(&self) -> &str {
         match &self.address {
             Address::Tcp { host, .. } => host,
@@ -90,11 +90,11 @@ mod tests {
         check("unix:///run/etcd.sock", Ok(("localhost", None, "etcd.sock")));
         check("unixs://localhost:12", Ok(("localhost", Some(true), "localhost")));
         check("unix:a.sock", Ok(("localhost", None, "a.sock")));
-        check("etcd", Err("it has no port"));
-        check("http://etcd", Err("it has no port"));
-        check("::1:2379", Err("an IPv6 address stands in brackets"));
-        check("a:b", Err("its port is not a number"));
-        check("ftp://a:1", Err("its scheme is none of http, https, unix and unixs"));
-        check("unix://", Err("it names no socket"));
+        check("etcd", Err("the port is missing"));
+        check("http://etcd", Err("the port is missing"));
+        check("::1:2379", Err("an IPv6 address must be in brackets"));
+        check("a:b", Err("the port is not a number"));
+        check("ftp://a:1", Err("the scheme must be http, https, unix or unixs"));
+        check("unix://", Err("the socket path is missing"));
     }
 }

@@ -1,7 +1,8 @@
-//! A client for etcd's version 3: upstream's members and Corten's.
+//! A client for the etcd v3 API, the counterpart of `clientv3`. It works with upstream's servers and
+//! Corten's.
 //!
-//! [`Client`] gives the generated stubs of `proto` over one shared [`Channel`]. Calls wait until a member can be
-//! reached, so give them a deadline: [`within`].
+//! [`Client`] provides the generated stubs of `proto` over one shared [`Channel`]. Calls wait until a member
+//! is reachable, so give them a deadline with [`within`].
 
 mod channel;
 mod endpoint;
@@ -25,7 +26,7 @@ use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::proto::health::health_client::HealthClient;
 
-/// Why there is no client.
+/// An error in creating a client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -47,16 +48,16 @@ impl Error {
 /// How to reach a cluster.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// `http://host:port`, `https://host:port`, `unix://path`, `unixs://path`; `host:port` speaks TLS if `tls` has
-    /// anything in it. One is used at a time, the others when it fails.
+    /// `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`. A bare `host:port` uses TLS
+    /// if anything is set in `tls`. The client uses one endpoint at a time, and fails over to the others.
     pub endpoints: Vec<String>,
     pub tls: Tls,
-    /// Name and password.
+    /// User name and password.
     pub user: Option<(String, String)>,
-    /// For one endpoint; then the next is tried.
+    /// The timeout for one endpoint, after which the next is tried.
     pub connect_timeout: Duration,
-    /// Silence on a connection in use after which the member is asked whether it lives, and how long it has to say so.
-    /// Not below ten seconds.
+    /// The idle time after which a connection in use is pinged, and the timeout of that ping. At least ten
+    /// seconds.
     pub keep_alive: Duration,
     pub keep_alive_timeout: Duration,
 }
@@ -104,10 +105,10 @@ services! {
 }
 
 impl Client {
-    /// Connects at the first call. Must be called within a tokio runtime.
+    /// Creates a client, which connects on its first call. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// An endpoint that cannot be read; certificates that cannot be read or used.
+    /// An endpoint is invalid, or the certificates cannot be read or used.
     pub fn new(config: Config) -> Result<Client, Error> {
         Ok(Client { channel: Channel::new(config)? })
     }
@@ -117,15 +118,15 @@ impl Client {
         Client::new(Config { endpoints: vec![endpoint.into()], ..Config::default() })
     }
 
-    /// Gets the token of the configured user now, and not with the first call.
+    /// Fetches the configured user's token now, instead of on the first call.
     ///
     /// # Errors
-    /// What the member says against name and password.
+    /// The server's error, if it rejects the name and password.
     pub async fn authenticate(&self) -> Result<(), Status> {
         self.channel.token().await.map(drop)
     }
 
-    /// Lets a lease run its whole time again, and gives back that time in seconds: 0 when there is no such lease.
+    /// Renews a lease. The response has its TTL in seconds, or 0 if the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         match self.keep_alive_once(id).await {
             Err(status) if self.channel.forget_stale_token(status.message()) => {
@@ -138,28 +139,29 @@ impl Client {
     async fn keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let requests = futures::stream::iter([LeaseKeepAliveRequest { id }]);
         let mut answers = self.lease().lease_keep_alive(requests).await?.into_inner();
-        let ended = || Status::unavailable("the stream has ended without an answer");
+        let ended = || Status::unavailable("the stream ended without a response");
         answers.message().await?.ok_or_else(ended)
     }
 
-    /// Why no member could be reached when that was last tried; `None` when one was.
+    /// The error of the last attempt to connect, or `None` if it succeeded.
     pub fn failure(&self) -> Option<String> {
         self.channel.failure()
     }
 
-    /// How many connections have been made. A stream stays on its own when calls have gone on to another.
+    /// The number of connections opened so far. A stream stays on its connection after calls have moved to
+    /// another.
     pub fn connections(&self) -> u64 {
         self.channel.connections()
     }
 
-    /// Lets later calls go to the next endpoint, if there are several: for who learns from a stream that its member is
-    /// cut off. Calls that are answered with `Unavailable` do so by themselves.
+    /// Switches later calls to the next endpoint, if there are several. Use it when a stream shows that its
+    /// member is partitioned. Calls that fail with `Unavailable` switch automatically.
     pub fn leave_member(&self) {
         self.channel.leave();
     }
 }
 
-/// The answer of a call, or `DeadlineExceeded` after `limit`.
+/// Awaits a call's response, or fails with `DeadlineExceeded` after `limit`.
 pub async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,

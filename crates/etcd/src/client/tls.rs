@@ -1,4 +1,4 @@
-//! Whom a client believes, and how it proves itself.
+//! The client's TLS configuration: trusted CAs and the client certificate.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,29 +10,29 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::Error;
 
-/// Files with certificates in PEM. They are read again for each connection, so that new ones are taken up.
+/// TLS settings. The PEM files are reread for each connection, so rotated certificates take effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The authorities that members' certificates are checked against; without it, those of the system.
+    /// The CA bundle for verifying members' certificates. The default is the system's.
     pub ca: Option<PathBuf>,
     /// The client's own certificate and key: both or neither.
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
-    /// The name that members' certificates must have, where it is not the endpoint's.
+    /// The name to verify members' certificates against, if it differs from the endpoint's host.
     pub server_name: Option<String>,
-    /// Believes any server.
+    /// Do not verify the server's certificate.
     pub skip_verify: bool,
-    /// Speaks TLS also to endpoints that say neither http nor https.
+    /// Use TLS also for endpoints that have no `http` or `https` scheme.
     pub always: bool,
 }
 
 impl Tls {
-    /// Whether TLS is spoken to an endpoint that leaves it open.
+    /// Whether to use TLS for an endpoint without a scheme.
     pub(super) fn is_set(&self) -> bool {
         self.always || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
     }
 
-    /// What a handshake needs.
+    /// Builds the rustls configuration.
     ///
     /// # Errors
     /// A file cannot be read or used.
@@ -52,7 +52,7 @@ impl Tls {
                 builder.with_client_cert_resolver(shown)
             }
             (None, None) => builder.with_no_client_auth(),
-            // Upstream's words.
+            // Upstream's message.
             (cert, key) => {
                 let name =
                     |path: &Option<PathBuf>| path.as_deref().unwrap_or(Path::new("")).display().to_string();
@@ -67,10 +67,10 @@ impl Tls {
         Ok(config)
     }
 
-    /// The authorities.
+    /// The CA certificates.
     ///
     /// # Errors
-    /// The file cannot be read, or holds none.
+    /// The file cannot be read, or contains no certificate.
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.ca {
             Some(ca) => certificates(ca),
@@ -87,12 +87,12 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     let found = found.map_err(|error| Error::tls(format!("reading {}", path.display()), error))?;
     match found.is_empty() {
-        true => Err(Error::Config(format!("{} holds no certificate", path.display()))),
+        true => Err(Error::Config(format!("{} contains no certificate", path.display()))),
         false => Ok(found),
     }
 }
 
-/// Believes any server, as the user has asked for.
+/// A verifier that accepts any server certificate, for users who ask for that.
 pub fn unverified() -> Arc<dyn ServerCertVerifier> {
     let algorithms = tls::algorithms();
     Arc::new(tls::AnyServer { algorithms })

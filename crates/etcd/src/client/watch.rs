@@ -1,4 +1,4 @@
-//! Watching a range of keys for as long as it takes, across broken connections.
+//! A watch on a key range that resumes after broken connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,47 +12,48 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use crate::sync::Mutex;
 
-/// Pause before a stream that broke is made again.
+/// The delay before a broken stream is reopened.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One watch. When its stream breaks, it goes on where it was, perhaps at another member; nothing is missed or told
-/// twice.
+/// One watch. When its stream breaks, it resumes where it was, possibly on another member. No event is missed
+/// or delivered twice.
 pub struct Watcher {
     client: Client,
     request: WatchCreateRequest,
     responses: Option<Streaming<WatchResponse>>,
     progress: Progress,
-    /// Events of a response that came in parts.
+    /// The events received so far of a fragmented response.
     part: Option<WatchResponse>,
 }
 
-/// Asks a [`Watcher`]'s server, from elsewhere, how far it is.
+/// A handle for requesting progress notifications on a [`Watcher`]'s stream.
 #[derive(Clone, Default)]
 pub struct Progress(Arc<Mutex<Option<mpsc::UnboundedSender<WatchRequest>>>>);
 
 impl Progress {
-    /// Lets the watcher get a response without events, with the revision through which all have been sent.
+    /// Requests a response without events, which has the revision through which all events have been sent.
     pub fn request(&self) {
         if let Some(requests) = &*self.0.lock() {
             let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            // A stream that has broken is asked in vain, and the next one is up to date when it begins.
+            // A request on a broken stream is lost. That is harmless: the next stream is up to date when it
+            // starts.
             let _ = requests.send(WatchRequest { request_union: Some(progress) });
         }
     }
 }
 
 impl Client {
-    /// Watches. A member that has lost its leader ends the stream, and another is asked.
+    /// Starts a watch. A member that loses its leader ends the stream, and the watch moves to another.
     pub fn watch_keys(&self, request: WatchCreateRequest) -> Watcher {
         Watcher { client: self.clone(), request, responses: None, progress: Progress::default(), part: None }
     }
 }
 
 impl Watcher {
-    /// The next response of the server, the first of which says `created`. One that says `canceled` is the last.
+    /// The server's next response. The first has `created` set, and one with `canceled` is the last.
     ///
     /// # Errors
-    /// What cannot be helped by asking again: no permission, a request that cannot be served.
+    /// Errors that a retry cannot fix, such as a denied permission or an invalid request.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         let mut renewed = false;
         loop {
@@ -67,7 +68,8 @@ impl Watcher {
                 },
             };
             match responses.message().await {
-                // A watch does not use its token while it runs, so that has often run out when it is made again.
+                // A running watch does not use its token, so the token has often expired when the watch is
+                // recreated.
                 Ok(Some(response))
                     if response.canceled
                         && !renewed
@@ -105,7 +107,7 @@ impl Watcher {
         Ok(self.client.watch().watch(request).await?.into_inner())
     }
 
-    /// Notes where to go on, and puts together what came in parts.
+    /// Records where to resume, and reassembles fragments.
     fn taken(&mut self, mut response: WatchResponse) -> Option<WatchResponse> {
         if let Some(mut before) = self.part.take() {
             before.events.append(&mut response.events);
@@ -122,8 +124,8 @@ impl Watcher {
         } else if response.created && self.request.start_revision == 0 && !response.canceled {
             self.request.start_revision = header + 1;
         }
-        // What a response without events says of progress is not relied on: servers before 3.4.25 and 3.5.8 may be ahead
-        // of the events that they have sent.
+        // Progress notifications are not used to resume: on servers before 3.4.25 and 3.5.8 they can be ahead
+        // of the events sent.
         Some(response)
     }
 
@@ -132,10 +134,10 @@ impl Watcher {
         *self.progress.0.lock() = None;
         self.part = None;
         match status.code() {
-            // Unknown and Internal are what a connection that breaks in the middle looks like. A token that has run out is
-            // got anew.
+            // A connection that breaks mid-stream shows as Unknown or Internal. An expired token is fetched
+            // again.
             Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::Unauthenticated => {
-                tracing::debug!(%status, "a watch of etcd has broken");
+                tracing::debug!(%status, "etcd watch stream broke");
                 self.client.leave_member();
                 tokio::time::sleep(PAUSE).await;
                 Ok(())

@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`.
+//! `etcdctl auth`, `user` and `role`.
 
 use bytes::Bytes;
 
@@ -64,7 +64,7 @@ pub(super) async fn user_add(call: &Call) -> Result<(), Exit> {
     call.say(&answer, &format!("User {name} created"))
 }
 
-/// From the input as it is, or typed twice without being shown.
+/// Reads a password from stdin, or prompts for it twice without echo.
 async fn new_password(call: &Call, name: &str) -> Result<String, Exit> {
     if !call.flags.bool("interactive") {
         let line = call.input().recv().await.unwrap_or_default();
@@ -264,7 +264,7 @@ fn permission_range(call: &Call, key: &Bytes, end: Option<&Bytes>) -> Result<(By
     }
     let flag = if prefix { "--prefix" } else { "--from-key" };
     Ok(match (end, prefix || from_key) {
-        // The empty key stands for the first one.
+        // The empty key stands for the smallest key.
         (_, all) if key.is_empty() => (ZERO, if all { ZERO } else { Bytes::new() }),
         (Some(_), true) => {
             return Err(Exit::arguments(format!("unexpected endkey argument with {flag} flag")));

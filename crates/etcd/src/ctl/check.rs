@@ -1,4 +1,4 @@
-//! `check`: whether a cluster is fast enough for a load, and what memory data take.
+//! `etcdctl check`: tests a cluster's performance under load, and the memory that data takes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
 
-/// For cleaning up and for compacting.
+/// The timeout for cleanup and compaction.
 const LONG: Duration = Duration::from_secs(30);
 const SECONDS: u64 = 60;
 
@@ -34,7 +34,7 @@ fn load(call: &Call) -> Result<usize, Exit> {
     }
 }
 
-/// Keys that lie as if drawn at random: an odd multiplier visits every number once.
+/// Generates keys in pseudo-random order. An odd multiplier visits every number once.
 fn key(prefix: &str, size: usize, n: u64) -> Bytes {
     let mut key = prefix.as_bytes().to_vec();
     key.extend(n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
@@ -57,7 +57,7 @@ async fn must_be_empty(client: &Client, prefix: &str) -> Result<(), Exit> {
     Err(Exit::new(Exit::INPUT, message))
 }
 
-/// Deletes the keys of the check, and compacts and defragments if that is asked for.
+/// Deletes the check's keys, and compacts and defragments if requested.
 async fn clean_up(call: &Call, client: &Client) -> Result<(), Exit> {
     let key = Bytes::from(call.flags.text("prefix").to_owned());
     let request = DeleteRangeRequest { range_end: kv::prefix_end(&key), key, prev_kv: false };
@@ -99,7 +99,7 @@ async fn put(client: &Client, key: Bytes, value: Bytes) -> (Duration, Result<(),
     (began.elapsed(), done.map(drop))
 }
 
-/// Prints what went wrong, and how often; false if anything did.
+/// Prints each error with its count. Returns false if there were any.
 fn no_errors(errors: &BTreeMap<String, usize>) -> bool {
     if !errors.is_empty() {
         output::print("FAIL: too many errors\n");
@@ -221,7 +221,7 @@ pub(super) async fn datascale(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-/// What the first member says of its resident memory, in bytes.
+/// The resident memory that the first member reports, in bytes.
 async fn memory(call: &Call, when: &str) -> Result<f64, Exit> {
     let endpoint = call.flags.list("endpoints").into_iter().next().unwrap_or_default();
     metrics(&endpoint, "process_resident_memory_bytes").await.map_err(|error| {

@@ -1,4 +1,4 @@
-//! `completion`: scripts that let shells complete commands and flags.
+//! `etcdctl completion`: shell completion scripts.
 
 use super::tree::{Command, ROOT};
 use super::{Call, Exit, output};

@@ -1,4 +1,4 @@
-//! `endpoint`: each member asked for itself.
+//! `etcdctl endpoint`: queries each member individually.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use crate::proto::etcdserverpb::{
     StatusResponse,
 };
 
-/// The endpoints of the flag, or with `--cluster` those of all members.
+/// The endpoints from `--endpoints`, or with `--cluster` those of all members.
 pub(super) async fn all(call: &Call) -> Result<Vec<String>, Exit> {
     let endpoints = call.flags.list("endpoints");
     if !call.flags.bool("cluster") {
         return Ok(endpoints);
     }
-    // Without a user: this needs none.
+    // This call needs no authentication.
     let client = call.connect(call.config(endpoints)?).await?;
     let request = MemberListRequest { linearizable: true };
     let members = call.within(&client, client.cluster().member_list(request)).await.map_err(|status| {
@@ -34,7 +34,7 @@ pub(super) async fn all(call: &Call) -> Result<Vec<String>, Exit> {
 struct Health {
     endpoint: String,
     took: Duration,
-    /// Empty when it is well.
+    /// Empty if the member is healthy.
     error: String,
 }
 
@@ -111,18 +111,19 @@ pub(super) async fn health(call: &Call) -> Result<(), Exit> {
     }
 }
 
-/// What is wrong with a member; empty when nothing is. It must answer a linearizable read and have no alarm.
+/// Returns why a member is unhealthy, or an empty string. A healthy member serves a linearizable read and has
+/// no alarm.
 async fn ill(call: &Call, client: &Client) -> String {
     let read = RangeRequest { key: "health".into(), ..RangeRequest::default() };
     match call.within(client, client.kv().range(read)).await {
         Ok(_) => {}
-        // It took part in the decision.
+        // The read went through consensus, so the member is healthy.
         Err(status) if status.code() == Code::PermissionDenied => {}
         Err(status) => return session::text(&status),
     }
     let list = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
     match call.within(client, client.maintenance().alarm(list)).await {
-        // That is for administrators.
+        // Listing alarms needs the root role.
         Err(status) if status.code() == Code::PermissionDenied => String::new(),
         Err(_) => "Unable to fetch the alarm list".into(),
         Ok(answer) if answer.alarms.is_empty() => String::new(),
@@ -138,7 +139,7 @@ async fn ill(call: &Call, client: &Client) -> String {
     }
 }
 
-/// An endpoint with its answer, printed under two names.
+/// An endpoint and its response, printed as two named fields.
 struct Answer<T> {
     endpoint: String,
     name: &'static str,
@@ -155,7 +156,7 @@ impl<T: Json> Json for Answer<T> {
     }
 }
 
-/// Asks every endpoint; those that fail are told, and the last failure comes back.
+/// Queries every endpoint. Prints each failure, and returns the last one.
 async fn ask<T>(
     call: &Call,
     what: &str,
@@ -248,7 +249,7 @@ pub(super) async fn status(call: &Call) -> Result<(), Exit> {
         );
         out.extend(text.bytes());
     })?;
-    // It has been told.
+    // The error has already been printed.
     failure.map_or(Ok(()), |_| Err(Exit::new(Exit::ERROR, "")))
 }
 

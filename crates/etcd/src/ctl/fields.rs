@@ -1,4 +1,4 @@
-//! The format `fields`: a line for each field.
+//! The `fields` output format: one line per field.
 
 use super::output::line;
 use crate::go::quote;
@@ -8,7 +8,7 @@ use crate::proto::etcdserverpb::*;
 use crate::proto::mvccpb::{KeyValue, event::EventType};
 
 pub(super) trait Fields {
-    /// `None` where upstream does not have this format.
+    /// Returns `None` if upstream does not support this format for the message.
     fn fields(&self, out: &mut Vec<u8>) -> Option<()>;
 }
 

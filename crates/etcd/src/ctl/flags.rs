@@ -1,5 +1,5 @@
-//! Flags as upstream's command line has them: anywhere after their command, `--name value`, `--name=value`, `-w value`,
-//! `-wvalue`; and with one dash too (`-keys-only`), for scripts that were written so.
+//! Parses flags as upstream's etcdctl does: anywhere after their command, as `--name value`, `--name=value`,
+//! `-w value` or `-wvalue`. Long flags with one dash (`-keys-only`) are accepted too, for existing scripts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) struct Flag {
     pub name: &'static str,
     pub short: Option<char>,
     pub kind: Kind,
-    /// As text, as given on a command line.
+    /// The default, in command-line syntax.
     pub default: &'static str,
     pub usage: &'static str,
 }
@@ -66,7 +66,7 @@ fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Flags with their values, checked when they were set.
+/// Flag values, validated when they are set.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Values {
     known: BTreeMap<&'static str, &'static str>,
@@ -74,7 +74,7 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Lets these flags be asked for; they have their defaults until they are set.
+    /// Registers these flags, with their default values.
     pub(super) fn know(&mut self, flags: impl IntoIterator<Item = &'static Flag>) {
         self.known.extend(flags.into_iter().map(|flag| (flag.name, flag.default)));
     }
@@ -85,12 +85,12 @@ impl Values {
         Ok(())
     }
 
-    /// Was given, and not left at its default.
+    /// Whether the flag was set explicitly.
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
     }
 
-    /// Those of `flags` that were given, as they stand on a command line.
+    /// Those of `flags` that were set, formatted as command-line arguments.
     pub(super) fn given(&self, flags: &[Flag]) -> Vec<String> {
         let given = flags.iter().filter(|flag| self.is_set(flag.name));
         let word = |flag: &Flag| match flag.kind {
@@ -100,7 +100,7 @@ impl Values {
         given.filter_map(word).collect()
     }
 
-    /// Of a flag that the command has; others are empty.
+    /// A flag's value, or an empty string if the command has no such flag.
     pub(super) fn text(&self, name: &str) -> &str {
         match self.set.get(name) {
             Some(value) => value,
@@ -126,18 +126,18 @@ impl Values {
     }
 }
 
-/// What one argument is.
+/// The kind of one command-line argument.
 pub(super) enum Argument {
-    /// No flag.
+    /// A positional argument.
     Plain,
-    /// A flag, which has been set; it has taken the next argument too if true.
+    /// A flag, now set. True if it also consumed the next argument.
     Flag(bool),
     /// The end of the flags: `--`.
     End,
     Help,
 }
 
-/// Looks at one argument and sets what it says. `next` is what follows it.
+/// Parses one argument, and sets the flag if it is one. `next` is the following argument.
 pub(super) fn take(
     argument: &Bytes,
     next: Option<&Bytes>,

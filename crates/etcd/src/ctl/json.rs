@@ -1,5 +1,5 @@
-//! Messages as upstream's structs print themselves in JSON: names of the interface files, in their order, empty fields
-//! left out, numbers as numbers.
+//! The `json` output format, as Go encodes upstream's structs: the field names and order of the `.proto`
+//! files, empty fields omitted, and numbers unquoted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use crate::proto::etcdserverpb::*;
 use crate::proto::{authpb, mvccpb};
 
 pub(super) trait Json {
-    /// Left out of an object.
+    /// Whether the value is omitted from an object.
     fn is_empty(&self) -> bool;
     fn write(&self, out: &mut String);
 }
@@ -52,7 +52,7 @@ impl<'a> Object<'a> {
     }
 }
 
-/// As Go writes it: safe within HTML too.
+/// Writes a string with Go's HTML-safe escaping.
 fn text(value: &str, out: &mut String) {
     out.push('"');
     for c in value.chars() {
@@ -236,7 +236,7 @@ impl Json for ResponseOp {
     }
 }
 
-/// The answers about leases, whose header stands beside their other fields.
+/// For lease responses, whose header fields are inlined next to their other fields.
 fn with_header(header: &Option<ResponseHeader>, out: &mut String, rest: impl FnOnce(&mut Object<'_>)) {
     let header = header.unwrap_or_default();
     let mut object = Object::new(out);

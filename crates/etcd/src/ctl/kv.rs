@@ -1,4 +1,4 @@
-//! `get`, `put`, `del`: what their arguments ask for, and their answers.
+//! `etcdctl get`, `put` and `del`: builds their requests and prints their responses.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 
-/// Stands for "everything from the key on" as a range's end, and for the first of all keys.
+/// As a range end, means "no upper bound". As a key, it is the smallest one.
 const ZERO: Bytes = Bytes::from_static(b"\0");
 
 /// The first key after all that begin with `prefix`.
@@ -105,7 +105,7 @@ pub(super) fn get_request(flags: &Values, arguments: &[Bytes]) -> Result<RangeRe
     })
 }
 
-/// `value` is what stands in for the second argument.
+/// `value` is used if there is no second argument.
 pub(super) fn put_request(
     flags: &Values,
     arguments: &[Bytes],
@@ -171,7 +171,7 @@ pub(super) async fn del(call: &Call) -> Result<(), Exit> {
     call.show(&answer, |out| simple_del(call, out, &answer))
 }
 
-/// The whole input; `None` when it is empty.
+/// Reads all of stdin. Returns `None` if it is empty.
 async fn read_all(call: &Call) -> Option<Bytes> {
     let mut input = call.input();
     let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! `lease`.
+//! `etcdctl lease`.
 
 use std::time::Duration;
 

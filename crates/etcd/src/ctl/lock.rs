@@ -1,4 +1,4 @@
-//! `lock` and `elect`.
+//! `etcdctl lock` and `elect`.
 
 use bytes::Bytes;
 use tokio::process::Command;
@@ -10,7 +10,7 @@ use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest
 use crate::proto::mvccpb::event::EventType;
 use crate::recipes;
 
-/// Returns when the user wants an end.
+/// Returns when the user interrupts the program.
 async fn interrupted() -> Result<(), Exit> {
     let wait = |kind| signal(kind).map_err(|error| Exit::new(Exit::ERROR, error.to_string()));
     let (mut interrupt, mut terminate) = (wait(SignalKind::interrupt())?, wait(SignalKind::terminate())?);
@@ -115,7 +115,7 @@ async fn observe(call: &Call, name: &Bytes) -> Result<(), Exit> {
         loop {
             let answer = client.kv().range(recipes::leader(name)).await?.into_inner();
             let revision = answer.header.unwrap_or_default().revision;
-            // Without a leader, whatever happens under the name is a reason to look again.
+            // Without a leader, any event under the name triggers another check.
             let request = match answer.kvs.first() {
                 Some(leader) => {
                     WatchCreateRequest { key: leader.key.clone(), ..WatchCreateRequest::default() }

@@ -1,4 +1,4 @@
-//! `alarm`, `compaction`, `defrag`, `downgrade`, `snapshot`, `version`.
+//! `etcdctl alarm`, `compaction`, `defrag`, `downgrade`, `snapshot` and `version`.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -139,7 +139,7 @@ pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
     }
     let client = call.client().await?;
     let saved = save(&client, path);
-    // A large store takes its time.
+    // A large store takes long, so the default timeout does not apply.
     let done = match call.flags.is_set("command-timeout") {
         true => match tokio::time::timeout(call.timeout(), saved).await {
             Ok(done) => done,
@@ -152,10 +152,11 @@ pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Has a member write a snapshot to `path`: beside it first, so that what is there is whole.
+/// Saves a member's snapshot to `path`. It is written to a temporary file first, so `path` is never
+/// incomplete.
 ///
 /// # Errors
-/// In words for the user.
+/// A message for the user.
 pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
@@ -170,13 +171,13 @@ pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
     };
     let done = done.await;
     if done.is_err() {
-        // Nothing is to be had of it; it may not even exist.
+        // The partial file is useless, and may not exist.
         let _ = std::fs::remove_file(&part);
     }
     done
 }
 
-/// The database followed by its SHA-256, which is checked.
+/// Receives the database, and verifies the SHA-256 that follows it.
 async fn receive(client: &Client, file: &mut File) -> Result<(), String> {
     const SUM: usize = 32;
     let text = |status| session::text(&status);
@@ -191,7 +192,7 @@ async fn receive(client: &Client, file: &mut File) -> Result<(), String> {
         let settled = tail.len().saturating_sub(SUM);
         hasher.update(tail.drain(..settled).as_slice());
     }
-    // Pages of 512 bytes and more come before the sum.
+    // The checksum follows pages whose size is a multiple of 512 bytes.
     if size % 512 != SUM {
         return Err(format!("sha256 checksum not found [bytes: {size}]"));
     }

@@ -1,4 +1,4 @@
-//! `member` and `move-leader`.
+//! `etcdctl member` and `move-leader`.
 
 use super::output::{self, Format, line};
 use super::{Call, Exit, kv};
@@ -115,7 +115,7 @@ fn rows(answer: &MemberListResponse) -> Vec<Vec<String>> {
     answer.members.iter().map(row).collect()
 }
 
-/// JSON with ids in hexadecimal: the one answer where upstream offers that.
+/// JSON with hexadecimal IDs, which upstream offers only for this response.
 fn hex(answer: &MemberListResponse) -> String {
     let header = answer.header.unwrap_or_default();
     let member = |member: &crate::proto::etcdserverpb::Member| {

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies keys to another cluster, and every change after that.
+//! `etcdctl make-mirror`: copies keys to another cluster, and then every change to them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::event::EventType;
 
-/// Keys read at once.
+/// The number of keys per read.
 const PAGE: i64 = 1000;
-/// How often the number of keys copied is told.
+/// The interval at which the number of copied keys is printed.
 const TELL: Duration = Duration::from_secs(30);
 
 struct Mirror {
     source: Client,
     destination: Client,
     prefix: Bytes,
-    /// Takes the prefix's place.
+    /// Replaces the prefix in the destination.
     instead: Bytes,
     max_ops: usize,
     copied: std::cell::Cell<u64>,
@@ -98,7 +98,7 @@ impl Mirror {
             let mut revision = 0;
             for event in response.events {
                 let changed = event.kv.clone().unwrap_or_default();
-                // What changed as one is changed as one.
+                // Changes of one revision go into one transaction.
                 if changed.mod_revision != revision || ops.len() == self.max_ops {
                     self.commit(&mut ops).await?;
                     revision = changed.mod_revision;
@@ -119,7 +119,7 @@ impl Mirror {
         }
     }
 
-    /// Copies all keys as they are at one revision, which comes back.
+    /// Copies all keys at one revision, and returns that revision.
     async fn copy(&self) -> Result<i64, Exit> {
         let (mut key, range_end) = self.range();
         let mut revision = 0;

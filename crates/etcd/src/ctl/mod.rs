@@ -1,7 +1,7 @@
-//! `etcdctl` for version 3 of the interface: upstream's commands with their flags, variables, texts and exit codes.
+//! `etcdctl` for the v3 API, with upstream's commands, flags, environment variables, messages and exit codes.
 //!
-//! [`run`] is the whole program. `tree` lists the commands, each of which is a function over a [`Call`]; `flags` reads
-//! the command line, `output` prints answers in upstream's formats.
+//! [`run`] is the entry point. `tree` lists the commands, each of which is a function that takes a [`Call`].
+//! `flags` parses the command line, and `output` prints responses in upstream's formats.
 
 mod auth;
 mod check;
@@ -38,31 +38,31 @@ pub(crate) use output::Format;
 use session::Exit;
 use tree::{Command, ROOT};
 
-/// The release whose texts and formats these are.
+/// The upstream release whose messages and formats are reproduced.
 const VERSION: &str = "3.5.30";
 const API_VERSION: &str = "3.5";
 
-/// What the program has from outside.
+/// The program's environment variables and input.
 pub struct World {
-    /// `ETCDCTL_…` and the rest.
+    /// The environment variables, including `ETCDCTL_…`.
     pub variables: BTreeMap<String, String>,
-    /// Begins to read the standard input, line by line; a line has its end, but for the last perhaps.
+    /// Starts reading stdin line by line. Each line includes its newline, except possibly the last.
     pub input: Box<dyn Fn() -> mpsc::UnboundedReceiver<Bytes> + Send + Sync>,
 }
 
-/// One command line, read.
+/// A parsed command line.
 struct Call {
-    /// The command, below those that it belongs to.
+    /// The command, preceded by its parents.
     path: Vec<&'static Command>,
     flags: Values,
-    /// What is no flag.
+    /// The positional arguments.
     arguments: Vec<Bytes>,
-    /// How many arguments stood before `--`.
+    /// The number of arguments before `--`.
     separator: Option<usize>,
     world: World,
 }
 
-/// Runs the command that `arguments` (without the program's name) ask for, and gives back the exit code.
+/// Runs the command in `arguments` (without the program name), and returns the exit code.
 pub async fn run(arguments: impl IntoIterator<Item = OsString>, world: World) -> u8 {
     let arguments: Vec<Bytes> = arguments.into_iter().map(|word| word.into_vec().into()).collect();
     if let Some(version) = world.variables.get("ETCDCTL_API").filter(|version| *version != "3") {
@@ -98,10 +98,10 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>, world: World) ->
     }
 }
 
-/// Why there is nothing to run.
+/// Why parsing ends without a command to run.
 enum Stop {
     Help(Vec<&'static Command>),
-    /// With the command whose usage helps.
+    /// A usage error, with the command whose usage to print.
     Wrong(Option<Vec<&'static Command>>, String),
 }
 
@@ -119,7 +119,7 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, Stop> {
         let flags: Vec<_> = command.flags.iter().chain(shared).collect();
         match flags::take(word, words.get(at), &flags, &mut values) {
             Err(error) => {
-                // The help is that of the command, which may follow.
+                // Print the help of the command, whose name may come after the bad flag.
                 for word in words.iter().skip(at) {
                     path.extend(path.last().and_then(|command| find(command, word)));
                 }
@@ -158,7 +158,7 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, Stop> {
     Ok(Call { path, flags: values, arguments, separator, world })
 }
 
-/// A command by its name, or by a beginning that no other has.
+/// Finds a command by its name or by a unique prefix.
 fn find(command: &Command, word: &[u8]) -> Option<&'static Command> {
     let word = std::str::from_utf8(word).ok()?;
     if let Some(exact) = command.commands.iter().find(|below| below.name == word) {
@@ -168,7 +168,7 @@ fn find(command: &Command, word: &[u8]) -> Option<&'static Command> {
     like.next().filter(|_| like.next().is_none())
 }
 
-/// Sets from `ETCDCTL_…` what no flag has set.
+/// Fills unset flags from the `ETCDCTL_…` variables.
 fn variables(
     path: &[&'static Command],
     values: &mut Values,

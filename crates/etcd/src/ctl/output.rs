@@ -1,4 +1,4 @@
-//! Answers in the formats of `--write-out`.
+//! Prints responses in the formats of `--write-out`.
 
 use std::io::Write as _;
 
@@ -45,14 +45,14 @@ impl Format {
 
 pub(super) fn print(text: impl AsRef<[u8]>) {
     let mut out = std::io::stdout().lock();
-    // Who reads no further wants no more.
+    // The reader has closed the pipe.
     if out.write_all(text.as_ref()).and_then(|()| out.flush()).is_err() {
         std::process::exit(0);
     }
 }
 
 pub(super) fn warn(line: &str) {
-    // There is nowhere else to say it.
+    // A failure to write to stderr cannot be reported.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 
@@ -62,7 +62,7 @@ impl Call {
         format.ok_or_else(|| Exit::new(Exit::FEATURE, "unsupported output format"))
     }
 
-    /// Prints an answer, in the simple format what `simple` writes.
+    /// Prints a response. `simple` writes it for the simple format.
     pub(super) fn show<M: Message + Json + Fields>(
         &self,
         answer: &M,
@@ -84,7 +84,7 @@ impl Call {
         Ok(())
     }
 
-    /// As [`Call::show`] for answers of which the simple format says one sentence.
+    /// Like [`Call::show`], for responses whose simple format is one sentence.
     pub(super) fn say<M: Message + Json + Fields>(&self, answer: &M, sentence: &str) -> Result<(), Exit> {
         self.show(answer, |out| line(out, sentence))
     }
@@ -110,7 +110,7 @@ pub(super) fn line(out: &mut Vec<u8>, text: &str) {
     out.push(b'\n');
 }
 
-/// A table with borders, heads centred and in capitals, cells to the right.
+/// Formats a bordered table, with centred upper-case headers and right-aligned cells.
 pub(super) fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
     let heads: Vec<String> = heads.iter().map(|head| head.to_uppercase()).collect();
     let width = |at: usize| {

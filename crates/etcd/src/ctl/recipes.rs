@@ -1,4 +1,4 @@
-//! Locks and elections over a client: see [`crate::recipes`].
+//! Client-side locks and elections. See [`crate::recipes`].
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ impl Session {
         Ok(Session { client, lease: granted.id, ttl: granted.ttl })
     }
 
-    /// Keeps the lease, and returns when it is lost.
+    /// Keeps the lease alive, and returns when it is lost.
     pub(super) async fn lost(&self) {
         let third = Duration::from_secs(self.ttl.unsigned_abs()) / 3;
         let mut failed = Duration::ZERO;
@@ -47,7 +47,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Queues up under `name`, with a value that others can see.
+    /// Joins the queue under `name`, with a value that other clients can read.
     pub(super) async fn take(session: &Session, name: &Bytes, value: &Bytes) -> Result<Place, Status> {
         let key = recipes::Place::key(name, session.lease);
         let txn = recipes::Place::take(key.clone(), value.clone(), session.lease);

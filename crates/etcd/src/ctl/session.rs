@@ -1,4 +1,4 @@
-//! From global flags to a client, and from errors to exit codes.
+//! Builds a client from the global flags, and maps errors to exit codes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use super::{Call, output};
 use crate::client::{self, Client, Tls};
 use crate::go;
 
-/// Why the program ends, and with which code.
+/// An error message and the program's exit code.
 #[derive(Debug)]
 pub(super) struct Exit {
     pub code: u8,
-    /// Empty when all has been said.
+    /// Empty if the error has already been printed.
     pub message: String,
 }
 
 impl Exit {
     pub(super) const ERROR: u8 = 1;
     pub(super) const CONNECTION: u8 = 2;
-    /// What was typed into `txn` or `watch`.
+    /// Invalid interactive input to `txn` or `watch`.
     pub(super) const INPUT: u8 = 3;
     /// A flag with a value that is not supported.
     pub(super) const FEATURE: u8 = 4;
@@ -44,7 +44,7 @@ impl From<Status> for Exit {
     }
 }
 
-/// An answer's error as upstream's client prints it: etcd's own words bare, others with their code.
+/// Formats an error as upstream's client does: etcd's own errors bare, others with their gRPC code.
 pub(super) fn text(status: &Status) -> String {
     let message = status.message();
     match status.code() {
@@ -55,12 +55,12 @@ pub(super) fn text(status: &Status) -> String {
 }
 
 impl Call {
-    /// An argument as text; what is not UTF-8 is replaced, so only for what is never a key or a value.
+    /// An argument as a string. Invalid UTF-8 is replaced, so never use this for keys or values.
     pub(super) fn word(&self, at: usize) -> String {
         self.arguments.get(at).map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default()
     }
 
-    /// The arguments, if there are exactly so many.
+    /// The arguments, if there are exactly `N`.
     pub(super) fn exactly<const N: usize>(&self, error: &str) -> Result<[&Bytes; N], Exit> {
         let arguments: Vec<_> = self.arguments.iter().collect();
         arguments.try_into().map_err(|_| Exit::arguments(error))
@@ -94,7 +94,7 @@ impl Call {
         }
     }
 
-    /// All but the user.
+    /// The client configuration, without credentials.
     pub(super) fn config(&self, endpoints: Vec<String>) -> Result<client::Config, Exit> {
         let file = |name: &str| match self.flags.text(name) {
             "" if self.flags.is_set(name) => {
@@ -128,7 +128,7 @@ impl Call {
         self.credentials("user", "password", "Password: ").await
     }
 
-    /// Name and password from two flags; the password is asked for when neither has it.
+    /// Reads user name and password from two flags, and prompts for the password if neither has it.
     pub(super) async fn credentials(
         &self,
         user: &str,
@@ -147,9 +147,9 @@ impl Call {
         })
     }
 
-    /// Reads a line that the terminal does not show.
+    /// Reads a line with terminal echo off.
     pub(super) async fn ask(&self, prompt: &str) -> Result<String, Exit> {
-        // Where the input is no terminal, stty fails and nothing needs hiding.
+        // If stdin is not a terminal, stty fails, and there is no echo to hide.
         let echo = async |how| {
             let _ = tokio::process::Command::new("stty")
                 .arg(how)
@@ -170,7 +170,7 @@ impl Call {
         (self.world.input)()
     }
 
-    /// The answer of a call within `--command-timeout`. When no member could be reached, says why first.
+    /// Awaits a call within `--command-timeout`. If no member was reachable, prints the reason first.
     pub(super) async fn within<T>(
         &self,
         client: &Client,
@@ -186,7 +186,7 @@ impl Call {
         answer
     }
 
-    /// A member's id in hexadecimal.
+    /// Parses a hexadecimal member ID.
     pub(super) fn member_id(&self, at: usize) -> Result<u64, Exit> {
         go::parse_uint(&self.word(at), 16)
             .map_err(|what| Exit::arguments(format!("bad member ID arg ({what}), expecting ID in Hex")))

@@ -1,4 +1,4 @@
-//! The commands: their names, flags and texts, as upstream has them.
+//! etcdctl's command tree, with upstream's names, flags and help texts.
 
 use futures::future::LocalBoxFuture;
 
@@ -15,7 +15,7 @@ pub(super) struct Command {
     pub arguments: &'static str,
     pub about: &'static str,
     pub flags: &'static [Flag],
-    /// Also for the commands below.
+    /// Flags that subcommands inherit.
     pub shared: &'static [Flag],
     pub commands: &'static [Command],
     pub run: Option<Run>,
@@ -52,7 +52,7 @@ const fn int(name: &'static str, usage: &'static str) -> Flag {
     Flag::new(name, Kind::Int, "0", usage)
 }
 
-/// An entry of a command's table: its function as the tree holds it.
+/// Wraps a command's function in the type that the tree stores.
 macro_rules! run {
     ($function:path) => {
         |call| Box::pin($function(call))
@@ -195,7 +195,7 @@ const LOAD: Flag = flag(
 
 const PEER_URLS: Flag = text("peer-urls", "comma separated peer URLs for the member.");
 
-/// In the order of their names, as help shows them.
+/// Sorted by name, as the help lists them.
 const COMMANDS: &[Command] = &[
     group(
         "alarm",

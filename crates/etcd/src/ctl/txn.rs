@@ -1,4 +1,5 @@
-//! `txn`: compares and requests, a line each, in three parts that end with an empty line.
+//! `etcdctl txn`: reads compares and requests, one per line, in three sections that each end with an empty
+//! line.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -82,7 +83,7 @@ fn request(text: &[u8]) -> Result<RequestOp, Exit> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// Flags and arguments of one of the commands.
+/// Parses the flags and arguments of one request.
 fn read(name: &Bytes, words: &[Bytes]) -> Result<(Values, Vec<Bytes>), ()> {
     let command = ROOT.commands.iter().find(|command| command.name.as_bytes() == name).ok_or(())?;
     let known: Vec<_> = command.flags.iter().collect();
@@ -137,7 +138,7 @@ pub(super) fn words(text: &[u8]) -> Result<Vec<Bytes>, String> {
     Ok(words)
 }
 
-/// `mod("key") > "0"`.
+/// Parses a compare such as `mod("key") > "0"`.
 fn compare(text: &[u8]) -> Result<Compare, Exit> {
     let shown = String::from_utf8_lossy(text);
     let malformed = |what: &str| Exit::new(Exit::INPUT, format!("malformed comparison: {shown}{what}"));

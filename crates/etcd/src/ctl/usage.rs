@@ -1,4 +1,4 @@
-//! Help, in the columns that upstream's has.
+//! Formats help texts with upstream's layout.
 
 use super::flags::{Flag, Kind};
 use super::tree::{Command, ROOT};

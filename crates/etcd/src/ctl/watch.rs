@@ -1,4 +1,5 @@
-//! `watch`: on the command line, or as many as are typed in; a command may run for each event.
+//! `etcdctl watch`: one watch from the command line, or any number interactively. It can run a command for
+//! each event.
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -42,7 +43,7 @@ pub(super) async fn watch(call: &Call) -> Result<(), Exit> {
     Err(Exit::new(Exit::INTERRUPTED, "watch is canceled by the server"))
 }
 
-/// The request that flags, arguments and variables make.
+/// Builds the request from flags, arguments and environment variables.
 fn wanted(
     flags: &Values,
     arguments: &[Bytes],
@@ -77,7 +78,7 @@ fn wanted(
     Ok(Wanted { request, command: command.to_vec() })
 }
 
-/// Shows one response; false after the last.
+/// Prints one response. Returns false after the last.
 async fn follow(call: &Call, watcher: &mut Watcher, command: &[Bytes]) -> Result<bool, Exit> {
     let response = match watcher.next().await {
         Ok(response) => response,
@@ -110,7 +111,7 @@ async fn follow(call: &Call, watcher: &mut Watcher, command: &[Bytes]) -> Result
 }
 
 fn show(call: &Call, response: &WatchResponse) -> Result<(), Exit> {
-    // What upstream's client does not keep of a response.
+    // Clear the fields that upstream's client drops.
     let response =
         WatchResponse { created: false, cancel_reason: String::new(), watch_id: 0, ..response.clone() };
     call.show(&response, |out| {

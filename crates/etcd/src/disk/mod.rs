@@ -1,7 +1,6 @@
-//! The directory that the store writes to, as the few operations it needs.
+//! The store's file system interface: the few operations that it needs on one directory.
 //!
-//! [`RealDisk`] is files; [`SimDisk`] keeps everything in memory and can lose, tear and reorder whatever was
-//! not synced.
+//! [`RealDisk`] uses real files. [`SimDisk`] is in memory, and can lose, tear and reorder unsynced writes.
 
 mod real;
 mod sim;
@@ -12,18 +11,18 @@ use std::sync::Arc;
 pub use real::{RealDisk, create_anew, read_only, rename_durably};
 pub use sim::{Faults, SimDisk};
 
-/// One flat directory. Names made, renamed or removed are durable only after `sync_dir`.
+/// One flat directory. Creating, renaming and removing files is durable only after `sync_dir`.
 pub trait Disk: Send + Sync {
-    /// Takes the directory for this process, for as long as the disk lives; false if another has it.
-    /// Whoever shares this disk shares the lock.
+    /// Locks the directory until this disk is dropped. Returns false if another process holds the lock. All
+    /// users of this disk share the lock.
     fn lock(&self) -> io::Result<bool>;
-    /// The names in the directory, in order.
+    /// The file names, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// For reading and writing.
+    /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>>;
-    /// An empty file, in place of one that has this name.
+    /// Creates an empty file, replacing any file of that name.
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>>;
-    /// Replaces `to`.
+    /// Renames a file, replacing `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_dir(&self) -> io::Result<()>;
@@ -32,13 +31,13 @@ pub trait Disk: Send + Sync {
 /// One file. Writes are durable only after `sync`. Readable from many threads while one writes.
 pub trait File: Send + Sync {
     fn size(&self) -> io::Result<u64>;
-    /// Fills `into` from `offset` on; less only at the end of the file.
+    /// Fills `into` from `offset`. The read is short only at the end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Makes the file `size` long and sets its room aside, so that writing within it needs none.
+    /// Extends the file to `size` and reserves its blocks, so that writes within it need no more space.
     fn allocate(&self, size: u64) -> io::Result<()>;
     fn truncate(&self, size: u64) -> io::Result<()>;
-    /// Returns when everything written is durable (`fdatasync`). After an error nothing is known about what
-    /// was written before, and trying again would tell nothing.
+    /// Returns when all writes are durable (`fdatasync`). After an error the state of earlier writes is
+    /// unknown, and a successful retry would prove nothing.
     fn sync(&self) -> io::Result<()>;
 }

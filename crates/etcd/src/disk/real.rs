@@ -1,4 +1,4 @@
-//! Files in a directory.
+//! The [`Disk`] implementation for a real directory.
 
 use std::fs;
 use std::io;
@@ -16,12 +16,13 @@ const LOCK: &str = "LOCK";
 pub struct RealDisk {
     directory: PathBuf,
     lock: Mutex<Option<fs::File>>,
-    /// The directory, from its first sync on: a later one must not fail for want of a descriptor.
+    /// The directory's handle, kept from the first sync on, so that later syncs cannot run out of file
+    /// descriptors.
     opened: OnceLock<fs::File>,
 }
 
 impl RealDisk {
-    /// Takes `directory`, which must exist. Makes nothing.
+    /// Uses `directory`, which must exist. Creates nothing.
     pub fn new(directory: impl AsRef<Path>) -> Self {
         RealDisk { directory: directory.as_ref().to_owned(), lock: Mutex::new(None), opened: OnceLock::new() }
     }
@@ -84,24 +85,25 @@ impl Disk for RealDisk {
     }
 }
 
-/// A file anywhere, for reading only.
+/// Opens any file read-only.
 pub fn read_only(path: &Path) -> io::Result<Arc<dyn File>> {
     Ok(Arc::new(RealFile(fs::File::open(path)?)))
 }
 
-/// Makes a file for its owner alone. What lies there is left from a crash, or in `/tmp` anybody's file or link.
+/// Creates a file that only its owner can access. An existing file is removed first: it is left from a crash,
+/// or, in `/tmp`, may be another user's file or symlink.
 ///
 /// # Errors
-/// Also when what lies there cannot be removed.
+/// I/O errors, including a failure to remove the existing file.
 pub fn create_anew(path: &Path) -> io::Result<fs::File> {
     let _ = fs::remove_file(path);
     RealDisk::options().create_new(true).open(path)
 }
 
-/// Gives a file another name in its directory, which a loss of power does not take back.
+/// Renames a file within its directory, so that the rename survives a power loss.
 ///
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -1,9 +1,8 @@
-//! A directory in memory that can lose what was not synced.
+//! A simulated, in-memory directory that can lose unsynced writes.
 //!
-//! Each file has what is durable and, in order, the writes since its last sync. [`SimDisk::crash`] lets any
-//! part of those happen: each write whole, not at all, or torn, in any combination, as a disk with a volatile
-//! cache does. The same holds for names since the last sync of the directory. Everything follows from one
-//! seed.
+//! Each file has its durable content and the ordered list of writes since its last sync. [`SimDisk::crash`]
+//! applies any subset of those, each whole or torn, like a disk with a volatile cache. The same applies to
+//! directory operations since the last directory sync. One seed determines everything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,27 +16,27 @@ const SECTOR: usize = 512;
 /// Linux's "too many open files".
 const EMFILE: i32 = 24;
 
-/// What a [`SimDisk`] does wrong.
+/// The faults that a [`SimDisk`] injects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// From the operation with this number on (counted from 0 since the disk was made or crashed), all fail;
-    /// that one, if it writes, may have been done in part.
+    /// All operations fail from this one on, counted from 0 since the disk was created or crashed. If the
+    /// first is a write, it may take partial effect.
     pub crash_at: Option<u64>,
-    /// Syncs answer that all is well and do nothing: what a log without syncs would be like. For showing that
-    /// a test notices.
+    /// Syncs report success but do nothing, as in a log that never syncs. This verifies that a test detects
+    /// data loss.
     pub ignore_sync: bool,
-    /// The sync with this number (counted from 0 over all files) fails, and what it was to make durable stays
-    /// undecided for ever.
+    /// The sync with this number (from 0, over all files) fails. The writes that it covered may or may not be
+    /// durable, whatever later syncs do.
     pub fail_sync: Option<u64>,
-    /// Room for so many bytes, over all files.
+    /// The disk's size in bytes, over all files.
     pub capacity: Option<u64>,
-    /// [`File::allocate`] sets nothing aside, so that any write may find the disk full.
+    /// [`File::allocate`] reserves nothing, so any write may find the disk full.
     pub sparse: bool,
-    /// No file can be opened or made: the process has too many open.
+    /// Opening and creating files fails with "too many open files".
     pub no_descriptors: bool,
 }
 
-/// Clones are the same disk.
+/// A simulated disk. Clones share it.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -52,30 +51,30 @@ struct State {
     /// Names as a running process sees them.
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names since the directory was synced.
+    /// The directory operations since the last directory sync.
     pending: Vec<Names>,
     trace: Vec<String>,
-    /// Raised by each crash: files opened before are gone.
+    /// Incremented by each crash, which invalidates all open files.
     generation: u64,
 }
 
 #[derive(Clone)]
 enum Names {
     Create(String, usize),
-    /// From, to, and which file that was: a name that never was has nothing to do with it.
+    /// Old name, new name and file. The file is recorded because the old name may itself be lost in a crash.
     Rename(String, String, usize),
     Remove(String),
 }
 
 #[derive(Default, Clone)]
 struct SimContent {
-    /// As a running process sees it.
+    /// The content as a running process sees it.
     now: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
-    /// A sync failed: later ones make nothing of what was pending then durable.
+    /// The writes that were pending when a sync failed. Later syncs do not make them durable.
     stuck: Vec<Change>,
-    /// Bytes that hold data (and not holes) for the disk's capacity.
+    /// The bytes that count against the disk's capacity. Holes do not.
     used: u64,
 }
 
@@ -109,12 +108,12 @@ impl Default for SimDisk {
 }
 
 impl SimDisk {
-    /// An empty directory on a disk without faults, for as long as none are set.
+    /// An empty disk, without faults until some are set.
     pub fn new() -> Self {
         Self::seeded(0)
     }
 
-    /// The same; what a crash does follows from `seed`.
+    /// An empty disk whose crashes are determined by `seed`.
     pub fn seeded(seed: u64) -> Self {
         let state = State {
             random: Random(seed),
@@ -135,18 +134,18 @@ impl SimDisk {
         self.state.lock().faults = faults;
     }
 
-    /// How many operations there have been since the disk was made or last crashed.
+    /// The number of operations since the disk was created or last crashed.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
 
-    /// What has been done, one line for each operation.
+    /// A log of all operations, one line each.
     pub fn trace(&self) -> Vec<String> {
         self.state.lock().trace.clone()
     }
 
-    /// Cuts the power: of what was not synced, any part has happened. Faults are gone. Files that are still open
-    /// only fail.
+    /// Cuts the power: any subset of the unsynced writes survives. Faults are cleared, and operations on
+    /// files that are still open fail.
     pub fn crash(&self) {
         let mut state = self.state.lock();
         let State { random, files, pending, durable_names, .. } = &mut *state;
@@ -155,7 +154,7 @@ impl SimDisk {
                 .into_iter()
                 .chain(std::mem::take(&mut file.pending))
                 .collect();
-            // Once in a while all or none, else each by itself.
+            // Sometimes keep all writes or none; otherwise decide for each.
             let mode = random.below(4);
             for change in changes {
                 match (mode, change) {
@@ -187,8 +186,7 @@ impl SimDisk {
         state.trace.push("crash".into());
     }
 
-    /// Changes one byte of a file where it is durable, as a failing disk does. False when there is no such
-    /// byte.
+    /// Corrupts one durable byte of a file, like a failing disk. Returns false if there is no such byte.
     pub fn corrupt(&self, name: &str, offset: u64, flip: u8) -> bool {
         let mut state = self.state.lock();
         let Some(index) = state.names.get(name).copied() else { return false };
@@ -204,7 +202,7 @@ impl SimDisk {
         }
     }
 
-    /// A disk with the same durable content, to try something on.
+    /// An independent copy with the same durable content.
     pub fn fork(&self, seed: u64) -> SimDisk {
         let state = self.state.lock();
         let disk = SimDisk::seeded(seed);
@@ -261,7 +259,7 @@ fn write(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     content[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Some sectors of a write have happened; one of them perhaps only up to some byte.
+/// Applies some sectors of a write, one of them possibly only in part.
 fn tear(random: &mut Random, content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     let mut at = 0;
     while at < bytes.len() {
@@ -288,7 +286,7 @@ fn cut_off() -> io::Error {
 }
 
 impl State {
-    /// Counts an operation. `Ok(false)`: it is to be done in part, and fails.
+    /// Counts an operation. `Ok(false)` means that it must take partial effect and then fail.
     fn operation(&mut self, what: impl FnOnce() -> String) -> io::Result<bool> {
         let number = self.operations;
         self.operations += 1;

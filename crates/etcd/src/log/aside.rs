@@ -1,4 +1,4 @@
-//! Making way for a repair: what is damaged is kept, out of the way.
+//! Quarantines a damaged store's files, so that the member can be repaired.
 
 use std::path::Path;
 use std::{fs, io};
@@ -8,14 +8,15 @@ use super::segment_number;
 use crate::disk::{Disk, RealDisk};
 use crate::snapshot::snapshot_seq;
 
-/// The folder of a data directory that [`put_aside`] fills.
+/// The subdirectory of a data directory into which [`put_aside`] moves files.
 pub const DAMAGED: &str = "damaged";
 
-/// Moves the files of a store that is not open into the folder [`DAMAGED`]. Others' files stay where they are.
+/// Moves the files of a closed store into the subdirectory [`DAMAGED`]. Other files stay in place.
 pub fn put_aside(data: &Path) -> io::Result<()> {
     let (disk, aside) = (RealDisk::new(data), data.join(DAMAGED));
     fs::create_dir_all(&aside)?;
-    // In the order of their names, so the oldest segment first: what a crash leaves in between is damaged, too.
+    // Move in name order, oldest segment first, so that a crash midway leaves a store that is still detected
+    // as damaged.
     for name in disk.list()? {
         if name == META || segment_number(&name).or(snapshot_seq(&name)).is_some() {
             fs::rename(data.join(&name), aside.join(&name))?;

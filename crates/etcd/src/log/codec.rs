@@ -1,6 +1,6 @@
-//! How entries and key-values are written: tags, LEB128 numbers, length-prefixed bytes.
+//! The encoding of entries and key-values: tags, LEB128 numbers and length-prefixed bytes.
 //!
-//! Reading takes whatever bytes come: it gives `None` where they make no sense, and never panics.
+//! Decoding accepts any input: it returns `None` for malformed bytes, and never panics.
 
 use std::sync::Arc;
 
@@ -78,11 +78,11 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// Takes values off the front of some bytes.
+/// Decodes values from the front of a byte slice.
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Bytes with their length before them.
+    /// Reads length-prefixed bytes.
     pub(crate) fn slice(&mut self) -> Option<&'a [u8]> {
         let len = self.count()?;
         let (bytes, rest) = self.0.split_at_checked(len)?;
@@ -112,12 +112,13 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A count of things that take at least one byte each, so that a wrong one reserves no memory.
+    /// Reads a count of items of at least one byte each. It is checked against the remaining input, so a
+    /// corrupt count reserves no memory.
     pub(crate) fn count(&mut self) -> Option<usize> {
         usize::try_from(self.number()?).ok().filter(|count| *count <= self.0.len())
     }
 
-    /// A copy, so that it keeps nothing else alive.
+    /// Reads bytes into a copy, which does not keep the input alive.
     pub(crate) fn bytes(&mut self) -> Option<Bytes> {
         self.slice().map(Bytes::copy_from_slice)
     }
@@ -134,7 +135,7 @@ impl<'a> Reader<'a> {
         }))
     }
 
-    /// Key and value of an entry that is one put.
+    /// The key and value of an entry that is a single put.
     pub(crate) fn lone_put(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let (_revision, count, tag) = (self.number()?, self.count()?, self.byte()?);
         (count == 1 && tag == PUT).then_some((self.slice()?, self.slice()?))

@@ -1,10 +1,10 @@
-//! A put that is logged as its difference from a *base*: an earlier version of its key, which lies whole in the same
-//! segment (`docs/decisions/0017-deltas.md`).
+//! Delta encoding: a put that is logged as its difference from a *base*, an earlier version of its key that
+//! is stored in full in the same segment (`docs/decisions/0017-deltas.md`).
 //!
-//! Only entries that are one put take part. The payload of a delta is numbers and bytes as in [`super::codec`]: the
-//! offset of the base's record and the length of its payload; the revision, the revision of creation, the version and
-//! the lease; bytes of its own; and any number of times a stretch of the base's value (start and length) and more bytes
-//! of its own.
+//! Only entries that are a single put qualify. A delta's payload uses the numbers and bytes of
+//! [`super::codec`]: the offset of the base's record and the length of its payload; the revision, create
+//! revision, version and lease; literal bytes; and then any number of pairs of a range of the base's value
+//! (start and length) and more literal bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,23 +17,24 @@ use super::runs::{self, Run};
 use crate::kv::KeyValue;
 use crate::mvcc::{Effect, Entry};
 
-/// A delta is at most this part of its value. Differences from a base add up, until a version is whole again.
+/// A delta may be at most the value's size divided by this. Differences from a base accumulate until a
+/// version is logged in full again.
 const PART: usize = 4;
-/// About what the numbers of a run take.
+/// The approximate encoded size of a run's numbers.
 const RUN: usize = 6;
 
-/// A record of the segment that holds a put, whole.
+/// A record in the segment that holds a full put.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Base {
     pub offset: u32,
-    /// Of its payload.
+    /// The length of its payload.
     pub len: u32,
 }
 
-/// How a version is made of its base.
+/// How a version derives from its base.
 pub(super) struct Descent {
     base: Base,
-    /// None, if it is the base.
+    /// Empty if the version is the base.
     runs: Box<[Run]>,
 }
 
@@ -42,7 +43,7 @@ impl Descent {
         Descent { base, runs: Box::default() }
     }
 
-    /// Writes the payload of the delta of `kv`, whose descent this is.
+    /// Writes the delta payload for `kv`, which is the version that this describes.
     pub fn put(&self, into: &mut Vec<u8>, kv: &KeyValue) {
         let Base { offset, len } = self.base;
         for number in [offset.into(), len.into(), kv.mod_revision, kv.create_revision, kv.version, kv.lease] {
@@ -59,13 +60,13 @@ impl Descent {
     }
 }
 
-/// The descents of the durable versions of one segment, by their revisions. No base's bytes are kept: a version is
-/// compared with the one before, which is in memory anyway.
+/// How each durable version in one segment derives from its base, by revision. The bases' bytes are not kept:
+/// a version is compared with its predecessor, which is in memory anyway.
 #[derive(Default)]
 pub(super) struct Descents(BTreeMap<i64, Descent>);
 
 impl Descents {
-    /// That of `kv`, if it is worth a delta.
+    /// How `kv` derives from its base, if a delta is worthwhile.
     pub fn of(&self, kv: &KeyValue, before: &KeyValue) -> Option<Descent> {
         let earlier = self.0.get(&before.mod_revision)?;
         let mut runs = runs::between(&before.value, &kv.value);
@@ -77,7 +78,7 @@ impl Descents {
             .then(|| Descent { base: earlier.base, runs: runs.into() })
     }
 
-    /// Takes note of a version that has become durable, in place of the one before.
+    /// Records a version that has become durable, replacing its predecessor.
     pub fn note(&mut self, kv: &KeyValue, before: Option<&KeyValue>, descent: Descent) {
         if let Some(before) = before {
             self.0.remove(&before.mod_revision);
@@ -86,7 +87,7 @@ impl Descents {
     }
 }
 
-/// The payload of a delta, read as far as its base.
+/// A delta's payload, parsed as far as the reference to its base.
 pub(super) struct Delta<'a> {
     pub base: Base,
     rest: Reader<'a>,
@@ -100,7 +101,7 @@ impl<'a> Delta<'a> {
         Some(Delta { base, rest })
     }
 
-    /// The entry, given the payload of the base. `None` when either makes no sense.
+    /// Reconstructs the entry from the base's payload. Returns `None` if either is malformed.
     pub fn entry(self, base: &[u8]) -> Option<Entry> {
         let (key, old) = Reader(base).lone_put()?;
         let mut rest = self.rest;
@@ -112,7 +113,7 @@ impl<'a> Delta<'a> {
             pieces.push(old.get(number()?..)?.get(..number()?)?);
             pieces.push(rest.slice()?);
         }
-        // So that a few bytes cannot ask for any amount of memory.
+        // Prevents a few bytes from allocating unbounded memory.
         pieces.iter().try_fold(MAX_PAYLOAD, |left, piece| left.checked_sub(piece.len()))?;
         let kv = KeyValue {
             key: Bytes::copy_from_slice(key),
@@ -145,7 +146,8 @@ mod tests {
         Entry { revision: kv.mod_revision, effects: vec![Effect::Put(Arc::clone(kv))] }
     }
 
-    /// Logs the values as versions of one key and reads each back. Gives the payloads, and whether each is whole.
+    /// Logs the values as versions of one key, and reads each back. Returns the payloads, and whether each is
+    /// a full value.
     fn log(values: impl IntoIterator<Item = Vec<u8>>) -> Vec<(Vec<u8>, bool)> {
         let (mut descents, mut before) = (Descents::default(), None::<Arc<KeyValue>>);
         let mut records: Vec<(Vec<u8>, bool)> = Vec::new();

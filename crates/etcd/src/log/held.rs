@@ -1,5 +1,5 @@
-//! The versions that were read back from the log and that somebody still holds. Who reads one again gets the same, with what
-//! was derived from it: a hundred slow readers of an old revision hold one copy.
+//! Deduplicates versions that were read back from the log and are still in use. A second reader gets the same
+//! `Arc`, with its derived data, so a hundred slow readers of an old revision hold one copy.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use crate::kv::KeyValue;
 use crate::sync::Mutex;
 
-/// So many versions are noted, at least, between two sweeps.
+/// The minimum number of versions recorded between two sweeps.
 const SWEEP: usize = 1024;
 
 #[derive(Default)]
@@ -16,23 +16,24 @@ pub(crate) struct Held(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// By revision and the hash of the key: one revision can delete any number of keys.
+    /// Keyed by revision and key hash, because one revision can delete any number of keys.
     versions: BTreeMap<(i64, u64), Weak<KeyValue>>,
-    /// Versions to be noted before the next sweep: as many as the last one left, so that each pays for little.
+    /// The number of versions to record before the next sweep: as many as the last sweep left, which
+    /// amortizes its cost.
     until_sweep: usize,
 }
 
 impl Held {
-    /// The version that equals `read`, if somebody holds one; else `read`.
+    /// Returns an equal version that is still in use, or else `read`.
     pub(crate) fn share(&self, read: Arc<KeyValue>) -> Arc<KeyValue> {
         let mut key = DefaultHasher::new();
         key.write(&read.key);
         let held = self.0.lock().find_or_note((read.mod_revision, key.finish()), &read);
-        // The log has the last word. Keys and values are compared outside the lock.
+        // What was read from the log is authoritative. Keys and values are compared outside the lock.
         held.filter(|held| *held == read).unwrap_or(read)
     }
 
-    /// Forgets what nobody holds any more.
+    /// Drops the entries that are no longer in use.
     pub(crate) fn sweep(&self) {
         self.0.lock().sweep();
     }

@@ -1,4 +1,4 @@
-//! Making a data directory of what another store held: its state at one revision, and every change after it.
+//! Creates a data directory from another store's contents: its state at one revision, and every later change.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use crate::error::{Error, OpenError};
 use crate::mvcc::{Effect, Entry, View};
 use crate::snapshot::{Content, SnapshotWriter};
 
-/// Entries are written and synced when there are so many bytes of them.
+/// Entries are written and synced in batches of this many bytes.
 const BATCH: usize = 4 << 20;
-/// The size of a segment: room for everything, but within these.
+/// The limits of the segment size, which is otherwise chosen to fit all entries.
 const SEGMENT: std::ops::RangeInclusive<u64> = 64 << 10..=64 << 20;
 
-/// Writes `base` and `entries`, which go on from its revision without a gap, into an empty directory; all of it has
-/// about so many `bytes`. Gives back the last revision.
+/// Writes `base` and `entries`, which must follow its revision without a gap, into an empty directory.
+/// `bytes` is their approximate total size. Returns the last revision.
 ///
 /// # Errors
-/// The directory is as empty as before.
+/// After any error, the directory is empty again.
 pub(crate) fn import<E: From<OpenError> + From<Error>>(
     disk: &Arc<dyn Disk>,
     cluster_id: u64,
@@ -31,7 +31,7 @@ pub(crate) fn import<E: From<OpenError> + From<Error>>(
     let imported = write(disk, cluster_id, bytes, base, entries);
     if imported.is_err() {
         for name in list(&**disk)?.iter().filter(|name| *name != "LOCK" && *name != "lost+found") {
-            disk.remove(name).map_err(io_error("removing what was written"))?;
+            disk.remove(name).map_err(io_error("removing the partly written data"))?;
         }
     }
     imported
@@ -57,7 +57,7 @@ fn write<E: From<OpenError> + From<Error>>(
     let segments = Arc::new(Segments::default());
     let room = bytes.clamp(*SEGMENT.start(), *SEGMENT.end());
     let mut log = Log::begin(Arc::clone(disk), segments, cluster_id, room, START.position.segment(), chain)
-        .map_err(io_error("making a log segment"))?;
+        .map_err(io_error("creating a log segment"))?;
     let (mut batch, mut waiting) = (Vec::new(), 0);
     for entry in entries {
         let entry = entry?;
@@ -80,8 +80,8 @@ fn write<E: From<OpenError> + From<Error>>(
         log.append(&batch, |_| None).map_err(Error::from)?;
     }
     log.close().map_err(Error::from)?;
-    // Last, since it says that this is a store.
-    write_meta(&**disk, cluster_id, 0).map_err(io_error("making a new data directory"))?;
+    // Written last, because it marks the directory as a store.
+    write_meta(&**disk, cluster_id, 0).map_err(io_error("creating a data directory"))?;
     Ok(revision)
 }
 

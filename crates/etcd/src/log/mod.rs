@@ -1,9 +1,9 @@
-//! The write-ahead log: entries, in segments.
+//! The write-ahead log (WAL), a sequence of segment files.
 //!
-//! `record` is the format, `codec` and `delta` what is in a record, [`Log`] appends and syncs, [`Segments`] reads back,
-//! `recovery` reads everything at start. A segment is preallocated, filled with zeros a stretch ahead (so
-//! that a sync writes no file system metadata) unless it is one of the [`Spares`], and filled up or cut to its
-//! length when the next one begins.
+//! `record` is the file format, and `codec` and `delta` the payloads. [`Log`] appends and syncs, [`Segments`]
+//! reads entries back, and `recovery` replays the log at startup. A segment is preallocated. Unless it is one
+//! of the recycled [`Spares`], it is zero-filled ahead of the write position, so that a sync writes no file
+//! system metadata. When the next segment starts, it is padded or truncated.
 
 pub(crate) mod aside;
 pub(crate) mod codec;
@@ -34,21 +34,21 @@ pub(crate) use spares::Spares;
 
 /// The kind of a record that holds an entry.
 pub(crate) const ENTRY: u32 = 1;
-/// The kind of the record that a clean stop leaves, or that fills a segment up; its payload means nothing.
+/// The kind of the record that marks a clean shutdown or pads a segment. Its payload is ignored.
 pub(crate) const CLOSE: u32 = 2;
-/// In the log of a member of a cluster: see [`replicated`].
+/// Only in a cluster member's log: see [`replicated`].
 pub(crate) const MARK: u32 = 3;
 pub(crate) const HARD: u32 = 4;
 pub(crate) const KEPT: u32 = 5;
-/// In the log of a lone store: see [`delta`].
+/// Only in a standalone store's log: see [`delta`].
 pub(crate) const DELTA: u32 = 6;
 
-/// The new segment, until it has its name.
+/// The name of a new segment until it is renamed.
 const TEMPORARY: &str = "segment.tmp";
-/// So far ahead of the end of the log there are zeros.
+/// How far ahead of the log's end the segment is zero-filled.
 const ZEROS: u64 = 1 << 20;
-/// They are written in such pieces. Linux makes a page of its cache as large as the write that brings it, and each later
-/// write and sync walks all of that page.
+/// The size of each write of zeros. Linux sizes a page cache folio by the write that creates it, and each
+/// later write and sync walks the whole folio.
 const PIECE: usize = 64 << 10;
 
 pub(crate) fn segment_name(number: u64) -> String {
@@ -61,12 +61,12 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// Why an append did not happen.
+/// The error of an append.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// No room, or no descriptor for a new file; the log is as before.
+    /// The disk is full, or there is no file descriptor for a new file. The log is unchanged.
     NoSpace,
-    /// Nothing can be written any more.
+    /// The log can no longer be written.
     Broken(&'static str, io::Error),
 }
 
@@ -79,11 +79,11 @@ impl From<Failed> for Error {
     }
 }
 
-/// Entries that have become durable.
+/// The result of a successful, durable append.
 pub(crate) struct Appended {
-    /// Where each lies.
+    /// The position of each entry.
     pub positions: Vec<Position>,
-    /// The bytes of the values that deltas stand for.
+    /// The full size of the values that were logged as deltas.
     pub in_deltas: u64,
 }
 
@@ -98,12 +98,12 @@ pub(crate) struct Log {
     chain: Chain,
     /// Where the next record goes.
     offset: u64,
-    /// The tail's length, room set aside included.
+    /// The last segment's length, including preallocated space.
     allocated: u64,
     zeros_to: u64,
     /// The tail may hold remains of a failed write after `offset`.
     unclean: bool,
-    /// What is written next, and its records: where each begins, how long its payload is, and its kind.
+    /// The next write, and the offset, payload length and kind of each record in it.
     buffer: Vec<u8>,
     records: Vec<(usize, usize, u32)>,
     /// See [`Config::delta_bytes`].
@@ -112,7 +112,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Begins a new segment after `last`, which ends where the chain stands. With `number` 1 the log begins.
+    /// Starts a new segment that continues the chain from the previous one. `number` 1 starts the log.
     pub(crate) fn begin(
         disk: Arc<dyn Disk>,
         segments: Arc<Segments>,
@@ -145,7 +145,7 @@ impl Log {
         })
     }
 
-    /// Goes on after what was recovered.
+    /// Continues the log after recovery.
     pub(crate) fn after(
         recovered: &Recovered,
         disk: Arc<dyn Disk>,
@@ -158,10 +158,11 @@ impl Log {
             Log::begin(disk, segments, cluster_id, room, number, recovered.chain)
         };
         begin(segment_bytes)
-            // What fills the disk may have to be deleted through this store. Its segment then grows with each write.
+            // The data that fills the disk may have to be deleted through this store, so start without
+            // preallocation. The segment then grows with each write.
             .or_else(|error| if no_space(&error) { begin(0) } else { Err(error) })
             .map(|log| Log { spares: Spares::new(config.spare_files), segment_bytes, delta_bytes, ..log })
-            .map_err(|source| OpenError::Io { doing: "making a log segment".into(), source })
+            .map_err(|source| OpenError::Io { doing: "creating a log segment".into(), source })
     }
 
     /// Where the next record will go.
@@ -170,7 +171,7 @@ impl Log {
         LogEnd { position, next_seq: self.chain.next_seq, prev: self.chain.prev }
     }
 
-    /// Appends the entries and syncs. `before` gives the version that a put has replaced, where the caller has it.
+    /// Appends the entries and syncs. `before` returns the version that a put replaced, if the caller has it.
     pub(crate) fn append<'a>(
         &mut self,
         entries: &[Entry],
@@ -195,7 +196,7 @@ impl Log {
         entry.lone_put().filter(|kv| kv.value.len() >= self.delta_bytes)
     }
 
-    /// Adds a record for each entry. Gives back, for each, its descent if it is a delta.
+    /// Adds a record for each entry. For each one that is a delta, returns how it derives from its base.
     fn add_entries<'a>(
         &mut self,
         entries: &[Entry],
@@ -212,12 +213,12 @@ impl Log {
         entries.iter().map(add).collect()
     }
 
-    /// Says that the log ends here on purpose, so that damage to its last record will be noticed.
+    /// Marks a clean end of the log, so that damage to its last record is detected.
     pub(crate) fn close(&mut self) -> Result<(), Failed> {
         self.write(|log| log.add(CLOSE, |_| {})).map(|_| ())
     }
 
-    /// Adds a record to what is written next.
+    /// Adds a record to the write buffer.
     fn add(&mut self, kind: u32, payload: impl FnOnce(&mut Vec<u8>)) {
         let start = self.buffer.len();
         self.buffer.resize(start + HEADER, 0);
@@ -226,18 +227,19 @@ impl Log {
         self.buffer.resize(self.buffer.len().next_multiple_of(8), 0);
     }
 
-    /// Writes the records that `add` adds, and syncs. Gives back where the first one lies, and what `add` has said.
+    /// Writes the records that `add` adds, and syncs. Returns the first record's position, and the result of
+    /// `add`.
     fn write<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<(LogEnd, T), Failed> {
         loop {
             match self.prepare(&add).and_then(|added| Ok((self.try_write()?, added))) {
-                // Nobody is refused while spare files take the room.
+                // No write is refused while spare files take up space.
                 Err(Failed::NoSpace) if self.spares.remove_one(&*self.disk) => {}
                 written => return written,
             }
         }
     }
 
-    /// Makes what is written next, and the segment for it.
+    /// Fills the write buffer, and starts a new segment if needed.
     fn prepare<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<T, Failed> {
         loop {
             self.buffer.clear();
@@ -246,12 +248,13 @@ impl Log {
             if !self.must_roll() {
                 return Ok(added);
             }
-            // A new segment takes anything. The records are made again, since the bases of deltas stay behind.
+            // A new segment accepts a write of any size. The records are encoded again, because the deltas'
+            // bases are in the old segment.
             self.roll()?;
         }
     }
 
-    /// What is written next belongs in another segment.
+    /// Whether the next write must go to a new segment.
     fn must_roll(&self) -> bool {
         let full = self.offset + self.buffer.len() as u64 > self.segment_bytes;
         self.unclean || full && self.offset > FILE_HEADER as u64
@@ -270,7 +273,7 @@ impl Log {
             Err(error) if no_space(&error) => return Err(self.take_back()),
             Err(error) => return Err(Failed::Broken("writing the log", error)),
         }
-        self.tail.file.sync().map_err(|error| Failed::Broken("syncing what was logged", error))?;
+        self.tail.file.sync().map_err(|error| Failed::Broken("syncing appended log entries", error))?;
         self.chain = chain;
         self.offset = end;
         Ok(begin)
@@ -296,11 +299,11 @@ impl Log {
         Ok(())
     }
 
-    /// After a write that found no room: makes sure that nothing of it counts.
+    /// Rolls back a write that ran out of space, so that no part of it is replayed.
     fn take_back(&mut self) -> Failed {
         let (file, mut there) = (&self.tail.file, [0; HEADER]);
         let cleared = file.write_at(self.offset, &[0; HEADER]).or_else(|error| {
-            // Where not even this finds room, nothing may have been written.
+            // If even this write finds no space, that is fine only if nothing was written here before.
             file.read_at(self.offset, &mut there)?;
             if no_space(&error) && there == [0; HEADER] { Ok(()) } else { Err(error) }
         });
@@ -309,11 +312,11 @@ impl Log {
                 self.unclean = true;
                 Failed::NoSpace
             }
-            Err(error) => Failed::Broken("taking back a write that found no room", error),
+            Err(error) => Failed::Broken("rolling back a write that ran out of space", error),
         }
     }
 
-    /// Lets a record take the rest of the segment, which then need not be cut.
+    /// Pads the segment with one record, so that it need not be truncated.
     fn fill_up(&mut self) -> Result<(), Failed> {
         let rest = (self.allocated - self.offset) as usize;
         if self.unclean || rest < HEADER || !rest.is_multiple_of(8) {
@@ -324,14 +327,14 @@ impl Log {
         match self.tail.file.write_at(self.offset, &record) {
             Ok(()) => {}
             Err(error) if no_space(&error) => return Err(self.take_back()),
-            Err(error) => return Err(Failed::Broken("filling a log segment up", error)),
+            Err(error) => return Err(Failed::Broken("padding a log segment", error)),
         }
         self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
         (self.chain, self.offset) = (chain, self.allocated);
         Ok(())
     }
 
-    /// Begins the next segment.
+    /// Starts the next segment.
     fn roll(&mut self) -> Result<(), Failed> {
         let failed = |doing| {
             move |error: io::Error| {
@@ -347,24 +350,24 @@ impl Log {
             Ok((file.size()?, create(file, self.cluster_id, self.segment_bytes, number, next_seq, prev)?))
         });
         let (written, (segment, allocated)) = created.map_err(|error| {
-            // It may not be there; it is no harm if it stays.
+            // The file may not exist, and does no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
-            // Anybody who can connect can bring that about, and it passes.
+            // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
             if linux::disk::no_descriptor(&error) {
-                tracing::error!(%error, "making a log segment");
+                tracing::error!(%error, "creating a log segment");
                 return Failed::NoSpace;
             }
-            failed("making a log segment")(error)
+            failed("creating a log segment")(error)
         })?;
-        // Only now, so that for want of room nothing has changed.
+        // Truncate only now, so that running out of space above changes nothing.
         if self.unclean || self.offset < self.allocated {
-            self.tail.file.truncate(self.offset).map_err(failed("cutting a log segment"))?;
+            self.tail.file.truncate(self.offset).map_err(failed("truncating a log segment"))?;
             self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
         }
         self.allocated = self.offset;
         self.zeros_to = self.offset;
         self.unclean = false;
-        self.disk.rename(TEMPORARY, &segment_name(number)).map_err(failed("naming a log segment"))?;
+        self.disk.rename(TEMPORARY, &segment_name(number)).map_err(failed("renaming a log segment"))?;
         self.disk.sync_dir().map_err(|error| Failed::Broken("syncing the data directory", error))?;
         self.tail = self.segments.add(segment);
         self.descents = Descents::default();
@@ -376,7 +379,8 @@ impl Log {
     }
 }
 
-/// Makes a segment of a file that is no longer than `size`, durable but for its name.
+/// Turns a file of at most `size` bytes into a segment. Its content is durable on return, but its name is
+/// not.
 fn create(
     file: Arc<dyn File>,
     cluster_id: u64,

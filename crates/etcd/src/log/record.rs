@@ -1,25 +1,24 @@
-//! Records and file headers: how the bytes of every file prove that they are whole, in order, and of this
-//! file.
+//! The format of records and file headers, which proves that a file's bytes are complete, in order, and
+//! belong to that file.
 //!
-//! A record is a header of 32 bytes, its payload, and zeros up to a multiple of 8. All numbers are
+//! A record is a 32-byte header, its payload, and zero padding to a multiple of 8. All numbers are
 //! little-endian:
 //!
-//! | at | what |
+//! | offset | field |
 //! | --- | --- |
 //! | 0 | CRC-32 of the file's salt, of bytes 4 to 31, and of the payload |
 //! | 4 | length of the payload |
-//! | 8 | sequence number, from 1, one more with each record |
-//! | 16 | the last sequence number known durable when this record was written |
-//! | 24 | the CRC of the record before |
+//! | 8 | sequence number, from 1, incremented by each record |
+//! | 16 | the last sequence number known to be durable when this record was written |
+//! | 24 | the CRC of the previous record |
 //! | 28 | kind |
 //!
-//! The salt is different in each file, so what an earlier file left in the same blocks is never taken for a
-//! record of this one. The CRC of the record before chains them: a record that follows a lost one is not
-//! accepted.
+//! Each file has its own salt, so stale data from an earlier file in the same blocks is never mistaken for a
+//! record. The previous record's CRC chains the records, so one that follows a lost record is rejected.
 
 pub(crate) const HEADER: usize = 32;
 pub(crate) const FILE_HEADER: usize = 64;
-/// No record is longer; a length above it is nonsense.
+/// The maximum payload size. A greater length means corruption.
 pub(super) const MAX_PAYLOAD: usize = 1 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +39,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// The whole room that a record with so much payload takes.
+/// The size on disk of a record with this payload length.
 pub(crate) fn room(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(8)
 }
@@ -55,7 +54,7 @@ fn crc(salt: u64, header: &[u8], payload: &[u8]) -> u32 {
 }
 
 impl Header {
-    /// Reads a header, without any check.
+    /// Parses a header without validating it.
     pub(crate) fn read(bytes: &[u8]) -> Option<Header> {
         Some(Header {
             crc: u32_at(bytes, 0)?,
@@ -68,7 +67,7 @@ impl Header {
     }
 }
 
-/// The record at the start of `bytes`, if it is whole.
+/// The record at the start of `bytes`, if it is intact.
 pub(crate) fn read(salt: u64, bytes: &[u8]) -> Option<(Header, &[u8])> {
     let header = Header::read(bytes)?;
     if header.seq == 0 || header.len > MAX_PAYLOAD {
@@ -78,7 +77,8 @@ pub(crate) fn read(salt: u64, bytes: &[u8]) -> Option<(Header, &[u8])> {
     (crc(salt, bytes.get(4..HEADER)?, payload) == header.crc).then_some((header, payload))
 }
 
-/// Where records are made: reserves the header, and fills it in when the payload is there.
+/// The state of the record chain. A record's header is reserved first, and filled in once its payload is
+/// written.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chain {
     pub salt: u64,
@@ -88,14 +88,14 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Completes the record that starts at `at` in `bytes` and reaches to their end, header reserved.
+    /// Completes the record that extends from `at` to the end of `bytes`. Its header must be reserved.
     pub(crate) fn seal(&mut self, bytes: &mut Vec<u8>, at: usize, synced: u64, kind: u32) {
         let len = bytes.len().saturating_sub(at + HEADER);
         self.seal_at(bytes, at, len, synced, kind);
         bytes.resize(at + room(len), 0);
     }
 
-    /// The same for a record of which the payload's length is known and the padding is there.
+    /// Completes a record whose payload length is known and whose padding is in place.
     pub(crate) fn seal_at(&mut self, bytes: &mut [u8], at: usize, len: usize, synced: u64, kind: u32) {
         let Some((header, rest)) = bytes.get_mut(at..).and_then(|b| b.split_at_mut_checked(HEADER)) else {
             return;
@@ -111,7 +111,7 @@ impl Chain {
         self.next_seq += 1;
     }
 
-    /// The record at the start of `bytes`, if it is whole and the next in the chain.
+    /// The record at the start of `bytes`, if it is intact and is the next in the chain.
     pub(crate) fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<(Header, &'a [u8])> {
         let (header, payload) = read(self.salt, bytes)?;
         if header.seq != self.next_seq || header.prev != self.prev {
@@ -128,9 +128,9 @@ impl Chain {
 pub(crate) struct FileHeader {
     pub kind: FileKind,
     pub cluster_id: u64,
-    /// Of a segment: its number. Of a snapshot: the sequence number that it stands at.
+    /// For a segment, its number. For a snapshot, the sequence number at which it was taken.
     pub number: u64,
-    /// Of a segment: the sequence number of its first record, and the CRC of the record before.
+    /// For a segment, the sequence number of its first record, and the CRC of the previous record.
     pub first_seq: u64,
     pub prev: u32,
 }
@@ -143,8 +143,9 @@ pub(crate) enum FileKind {
 }
 
 impl FileKind {
-    /// The version that is written; a change of the format raises it, and all earlier ones are read. Each kind has its own,
-    /// since snapshots travel between members of different builds. Segments have deltas since 2.
+    /// The format version that is written. A format change increments it, and all earlier versions stay
+    /// readable. Each file kind has its own, because snapshots are sent between members of different builds.
+    /// Segments have deltas since version 2.
     fn format(self) -> u32 {
         match self {
             FileKind::Meta | FileKind::Snapshot => 1,
@@ -183,12 +184,12 @@ impl FileHeader {
     }
 
     pub(crate) fn read(kind: FileKind, bytes: &[u8]) -> Result<FileHeader, BadHeader> {
-        let short = BadHeader::Damaged("the file header is cut short");
+        let short = BadHeader::Damaged("the file header is truncated");
         let bytes = bytes.get(..FILE_HEADER).ok_or(short)?;
         if !bytes.starts_with(kind.magic()) {
-            return Err(BadHeader::Damaged("the file header has no known beginning"));
+            return Err(BadHeader::Damaged("the file header has an unknown magic number"));
         }
-        // The version comes before the checksum: another version may have another header.
+        // Check the version before the checksum: another version may have another header layout.
         let (found, expected) = (u32_at(bytes, 8).ok_or(short)?, kind.format());
         if !(1..=expected).contains(&found) {
             return Err(BadHeader::Version { found, expected });
@@ -205,11 +206,11 @@ impl FileHeader {
         })
     }
 
-    /// What goes into the CRC of each of the file's records.
+    /// The salt for the CRC of each of the file's records.
     pub(crate) fn salt(&self) -> u64 {
         let parts = [self.cluster_id, self.number, self.first_seq, u64::from(self.prev)];
         parts.into_iter().fold(self.kind.magic()[7].into(), |salt, part| {
-            // The finishing steps of splitmix64: each bit of each part reaches each bit of the salt.
+            // The splitmix64 finalizer, so that every input bit affects every bit of the salt.
             let mut x = salt ^ part.wrapping_add(0x9e37_79b9_7f4a_7c15);
             x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,8 +1,8 @@
-//! Opening a data directory: what is there is checked, read, and cut where a crash tore it.
+//! Crash recovery: validates and replays a data directory, and truncates a torn write.
 //!
-//! What a crash may leave is accepted: a torn end of the last segment, files without their final name. What
-//! it cannot leave is an error, and nothing is changed: another format version, a hole in the middle of the
-//! log, a missing file.
+//! States that a crash can cause are accepted: a torn end of the last segment, and files with temporary
+//! names. Any other state is an error that changes nothing: an unknown format version, a hole in the middle
+//! of the log, or a missing file.
 
 use std::io;
 use std::sync::Arc;
@@ -28,23 +28,25 @@ const META_TEMPORARY: &str = "meta.tmp";
 pub(super) const START: LogEnd =
     LogEnd { position: Position(1 << 32 | FILE_HEADER as u64), next_seq: 1, prev: 0 };
 
-/// A directory as it was found.
+/// The result of recovering a directory.
 pub(crate) struct Recovered {
     pub cluster_id: u64,
-    /// 0 in the directory of a lone store.
+    /// 0 for a standalone store.
     pub member_id: u64,
     pub view: View,
     pub segments: Arc<Segments>,
-    /// The last segment; the log goes on in the one after it.
+    /// The last segment. The log continues in the next one.
     pub last_segment: u64,
     pub chain: Chain,
-    /// Bytes of log that were read again, with the values that deltas stand for, which a snapshot would save.
+    /// The bytes of log that were replayed, counting deltas at their full size. A snapshot would save this
+    /// work.
     pub replayed: u64,
     /// The sequence number of the snapshot that was read.
     pub snapshot: Option<u64>,
-    /// The segment at which reading again began.
+    /// The segment at which the replay started.
     pub from_segment: u64,
-    /// Of a member of a cluster: the view is at its standing, and the rest is to be applied when it is committed.
+    /// Set for a cluster member. The view is then at its applied index, and later entries are applied once
+    /// they are committed.
     pub raft: Option<Remembered>,
 }
 
@@ -63,9 +65,9 @@ fn damaged(file: &str, offset: u64, what: &'static str) -> OpenError {
     OpenError::Damaged { file: file.to_owned(), offset, what }
 }
 
-/// Opens the directory; an empty one becomes that of cluster `new_cluster_id`.
+/// Opens the directory. An empty one is initialized with `new_cluster_id`.
 pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, OpenError> {
-    // Before the lock, whose file must not be made in a directory that is not ours.
+    // Check before locking, so that no lock file is created in a foreign directory.
     check_ours(disk, &list(disk)?)?;
     if !disk.lock().map_err(io_error("locking the data directory"))? {
         return Err(OpenError::Locked);
@@ -84,7 +86,7 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
             let name = snapshot_name(*seq);
             let (content, header) = read_snapshot(disk, &name)?;
             if header.number != *seq || header.cluster_id != cluster_id {
-                return Err(damaged(&name, 0, "the file belongs elsewhere"));
+                return Err(damaged(&name, 0, "the file's header does not match its name or this cluster"));
             }
             content
         }
@@ -115,7 +117,7 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
         let file = disk.open(&name).map_err(io_error(format!("opening {name}")))?;
         let header = read_header(&*file, &name, FileKind::Segment)?;
         if header.number != number || header.cluster_id != cluster_id {
-            return Err(damaged(&name, 0, "the file belongs elsewhere"));
+            return Err(damaged(&name, 0, "the file's header does not match its name or this cluster"));
         }
         if number >= start.position.segment() {
             torn = replay.segment(&*file, &name, &header, number == last)?;
@@ -123,7 +125,7 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
         segments.add(Segment { number, salt: header.salt(), file });
     }
 
-    // Nothing has been changed so far; from here on the directory is known to be sound.
+    // Nothing has been changed so far. From here on, the directory is known to be valid.
     let snapshot = snapshots.iter().max().copied();
     finish(disk, &names, last, torn, oldest, snapshot)?;
     let Replay { view, positions, end, replayed, raft, .. } = replay;
@@ -150,27 +152,27 @@ pub(super) fn list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
     disk.list().map_err(io_error("listing the data directory"))
 }
 
-/// Refuses a directory of another version, and one that holds something else.
+/// Refuses a directory with another format version, or with foreign files.
 fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
     if names.iter().any(|name| name == META) {
         return read_meta(disk).map(|_| ());
     }
     for name in names {
         match name.as_str() {
-            // The last are certificates that a member makes for itself, where etcd has them.
+            // `fixtures` holds a member's self-signed certificates, as in etcd.
             "LOCK" | "lost+found" | META_TEMPORARY | "fixtures" => {}
             name if name.ends_with(".tmp") => {}
-            // The first segment is made before `meta`; a crash between leaves it, without entries.
+            // The first segment is created before `meta`, so a crash in between leaves it, without entries.
             name if segment_number(name) == Some(1) => {
                 let file = disk.open(name).map_err(io_error(format!("opening {name}")))?;
                 if file.size().map_err(io_error(format!("reading {name}")))? > FILE_HEADER as u64 {
-                    return Err(damaged(META, 0, "the file is missing, and there is a log"));
+                    return Err(damaged(META, 0, "the file is missing, although a log exists"));
                 }
             }
             name if segment_number(name).or(snapshot_seq(name)).is_some() => {
-                return Err(damaged(META, 0, "the file is missing, and there is a log"));
+                return Err(damaged(META, 0, "the file is missing, although a log exists"));
             }
-            // It was a store's before its repair, whatever else somebody keeps in it.
+            // The directory held a store before a repair, so other files in it are tolerated.
             _ if names.iter().any(|name| name == DAMAGED) => {}
             name => return Err(OpenError::Foreign { found: name.to_owned() }),
         }
@@ -178,8 +180,8 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes a new store: the first segment, and then the file that says that this is a store, so that from then
-/// on a log that is missing is noticed.
+/// Creates a new store: first a segment, then the `meta` file that marks the directory as a store, so that
+/// from then on a missing log is detected.
 fn begin(disk: &dyn Disk, cluster_id: u64) -> Result<(), OpenError> {
     let make = || {
         create(disk.create(super::TEMPORARY)?, cluster_id, FILE_HEADER as u64, 1, 1, 0)?;
@@ -187,10 +189,10 @@ fn begin(disk: &dyn Disk, cluster_id: u64) -> Result<(), OpenError> {
         disk.sync_dir()?;
         write_meta(disk, cluster_id, 0)
     };
-    make().map_err(io_error("making a new data directory"))
+    make().map_err(io_error("creating a data directory"))
 }
 
-/// Locks a directory that nothing is in.
+/// Locks a directory, which must be empty.
 pub(super) fn take_empty(disk: &dyn Disk) -> Result<(), OpenError> {
     if let Some(found) = list(disk)?.into_iter().find(|name| name != "LOCK" && name != "lost+found") {
         return Err(OpenError::Foreign { found });
@@ -223,13 +225,13 @@ pub(crate) fn restore(disk: &dyn Disk, backup: impl IntoIterator<Item = Bytes>) 
         disk.rename(RESTORE, &snapshot_name(header.number))?;
         disk.sync_dir()
     };
-    name().map_err(io_error("naming the backup"))?;
+    name().map_err(io_error("renaming the backup"))?;
     begin(disk, header.cluster_id)?;
     Ok(view.revision)
 }
 
-/// The cluster and the member that a directory belongs to; `None` for an empty one. The member is 0 in the directory
-/// of a lone store.
+/// The cluster ID and member ID of a directory, or `None` if it is empty. The member ID of a standalone store
+/// is 0.
 pub(crate) fn identity(disk: &dyn Disk) -> Result<Option<(u64, u64)>, OpenError> {
     if !list(disk)?.iter().any(|name| name == META) {
         return Ok(None);
@@ -272,16 +274,17 @@ fn read_snapshot(disk: &dyn Disk, name: &str) -> Result<(Content, FileHeader), O
 struct Replay {
     view: View,
     positions: Positions,
-    /// Where the next record belongs.
+    /// The position of the next record.
     end: LogEnd,
     replayed: u64,
     raft: Option<Remembered>,
-    /// For one segment after the other: new memory costs more than what is read into it.
+    /// Reused for all segments, because fresh memory costs more than reading into it.
     buffer: Vec<u8>,
 }
 
 impl Replay {
-    /// Applies the entries of one segment. Gives back where the last one is to be cut, if it goes on there.
+    /// Replays one segment. For the last one, returns where to truncate it, if there is data after the last
+    /// record.
     fn segment(
         &mut self,
         file: &dyn File,
@@ -299,7 +302,7 @@ impl Replay {
             usize::try_from(self.end.position.offset()).unwrap_or(usize::MAX)
         } else {
             if header.first_seq != self.end.next_seq || header.prev != self.end.prev {
-                return Err(damaged(name, 0, "the segment does not go on where the one before ends"));
+                return Err(damaged(name, 0, "the segment does not continue the previous one"));
             }
             FILE_HEADER
         };
@@ -320,7 +323,7 @@ impl Replay {
                 }
                 _ => None,
             }
-            .ok_or_else(|| damaged(name, at as u64, "a record of the log makes no sense"))?;
+            .ok_or_else(|| damaged(name, at as u64, "a log record is malformed"))?;
             let room = record::room(record.len);
             at += room;
             self.replayed += room as u64;
@@ -335,10 +338,10 @@ impl Replay {
             return Ok(None);
         }
         if !last {
-            return Err(damaged(name, at as u64, "a record in the middle of the log is not whole"));
+            return Err(damaged(name, at as u64, "a record in the middle of the log is corrupt"));
         }
         if synced_later(&chain, bytes.get(at..).unwrap_or_default()) {
-            return Err(damaged(name, at as u64, "a record that was durable is not whole"));
+            return Err(damaged(name, at as u64, "a record that was already synced is corrupt"));
         }
         Ok(Some(at as u64))
     }
@@ -349,7 +352,8 @@ impl Replay {
         self.apply(&entry, position)
     }
 
-    /// `before` is the segment up to it. Its base may lie before the place from which records were checked.
+    /// `before` is the segment up to the delta. The base may precede the offset from which records were
+    /// validated.
     fn delta(&mut self, payload: &[u8], position: Position, salt: u64, before: &[u8]) -> Option<()> {
         let delta = Delta::read(payload)?;
         let (_, base) = record::read(salt, before.get(delta.base.offset as usize..)?)?;
@@ -367,12 +371,12 @@ impl Replay {
     }
 }
 
-/// Whether `rest`, which does not begin with the next record of the chain, holds a later one that was
-/// written when that next one was already durable. Then this is damage, and no crash explains it.
+/// Whether `rest`, which does not start with the chain's next record, holds a later record that was written
+/// after the missing one was durable. If so, this is corruption, which no crash explains.
 fn synced_later(chain: &Chain, rest: &[u8]) -> bool {
     let next = chain.next_seq;
     (0..rest.len()).step_by(8).filter_map(|at| rest.get(at..)).any(|bytes| {
-        // Looked at before the checksum is worked out: nearly all places fail here.
+        // A cheap test before computing the checksum. Nearly all offsets fail it.
         let plausible = |header: &Header| {
             header.crc != 0
                 && header.seq > next
@@ -383,7 +387,7 @@ fn synced_later(chain: &Chain, rest: &[u8]) -> bool {
     })
 }
 
-/// Makes what was read durable, and removes what a crash left over.
+/// Makes the recovered data durable, and removes files left by a crash.
 fn finish(
     disk: &dyn Disk,
     names: &[String],
@@ -398,11 +402,11 @@ fn finish(
         if let Some(offset) = torn {
             file.truncate(offset)?;
         }
-        // After a killed process the end of the log may be in the page cache only, and it is about to be
-        // shown to readers.
+        // If the process was killed, the log's end may be only in the page cache, and readers are about to
+        // see it.
         file.sync()
     };
-    cut().map_err(io_error(format!("cutting the end of {name}")))?;
+    cut().map_err(io_error(format!("truncating {name}")))?;
     for name in names {
         let old_segment = segment_number(name).is_some_and(|number| number < oldest);
         let old_snapshot = snapshot_seq(name).is_some_and(|seq| Some(seq) != snapshot);

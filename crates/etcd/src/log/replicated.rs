@@ -1,9 +1,9 @@
-//! What the log of a member of a cluster has beside entries of the store.
+//! The Raft records in a cluster member's log.
 //!
-//! One entry of Raft is one group commit: a mark with its index and term, and then the store's entries that belong
-//! to it, in the same records as in the log of a lone store, so that older revisions are read back in the same way.
-//! A later mark with the same or a lower index takes the place of what was there. With each write goes the state
-//! that Raft wants remembered.
+//! One Raft entry is one group commit: a mark with its index and term, followed by the store's entries. Those
+//! use the same records as a standalone store's log, so older revisions are read back in the same way. A
+//! later mark with the same or a lower index supersedes the earlier entries. Each write also carries Raft's
+//! hard state.
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
@@ -11,34 +11,34 @@ use super::codec::{Reader, put_bytes, put_number};
 use super::{ENTRY, Failed, HARD, KEPT, Log, MARK, Position};
 use crate::snapshot::LogEnd;
 
-/// How a member stands beside the view that goes with it.
+/// A member's Raft state that corresponds to a view.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Standing {
-    /// Of the last entry of Raft that is in the view.
+    /// The index of the last Raft entry applied to the view.
     pub index: u64,
     pub term: u64,
-    /// Who votes, as of that entry.
+    /// The voters as of that entry.
     pub conf: ConfState,
     pub hard: HardState,
 }
 
-/// An entry of Raft, and where it lies.
+/// A Raft entry and its position in the log.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Logged {
     pub entry: Entry,
-    /// Reading the log from here on finds the entry and everything after it.
+    /// A replay from here finds this entry and all later ones.
     pub begin: LogEnd,
-    /// Of each of the store's entries in it.
+    /// The position of each store entry in it.
     pub positions: Vec<Position>,
 }
 
-/// The store's entries that an entry of Raft carries: each with its length before it. A change of who votes carries
-/// them in its context, since Raft itself reads its data.
+/// The length-prefixed store entries in a Raft entry. A configuration change has them in its context, because
+/// Raft itself parses its data.
 pub(crate) fn carried(entry: &Entry) -> &[u8] {
     if entry.entry_type == EntryType::EntryNormal { &entry.data } else { &entry.context }
 }
 
-/// Sets what [`carried`] gives.
+/// Sets what [`carried`] returns.
 pub(crate) fn carry(entry: &mut Entry, carried: Vec<u8>) {
     let place = if entry.entry_type == EntryType::EntryNormal { &mut entry.data } else { &mut entry.context };
     *place = carried.into();
@@ -55,7 +55,7 @@ pub(crate) fn read_kind(reader: &mut Reader<'_>) -> Option<EntryType> {
     KINDS.get(usize::from(reader.byte()?)).copied()
 }
 
-/// Takes apart what [`carried`] gives. An item is `None` where that makes no sense.
+/// Splits what [`carried`] returns into entries. A malformed one is `None`.
 pub(crate) fn parts(carried: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     let mut reader = Reader(carried);
     std::iter::from_fn(move || {
@@ -71,7 +71,7 @@ pub(crate) fn parts(carried: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 }
 
 impl Log {
-    /// Appends entries of Raft and what it wants remembered, and syncs.
+    /// Appends Raft entries and the hard state, and syncs.
     pub(crate) fn append_raft(
         &mut self,
         entries: Vec<Entry>,
@@ -111,7 +111,7 @@ impl Log {
         Ok(logged)
     }
 
-    /// Appends entries of the store, encoded, that are already in a view: only to be read back.
+    /// Appends encoded store entries that are already applied to a view, only so that they can be read back.
     pub(crate) fn append_kept<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a [u8]>,
@@ -173,17 +173,17 @@ impl Standing {
     }
 }
 
-/// What is put together of the log of a member when it starts.
+/// The Raft state that is recovered from a member's log at startup.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Remembered {
     pub standing: Standing,
-    /// Everything after the standing, in order; not all of it need be committed.
+    /// The entries after the applied index, in order. Some may be uncommitted.
     pub tail: Vec<Logged>,
-    /// So many more entries of the store belong to the last one.
+    /// The number of store entries that the last Raft entry still lacks.
     missing: usize,
-    /// Those that are there.
+    /// Its store entries read so far.
     carried: Vec<u8>,
-    /// So many more are only there to be read back.
+    /// The number of upcoming store entries that are logged only to be read back.
     kept: usize,
 }
 
@@ -192,7 +192,7 @@ impl Remembered {
         Remembered { standing, ..Remembered::default() }
     }
 
-    /// Takes the next record. `None` when it makes no sense.
+    /// Processes the next record. Returns `None` if it is malformed.
     pub(crate) fn record(&mut self, kind: u32, payload: &[u8], at: LogEnd) -> Option<()> {
         let mut reader = Reader(payload);
         if kind != ENTRY {
@@ -216,7 +216,7 @@ impl Remembered {
                 let entry_type = read_kind(&mut reader)?;
                 let count = usize::try_from(reader.number()?).ok()?;
                 if index <= self.standing.index {
-                    // Older than the snapshot, or from before one that came from another member.
+                    // The entry is older than the snapshot, or predates a snapshot from another member.
                     self.kept = count;
                     return Some(());
                 }
@@ -234,7 +234,7 @@ impl Remembered {
         Some(())
     }
 
-    /// An entry of which a crash has left only the beginning was never acknowledged.
+    /// An entry that a crash left incomplete was never acknowledged.
     fn settle(&mut self) {
         if std::mem::take(&mut self.missing) > 0 {
             self.tail.pop();
@@ -243,11 +243,11 @@ impl Remembered {
         self.kept = 0;
     }
 
-    /// The log ends here.
+    /// Called at the end of the log.
     pub(crate) fn finish(mut self) -> Self {
         self.settle();
         let last = self.tail.last().map_or(self.standing.index, |last| last.entry.index);
-        // It may have been written with an entry that was torn.
+        // The hard state may have been written together with a torn entry.
         let hard = &mut self.standing.hard;
         hard.commit = hard.commit.clamp(self.standing.index, last);
         self

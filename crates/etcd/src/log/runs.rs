@@ -1,12 +1,12 @@
-//! What two versions of a value have in common. Knows nothing of what the bytes mean.
+//! A binary diff: finds the byte runs that two versions of a value have in common.
 
 use memchr::memmem;
 
-/// After a difference, so many equal bytes say where the two go on alike.
+/// After a difference, this many equal bytes resynchronize the two values.
 const ANCHOR: usize = 32;
-/// So far from a difference they are looked for first, and then twice as far each time.
+/// The first distance from a difference at which an anchor is sought. It doubles with each attempt.
 const NEAR: usize = 8;
-/// A shorter run is not worth its numbers.
+/// A shorter run costs more to encode than it saves.
 const SHORT: usize = 8;
 
 /// The `len` bytes at `at` of the newer value are those at `from` of the older one.
@@ -17,8 +17,8 @@ pub(super) struct Run {
     pub len: usize,
 }
 
-/// Runs in the order of `new`, where they do not overlap. Takes time in proportion to the lengths, and so does not find all:
-/// what has moved far may be missed.
+/// Finds non-overlapping runs, in the order of `new`. It takes linear time, so it may miss content that has
+/// moved far.
 pub(super) fn between(old: &[u8], new: &[u8]) -> Vec<Run> {
     let mut runs = Vec::new();
     let (mut at, mut from) = (0, 0);
@@ -32,14 +32,14 @@ pub(super) fn between(old: &[u8], new: &[u8]) -> Vec<Run> {
     runs
 }
 
-/// Bytes early in `rest` that `old` has near `from`: where they are in either.
+/// Finds bytes early in `rest` that also occur in `old` near `from`, and returns their offset in each.
 fn anchor(old: &[u8], from: usize, rest: &[u8]) -> Option<(usize, usize)> {
     let last = rest.len().checked_sub(ANCHOR)?;
     let mut far = NEAR;
     loop {
         let skip = far.min(last);
         let wanted = &rest[skip..skip + ANCHOR];
-        // Where nothing has moved. In a value that repeats itself a search might end elsewhere.
+        // Try the unshifted position first. In a repetitive value, a search might match elsewhere.
         if old.get(from + skip..from + skip + ANCHOR) == Some(wanted) {
             return Some((skip, from + skip));
         }
@@ -54,7 +54,7 @@ fn anchor(old: &[u8], from: usize, rest: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-/// With how many equal bytes the two begin.
+/// The length of the common prefix.
 fn alike(a: &[u8], b: &[u8]) -> usize {
     fn from<const STEP: usize>(at: usize, a: &[u8], b: &[u8]) -> usize {
         let steps = a[at..].as_chunks::<STEP>().0.iter().zip(b[at..].as_chunks::<STEP>().0);
@@ -63,7 +63,7 @@ fn alike(a: &[u8], b: &[u8]) -> usize {
     from::<1>(from::<16>(from::<512>(0, a, b), a, b), a, b)
 }
 
-/// The runs between a first version and a third, of those between the first and the second and those between that and the third.
+/// Composes the runs from version 1 to 2 with those from 2 to 3, into runs from 1 to 3.
 pub(super) fn through(earlier: &[Run], later: &[Run]) -> Vec<Run> {
     let mut runs = Vec::with_capacity(later.len());
     for run in later {
@@ -90,13 +90,13 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Bytes that do not repeat themselves.
+    /// Non-repeating bytes.
     pub fn noise(seed: u32, len: usize) -> Vec<u8> {
         let word = |n: u32| crc32fast::hash(&(n ^ seed << 16).wrapping_mul(0x9e37_79b9).to_le_bytes());
         (0..).flat_map(|n| word(n).to_le_bytes()).take(len).collect()
     }
 
-    /// How many bytes of `new` no run has. Panics if one is wrong.
+    /// The number of bytes of `new` that no run covers. Panics if a run is wrong.
     fn own(old: &[u8], new: &[u8], runs: &[Run]) -> usize {
         assert!(runs.is_sorted_by(|a, b| a.at + a.len <= b.at), "{runs:?}");
         for Run { at, from, len } in runs.iter().copied() {
@@ -113,7 +113,7 @@ pub(super) mod tests {
             {
                 let mut new = old.clone();
                 new.splice(at..at + removed, noise(2, added));
-                // What lies before it is lost if that is too short to be an anchor.
+                // The bytes before the edit are not matched if they are too few for an anchor.
                 let most = added + if at < NEAR + ANCHOR { at } else { 0 };
                 let own = own(&old, &new, &between(&old, &new));
                 assert!(own <= most, "{own} bytes for {added} in place of {removed} at {at}");
@@ -136,7 +136,7 @@ pub(super) mod tests {
         assert_eq!(between(&noise(1, 5000), &noise(2, 5000)), []);
     }
 
-    /// Places, bytes removed there, and bytes added.
+    /// Edits as position, number of bytes removed, and bytes inserted.
     pub fn edits() -> impl Strategy<Value = Vec<(usize, usize, Vec<u8>)>> {
         prop::collection::vec((0..2000usize, 0..100usize, prop::collection::vec(0..3u8, 0..100)), 0..6)
     }

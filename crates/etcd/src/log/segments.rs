@@ -1,4 +1,4 @@
-//! Reading entries back by their position, from many threads.
+//! Reads log entries back by position, from any thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -14,7 +14,7 @@ use crate::kv::KeyValue;
 use crate::mvcc::Entry;
 use crate::sync::Mutex;
 
-/// Read at once for many entries in order, and for one.
+/// The read-ahead sizes for sequential reads and for a single entry.
 const MANY: usize = 64 << 10;
 const ONE: usize = 4 << 10;
 
@@ -43,12 +43,12 @@ pub(crate) struct Segment {
     pub file: Arc<dyn File>,
 }
 
-/// The open segments, and where in them each revision lies.
+/// The open segments, and the position of each revision in them.
 #[derive(Default)]
 pub(crate) struct Segments {
     open: Mutex<BTreeMap<u64, Arc<Segment>>>,
     positions: Mutex<Positions>,
-    /// What a reader has found wrong; empty while all is well.
+    /// The corruption that a reader has found, or an empty string.
     damage: tokio::sync::watch::Sender<String>,
     held: Held,
 }
@@ -82,7 +82,7 @@ impl Segments {
         segment
     }
 
-    /// Forgets the segments before `number`, and gives them back.
+    /// Removes and returns the segments before `number`.
     pub(crate) fn drop_before(&self, number: u64) -> Vec<Arc<Segment>> {
         let mut open = self.open.lock();
         let keep = open.split_off(&number);
@@ -97,7 +97,7 @@ impl Segments {
         self.positions.lock()
     }
 
-    /// Forgets where revisions before `revision` are.
+    /// Drops the positions of revisions before `revision`.
     pub(crate) fn forget_before(&self, revision: i64) {
         self.held.sweep();
         let mut positions = self.positions.lock();
@@ -106,9 +106,9 @@ impl Segments {
         }
     }
 
-    /// The log as it is now, whatever is forgotten later.
+    /// A point-in-time copy of the log's index, which later compactions do not affect.
     pub(crate) fn pin(&self) -> Segments {
-        // In this order: a segment goes only after the revisions in it.
+        // The order matters: a segment is dropped only after its revisions.
         let open = self.open.lock().clone();
         let positions = self.positions.lock().clone();
         Segments {
@@ -130,7 +130,7 @@ impl Segments {
         told.wait_for(|told| !told.is_empty()).await.map(|told| told.clone()).unwrap_or_default()
     }
 
-    /// A reader for revisions in order, which reads ahead.
+    /// A reader for consecutive revisions, with read-ahead.
     pub(crate) fn cursor(&self) -> Cursor<'_> {
         let (chunk, base) = Default::default();
         Cursor { segments: self, segment: None, chunk, base, ahead: MANY, read: 0 }
@@ -146,10 +146,10 @@ pub(crate) struct Cursor<'a> {
     segments: &'a Segments,
     segment: Option<Arc<Segment>>,
     chunk: Chunk,
-    /// That of the last delta.
+    /// The base of the last delta.
     base: Chunk,
     ahead: usize,
-    /// Bytes of entries so far, as read from the disk or made of deltas.
+    /// The bytes of entries so far, read from disk or reconstructed from deltas.
     pub read: usize,
 }
 
@@ -188,7 +188,7 @@ impl Cursor<'_> {
     }
 }
 
-/// A stretch of a segment.
+/// A buffered range of a segment.
 #[derive(Default)]
 struct Chunk {
     start: u64,
@@ -196,7 +196,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// The record at `offset`, if it is whole. Where it is not here already, at least `ahead` bytes are read.
+    /// The record at `offset`, if it is intact. If it is not buffered, at least `ahead` bytes are read.
     fn record(
         &mut self,
         segment: &Segment,
@@ -204,13 +204,13 @@ impl Chunk {
         ahead: usize,
     ) -> Result<Option<(Header, &[u8])>, Error> {
         let failed = |error: io::Error| Error::History(error.to_string().into());
-        // It may also have been written after this was read.
+        // The record may also have been written after the buffer was filled.
         let mut header = self.whole(segment, offset);
         if header.is_none() {
             self.fill(segment, offset, ahead).map_err(failed)?;
             let need = Header::read(&self.bytes).map_or(0, |header| header.len.saturating_add(HEADER));
             if need > ahead {
-                // Limited by the file, so that a wrong length reserves no memory.
+                // Cap at the file size, so that a corrupt length reserves no memory.
                 let size = usize::try_from(segment.file.size().map_err(failed)?).unwrap_or(0);
                 self.fill(segment, offset, need.min(size)).map_err(failed)?;
             }

@@ -1,8 +1,9 @@
-//! Files that nobody needs any more, kept to be written over.
+//! Recycles files that are no longer needed, by overwriting them.
 //!
-//! Giving room back can hold a file system up for a tenth of a second (it tells the device), and room that is new has to
-//! be written once before a sync in it is cheap. What a file held before is never taken for a record: see
-//! [`super::record`]. A file is made only when no spare one fits, so they take hardly more room than was needed before.
+//! Freeing blocks can stall a file system for a tenth of a second, because it sends discards to the device,
+//! and new blocks must be written once before syncs are cheap. A file's old content is never mistaken for a
+//! record: see [`super::record`]. A file is created only if no spare fits, so spares take hardly more space
+//! than was in use before.
 
 use std::io;
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use std::sync::Arc;
 use crate::disk::{Disk, File};
 use crate::sync::Mutex;
 
-/// The default keeps none.
+/// The pool of spare files. The default keeps none.
 #[derive(Default)]
 pub(crate) struct Spares {
     most: usize,
-    /// A start removes files of such names.
+    /// Files with these names are removed at startup.
     names: Mutex<Vec<String>>,
-    /// One that is too long for a segment, for the next snapshot.
+    /// A spare that is longer than a segment, for the next snapshot.
     long: Mutex<Option<String>>,
 }
 
@@ -29,7 +30,7 @@ impl Spares {
         self.most > 0
     }
 
-    /// Keeps a file that nobody has open and that is no longer than a segment, or removes it if there are enough.
+    /// Keeps a closed file of at most a segment's size, or removes it if there are enough spares.
     pub(crate) fn keep(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
         let mut names = self.names.lock();
         if names.len() >= self.most {
@@ -43,34 +44,34 @@ impl Spares {
         self.are_kept() && self.long.lock().is_none()
     }
 
-    /// Keeps a longer one, if [`Spares::lacks_long`].
+    /// Keeps a longer file, if [`Spares::lacks_long`].
     pub(crate) fn keep_long(&self, disk: &dyn Disk, name: &str) -> io::Result<()> {
         *self.long.lock() = Some(put_by(disk, name)?);
         Ok(())
     }
 
-    /// As [`Spares::take`], of any length.
+    /// Like [`Spares::take`], but the file may have any length.
     pub(crate) fn take_long(&self, disk: &dyn Disk, name: &str) -> io::Result<Arc<dyn File>> {
         self.names.lock().extend(self.long.lock().take());
         self.take(disk, name)
     }
 
-    /// A file of this name, no longer than a segment, with anything in it.
+    /// Returns a file with this name, of at most a segment's size, with arbitrary content.
     pub(crate) fn take(&self, disk: &dyn Disk, name: &str) -> io::Result<Arc<dyn File>> {
-        // Somebody who was short of room may have removed it.
+        // An operator who needed the space may have removed it.
         match self.names.lock().pop().map(|spare| disk.rename(&spare, name)) {
             Some(Ok(())) => disk.open(name),
             _ => disk.create(name),
         }
     }
 
-    /// Gives the room of one back; false if there is none.
+    /// Removes one spare to free space. Returns false if there is none.
     pub(crate) fn remove_one(&self, disk: &dyn Disk) -> bool {
-        // What stays is removed at the next start.
+        // If this fails, the next startup removes the file.
         self.names.lock().pop().or_else(|| self.long.lock().take()).map(|spare| disk.remove(&spare)).is_some()
     }
 
-    /// For when the disk is full.
+    /// Removes all spares, for when the disk is full.
     pub(crate) fn remove_all(&self, disk: &dyn Disk) {
         while self.remove_one(disk) {}
     }

@@ -1,4 +1,4 @@
-//! Events of a watch into the view, and how much of the past is kept.
+//! Applies watch events to the mirror's view, and limits the history that it keeps.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::mvcc::{Effect, View};
 use crate::proto::mvccpb::{self, event::EventType};
 use crate::watch::{Batch, Event, EventKind};
 
-/// What etcd sends, under our name.
+/// Converts a key-value from etcd, giving it the local key.
 pub(super) fn key_value(key: Bytes, kv: mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: own(&key),
@@ -25,13 +25,14 @@ pub(super) fn key_value(key: Bytes, kv: mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// Applies events, which are in order and whole revisions; gives back what watchers see of them.
+/// Applies events, which must be ordered and form whole revisions. Returns the batches for watchers.
 pub(super) fn apply(view: &mut View, names: &Names, events: Vec<mvccpb::Event>) -> Vec<Arc<Batch>> {
     let mut batches = Vec::new();
     let mut of_one: Vec<Event> = Vec::new();
     let seen = view.revision;
     let mut revision = seen;
-    // There is no log: what is overwritten stays in memory, as if it were all older than the last compaction.
+    // There is no log, so overwritten versions must stay in memory, as if they all predated the last
+    // compaction.
     let compacted = std::mem::replace(&mut view.compact_revision, i64::MAX);
     for event in events {
         let deleted = event.r#type() == EventType::Delete;
@@ -68,7 +69,7 @@ fn flush(batches: &mut Vec<Arc<Batch>>, events: &mut Vec<Event>, revision: i64) 
     }
 }
 
-/// What superseded versions take in memory, by the revision that superseded them.
+/// The memory that superseded versions use, by the revision that superseded them.
 pub(super) struct Past {
     sizes: VecDeque<(i64, usize)>,
     total: usize,
@@ -80,8 +81,8 @@ impl Past {
         Past { sizes: VecDeque::new(), total: 0, limit }
     }
 
-    /// Counts what these batches have superseded. When that is too much, gives the revision before which all is to be
-    /// forgotten; then there is room for a while.
+    /// Accounts for the versions that these batches superseded. If that exceeds the limit, returns a revision
+    /// to compact to, which leaves some headroom.
     pub(super) fn note(&mut self, batches: &[Arc<Batch>]) -> Option<i64> {
         for batch in batches {
             let size =
@@ -147,7 +148,7 @@ mod tests {
         let seen: Vec<_> = batches.iter().map(|batch| (batch.revision, batch.events.len())).collect();
         assert_eq!(seen, [(4, 2), (6, 1), (7, 1)]);
         assert_eq!((view.revision, view.compact_revision, view.keys.len()), (8, 3, 1));
-        // The past is in memory.
+        // The history is in memory.
         let read = |revision| {
             let all = crate::txn::Range::prefix("/r/").revision(revision);
             let none = |_, _: &Bytes| panic!("there is no log");

@@ -1,4 +1,4 @@
-//! Reading everything at one revision, in pages.
+//! Loads all keys at one revision, in pages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,24 @@ use crate::client::{self, Client};
 use crate::mvcc::View;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
-/// Keys in a page. Objects are at most a few times a mebibyte, and most are a kibibyte.
+/// Keys per page. Objects are a few MiB at most, and most are about 1 KiB.
 const PAGE: i64 = 1000;
-/// For one page; a member that stalls is left.
+/// The timeout for one page, after which the client switches members.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// After a page that has failed.
+/// The delay after a failed page.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// etcd's newest revision. A member that does not tell it is left.
+/// Fetches etcd's newest revision. If the member does not respond, the client switches to another.
 pub(super) async fn revision(client: &Client, names: &Names, patience: Duration) -> Result<i64, Status> {
     let answer = client::within(patience, client.kv().range(names.hello())).await;
-    // Who answers `Unavailable` has been left already.
+    // After `Unavailable`, the client has already switched.
     if answer.as_ref().is_err_and(|status| status.code() == Code::DeadlineExceeded) {
         client.leave_member();
     }
     Ok(answer?.header.unwrap_or_default().revision)
 }
 
-/// A view with every key under our prefix. Nothing before its revision can be read.
+/// Loads a view with every key under the prefix. Revisions before the view's cannot be read.
 pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, ResponseHeader), Status> {
     let mut pages = Pages::new(names, PAGE);
     loop {
@@ -50,11 +50,11 @@ pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, Respon
     }
 }
 
-/// What has been read so far, all of one cluster and one revision.
+/// The pages read so far, all from one cluster at one revision.
 struct Pages<'a> {
     names: &'a Names,
     view: View,
-    /// That of the first page.
+    /// The first page's header.
     header: Option<ResponseHeader>,
     next: RangeRequest,
 }
@@ -67,16 +67,16 @@ impl<'a> Pages<'a> {
     }
 
     fn begin_anew(&mut self, error: &str) {
-        tracing::warn!(error, "reading etcd's keys: beginning anew");
+        tracing::warn!(error, "loading keys from etcd failed; starting over");
         *self = Pages::new(self.names, self.next.limit);
     }
 
-    /// Takes the answer to `next`, and gives all if that was the last.
+    /// Processes the response to `next`. Returns the view if that was the last page.
     fn take(&mut self, page: RangeResponse, took: Duration) -> Option<(View, ResponseHeader)> {
         let header = page.header.unwrap_or_default();
         let first = *self.header.get_or_insert(header);
         if header.cluster_id != first.cluster_id {
-            self.begin_anew("another cluster answers");
+            self.begin_anew("the response came from a different cluster");
             return None;
         }
         let last = page.kvs.last().filter(|_| page.more).map(|kv| kv.key.clone());
@@ -96,18 +96,18 @@ impl<'a> Pages<'a> {
         None
     }
 
-    /// Gives the failure back if another try would not help.
+    /// Returns the error if a retry would not help.
     fn failed(&mut self, status: Status) -> Result<(), Status> {
         match status.code() {
-            // A member that stalls, or large objects on a slow link: the same page would never come.
+            // A stalled member, or large objects on a slow link. Retrying the same page would never succeed.
             Code::DeadlineExceeded => {
                 self.next.limit = (self.next.limit / 8).max(1);
                 tracing::warn!(
                     limit = self.next.limit,
-                    "reading etcd's keys takes long: going on in smaller pages"
+                    "loading keys from etcd is slow; continuing with smaller pages"
                 );
             }
-            // Compacted between two pages, or a member that has gone.
+            // The revision was compacted between two pages, or the member is down.
             Code::OutOfRange | Code::Unavailable | Code::Unauthenticated | Code::Unknown => {
                 self.begin_anew(status.message());
             }
@@ -117,7 +117,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// A slice of what was received keeps all of that alive, so values are copied out of large answers.
+/// Copies a value, because a slice would keep the whole response alive.
 pub(super) fn own(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
@@ -144,7 +144,7 @@ mod tests {
         let names = Names::new("/r", "/r");
         let mut pages = Pages::new(&names, PAGE);
         pages.take(page(1, 7, "/r/a"), FAST);
-        // No limit at all would be 0.
+        // The limit never reaches 0, which would mean no limit.
         for limit in [125, 15, 1, 1] {
             pages.failed(Status::deadline_exceeded("")).unwrap();
             assert_eq!((&*pages.next.key, pages.next.revision, pages.next.limit), (&b"/r/a\0"[..], 7, limit));

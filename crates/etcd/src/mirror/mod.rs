@@ -1,14 +1,16 @@
-//! A store whose data lie in an etcd elsewhere: upstream's, or Corten's members.
+//! A [`Store`] backed by an external etcd, upstream's or Corten's.
 //!
-//! Its view is loaded once and then follows a watch, so reads are as fast as those of an embedded store; writes are
-//! transactions over there, and are answered when the view has them. Start with [`Mirror::open`].
+//! Its view is loaded once and then follows a watch, so reads are as fast as in an embedded store. Writes are
+//! remote transactions, and return when the view includes them. Start with [`Mirror::open`].
 //!
-//! What is superseded stays in memory for a while, so that older revisions can be read and watched from; beyond
-//! [`Config::memory`] the oldest is forgotten, which those who ask for it are told as a compaction.
+//! Superseded versions stay in memory for a while, so that older revisions can be read and watched. Beyond
+//! [`Config::memory`] the oldest are dropped, which callers see as a compaction.
 //!
-//! **Invariant.** The view holds every revision, in order: all keys are watched, those of others only for their
-//! revisions. So a revision that etcd names is there as soon as everything before it is. Where etcd has users and ours may
-//! not read all keys, etcd is asked how far it is whenever somebody waits for a revision.
+//! **Invariants.** The view receives every revision, in order: all keys are watched, those outside the prefix
+//! only for their revisions. So a revision that etcd reports is in the view as soon as all earlier ones are.
+//! If etcd's authentication does not let the mirror read all keys, it requests progress notifications
+//! whenever a caller waits for a revision. The API server calls [`Store::linearizable`] before it serves a
+//! write or a read without a version, so that several servers behave like one.
 
 mod feed;
 mod load;
@@ -51,52 +53,52 @@ use names::Names;
 use request::{Done, Remote};
 use scope::Scope;
 
-/// For the first contact.
+/// The timeout for the first contact.
 const CONTACT: Duration = Duration::from_secs(20);
-/// For one member at the first contact.
+/// The timeout for each member during the first contact.
 const GREETING: Duration = Duration::from_secs(5);
-/// How often it is looked whether the view moves, while somebody waits for that.
+/// The interval between checks that the view advances, while a caller waits for it.
 const LOOK: Duration = Duration::from_secs(2);
-/// Requests on their way at once; others wait in the queue.
+/// The maximum number of requests in flight. Others wait in the queue.
 const MAX_RUNNING: usize = 1024;
 
-/// Where the data are, and what is kept of them here.
+/// The external etcd, and how much history to keep in memory.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub client: client::Config,
-    /// What keys begin with here, and over there.
+    /// The key prefix in this store, and the one in etcd.
     pub prefix: String,
     pub remote_prefix: String,
-    /// Bytes of superseded versions and recent events kept.
+    /// The memory limit in bytes for superseded versions and recent events.
     pub memory: usize,
 }
 
-/// Why there is no mirror, or no longer.
+/// An error that prevents a mirror from starting, or stops it.
 #[derive(Debug, thiserror::Error)]
 pub enum MirrorError {
     #[error("connecting to etcd")]
     Client(#[from] client::Error),
-    #[error("no answer from etcd at {endpoints}: {reason}")]
+    #[error("no response from etcd at {endpoints}: {reason}")]
     Unreachable { endpoints: String, reason: String },
     #[error("reading from etcd: {}", .0.message())]
     Refused(#[source] Status),
     #[error(
-        "etcd {version} cannot say how far a watch is: let this user read all keys, or use etcd 3.4.25, 3.5.8 or newer"
+        "etcd {version} does not report watch progress reliably: let this user read all keys, or use \
+         etcd 3.4.25, 3.5.8 or newer"
     )]
     TooOld { version: String },
     #[error(
-        "this etcd takes no transactions over several keys, which Services need ({said}): if it is kine, use an etcd in its place"
+        "this etcd does not support multi-key transactions, which Services need ({said}): if it is \
+         kine, use etcd instead"
     )]
     NoTransactions { said: String },
-    #[error(
-        "etcd's data have been replaced by older ones, or by those of another cluster: start anew to use them"
-    )]
+    #[error("etcd's data was replaced by older data or by another cluster's: restart to use it")]
     Replaced,
 }
 
 type Answer = Result<Reply, Error>;
 
-/// Keeps a [`Store`] and its etcd together. Run it; when it is dropped, everything that waits gets
+/// Keeps a [`Store`] in sync with its etcd, while it is run. When it is dropped, all pending requests get
 /// [`Error::Stopped`].
 pub struct Mirror {
     shared: Arc<Shared>,
@@ -106,39 +108,39 @@ pub struct Mirror {
     view: View,
     past: Past,
     scope: Scope,
-    /// Answers that wait for the view to have their revision.
+    /// Responses that wait for the view to reach their revision.
     waiting: BTreeMap<i64, Vec<(oneshot::Sender<Answer>, Done)>>,
-    /// etcd is being asked for its revision.
+    /// A request for etcd's revision is in flight.
     asking: bool,
 }
 
-/// What has come back.
+/// The outcome of a remote request.
 enum Ended {
     Request(oneshot::Sender<Answer>, Result<Done, Error>),
-    /// Whoever asked did not wait.
+    /// The caller stopped waiting.
     Alone,
-    /// etcd's revision, for all who have asked for it.
+    /// etcd's revision, for all callers that asked for it.
     Barrier(Vec<oneshot::Sender<Answer>>, Result<i64, Error>),
-    /// etcd's revision is older than one that it has shown before.
+    /// etcd's revision is older than one that it reported before.
     WentBack,
 }
 
-/// What a response of the watch was.
+/// The outcome of processing a watch response.
 enum Taken {
     All,
-    /// etcd has forgotten a part of it.
+    /// etcd has compacted events that the mirror has not seen.
     Forgotten,
-    /// Our user may not read all keys.
+    /// The mirror's user may not read all keys.
     NotAllowed,
 }
 
 type Running = FuturesUnordered<BoxFuture<'static, Ended>>;
 
 impl Mirror {
-    /// Loads what is there.
+    /// Connects to etcd and loads its keys.
     ///
     /// # Errors
-    /// When nobody answers within twenty seconds, or what is read is refused, or transactions are.
+    /// No member responds within twenty seconds, or etcd refuses the reads or transactions.
     pub async fn open(config: Config) -> Result<(Store, Mirror), MirrorError> {
         let client = Client::new(config.client.clone())?;
         let names = Arc::new(Names::new(&config.prefix, &config.remote_prefix));
@@ -157,7 +159,7 @@ impl Mirror {
             leads: false,
             is_learner: false,
         };
-        // What is too large is for etcd to say.
+        // The size limits are left to etcd.
         let limits = store::Config {
             window_bytes: config.memory / 2,
             max_txn_ops: usize::MAX,
@@ -168,7 +170,7 @@ impl Mirror {
             hub: Hub::new(view.revision, limits.window_bytes),
             queue: Queue::new(limits.max_queue),
             visible: tokio::sync::watch::Sender::new(view.revision),
-            // etcd tidies up for itself.
+            // etcd does its own upkeep.
             tidied: tokio::sync::watch::Sender::new(Tidied { trimmed: i64::MAX, snapshots: u64::MAX }),
             snapshot_wanted: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
@@ -187,15 +189,15 @@ impl Mirror {
         Ok((store, Mirror { shared, client, names, remote, view, past, scope, waiting, asking: false }))
     }
 
-    /// Works until [`Store::stop`].
+    /// Runs until [`Store::stop`].
     ///
     /// # Errors
-    /// When the store cannot go on: see [`MirrorError`].
+    /// The mirror cannot continue: see [`MirrorError`].
     pub async fn run(mut self) -> Result<(), MirrorError> {
-        // Kept while other things happen: making a connection anew takes a while.
+        // Keep this future across loop iterations, because reconnecting takes a while.
         let mut next = Box::pin(step(self.follow()));
         let mut running = Running::new();
-        // One question answers all who came before it was asked.
+        // One request serves all callers that arrived before it was sent.
         let mut barriers = Vec::new();
         let mut looks = tokio::time::interval(LOOK);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -208,7 +210,8 @@ impl Mirror {
                     let response = response.map_err(MirrorError::Refused)?;
                     prepare(&self.shared, &self.names, &response).await;
                     let taken = self.take(response)?;
-                    // A request that is not driven on may be making the connection that the calls below wait for.
+                    // Finish the requests in flight: one that is not polled may be opening the connection
+                    // that the calls below wait for.
                     while !matches!(taken, Taken::All) && let Some(ended) = running.next().await {
                         self.ended(ended)?;
                     }
@@ -229,8 +232,8 @@ impl Mirror {
                 Some(ended) = running.next() => self.ended(ended)?,
                 () = self.scope.pause(), if !self.waiting.is_empty() => self.scope.ask(),
                 _ = looks.tick(), if !self.waiting.is_empty() => {
-                    // Calls have left a member that is stuck, and the watch is still with it. Once for a connection: a
-                    // watch that is only slow must get to its end.
+                    // Calls have moved away from a stuck member, but the watch is still on it. Restart it
+                    // only once per connection, so that a watch that is merely slow can catch up.
                     if stood == self.view.revision && connections != self.client.connections() {
                         connections = self.client.connections();
                         next = Box::pin(step(self.follow()));
@@ -263,7 +266,7 @@ impl Mirror {
         }
     }
 
-    /// Takes in what has come back.
+    /// Handles the outcome of a remote request.
     fn ended(&mut self, ended: Ended) -> Result<(), MirrorError> {
         match ended {
             Ended::Alone => {}
@@ -278,13 +281,14 @@ impl Mirror {
                     }
                 }
             }
-            // The view has what etcd has lost, and the watch would pass over what is written in its place.
+            // The view has data that etcd has lost, and the watch would skip the writes that reuse those
+            // revisions.
             Ended::WentBack => return Err(MirrorError::Replaced),
         }
         Ok(())
     }
 
-    /// Watches everything after the view.
+    /// Starts a watch at the revision after the view's.
     fn follow(&mut self) -> Watcher {
         let (key, range_end) = match &self.scope {
             Scope::All => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
@@ -303,7 +307,7 @@ impl Mirror {
         watcher
     }
 
-    /// Takes in what has happened.
+    /// Applies a watch response.
     fn take(&mut self, response: WatchResponse) -> Result<Taken, MirrorError> {
         let header = response.header.unwrap_or_default();
         if header.cluster_id != self.shared.cluster_id {
@@ -324,7 +328,7 @@ impl Mirror {
         let told = response.events.is_empty() && !response.created && matches!(self.scope, Scope::Ours(_));
         let batches = feed::apply(&mut self.view, &self.names, response.events);
         if told {
-            // Up to there nothing has happened to our keys.
+            // No key under the prefix changed up to this revision.
             self.view.revision = self.view.revision.max(header.revision);
         }
         if let Some(oldest) = self.past.note(&batches) {
@@ -334,7 +338,7 @@ impl Mirror {
         Ok(Taken::All)
     }
 
-    /// Makes the view visible, then tells watchers, then those whose requests are in it.
+    /// Publishes the view, notifies watchers, and then replies to the requests that the view now includes.
     fn show(&mut self, batches: Vec<Arc<Batch>>) {
         self.shared.show(self.view.clone(), batches);
         self.arrived(self.view.revision);
@@ -347,11 +351,11 @@ impl Mirror {
         }
     }
 
-    /// Loads everything anew, because the way from the old state to the new one is lost: watchers are told so.
+    /// Reloads all keys, because the events since the view's revision are lost. Watchers get an error.
     async fn reload(&mut self) -> Result<(), MirrorError> {
         tracing::warn!(
             revision = self.view.revision,
-            "etcd has compacted what was not read yet: reading all anew"
+            "etcd compacted events that were not read yet; reloading all keys"
         );
         let (view, header) = load::load(&self.client, &self.names).await.map_err(MirrorError::Refused)?;
         if header.cluster_id != self.shared.cluster_id || view.revision < self.view.revision {
@@ -364,7 +368,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Answers now, or when the view is as new as what was done.
+    /// Replies now, or when the view reaches the result's revision.
     fn done(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
         match done.revision() {
             revision if revision <= self.view.revision => self.answer(reply, done),
@@ -376,14 +380,14 @@ impl Mirror {
     }
 
     fn answer(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
-        // The view may have been behind that revision when it was asked for.
+        // The view may have been behind that revision when the compaction was requested.
         if let Done::Compacted { kept, .. } = done {
             self.forget(kept);
         }
         tell(reply, done.answer(&self.shared));
     }
 
-    /// Lets go of what only revisions before this one can see.
+    /// Drops the versions that are visible only before `revision`.
     fn forget(&mut self, revision: i64) {
         if revision > self.view.compact_revision && revision <= self.view.revision {
             self.trim(revision);
@@ -395,11 +399,11 @@ impl Mirror {
     fn trim(&mut self, revision: i64) {
         self.view.compact_revision = revision;
         self.past.forget_before(revision);
-        // All of it is in memory, so nothing is read and this does not fail.
+        // Everything is in memory, so nothing is loaded, and this cannot fail.
         let load =
-            |revision, _: &Bytes| Err(Error::History(format!("revision {revision} is not here").into()));
+            |revision, _: &Bytes| Err(Error::History(format!("revision {revision} is not in memory").into()));
         if let Err(error) = compact::step(&mut self.view, Bound::Unbounded, usize::MAX, &load) {
-            tracing::error!(%error, "forgetting what is superseded");
+            tracing::error!(%error, "dropping superseded versions failed");
         }
     }
 }
@@ -412,7 +416,7 @@ impl Drop for Mirror {
     }
 }
 
-/// Waits for a member that answers: the first one named may be the one that is ill.
+/// Waits for any member to respond. The first endpoint may be the unhealthy one.
 async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result<(), MirrorError> {
     let mut said = None;
     let tries = async {
@@ -428,12 +432,12 @@ async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result
     };
     let tried = tokio::time::timeout(CONTACT, tries).await;
     tried.unwrap_or_else(|_| {
-        let reason = client.failure().or(said).unwrap_or_else(|| "no answer in time".into());
+        let reason = client.failure().or(said).unwrap_or_else(|| "timed out".into());
         Err(MirrorError::Unreachable { endpoints: endpoints.join(","), reason })
     })
 }
 
-/// Sees to it that values can be read by the time that they are visible.
+/// Lets the transformer prepare, so that values are readable by the time that they become visible.
 async fn prepare(shared: &Shared, names: &Names, response: &WatchResponse) {
     let Some(transformer) = shared.transformer.get() else { return };
     for event in &response.events {
@@ -450,11 +454,11 @@ async fn step(mut watcher: Watcher) -> (Watcher, Result<WatchResponse, Status>) 
 }
 
 fn tell(reply: oneshot::Sender<Answer>, answer: Answer) {
-    // The asker may have gone.
+    // The caller may have stopped waiting.
     let _ = reply.send(answer);
 }
 
-/// Says of everything through `revision`, and of what leaves the window of recent events, that it cannot be read back.
+/// A log index that marks revisions through `revision`, and events that leave the window, as unreadable.
 fn no_log(revision: i64) -> Positions {
     let mut positions = Positions::default();
     positions.push(revision, Position::new(0, 0));

@@ -1,4 +1,4 @@
-//! Keys have one prefix here and perhaps another over there.
+//! Maps keys between the local prefix and the prefix in etcd, which may differ.
 
 use bytes::Bytes;
 
@@ -12,13 +12,13 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// Both without a slash at their end, with one at their beginning.
+    /// Both prefixes start with a slash, and do not end with one.
     pub(super) fn new(here: &str, there: &str) -> Names {
         let slashed = |prefix: &str| Bytes::from(format!("/{}/", prefix.trim_matches('/')));
         Names { here: slashed(here), there: slashed(there) }
     }
 
-    /// A key of etcd's, if it is one of ours.
+    /// Converts an etcd key to a local key, if it is under the prefix.
     pub(super) fn here(&self, key: &Bytes) -> Option<Bytes> {
         let rest = key.strip_prefix(self.there.as_ref())?;
         Some(if self.here == self.there { key.clone() } else { [self.here.as_ref(), rest].concat().into() })
@@ -35,24 +35,24 @@ impl Names {
         }
     }
 
-    /// A range as etcd has it: one key has no end.
+    /// Converts a range to etcd's form, in which a single key has no range end.
     pub(super) fn range(&self, keys: &KeyRange) -> Result<(Bytes, Bytes), Error> {
         let start = self.there(&keys.start)?;
         if keys.is_key() {
             return Ok((start, Bytes::new()));
         }
-        // An end beyond our keys is where they end.
+        // Clamp an end beyond the prefix to the prefix's end.
         let end = keys.end.as_ref().and_then(|end| self.there(end).ok());
         Ok((start, end.unwrap_or_else(|| self.all().1)))
     }
 
-    /// All of our keys over there.
+    /// The range of all keys under the prefix in etcd.
     pub(super) fn all(&self) -> (Bytes, Bytes) {
         let end = KeyRange::prefix(self.there.clone()).end;
         (self.there.clone(), end.unwrap_or_else(|| Bytes::from_static(b"\0")))
     }
 
-    /// The cheapest question whose answer is etcd's newest revision.
+    /// The cheapest request that returns etcd's newest revision.
     pub(super) fn hello(&self) -> RangeRequest {
         RangeRequest { key: self.there.clone(), count_only: true, ..RangeRequest::default() }
     }

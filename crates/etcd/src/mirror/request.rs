@@ -1,4 +1,4 @@
-//! Requests on their way to etcd, and their answers as those of an embedded store.
+//! Sends store requests to the external etcd, and converts its responses into those of an embedded store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,28 +26,29 @@ use crate::txn::{
 };
 use crate::watch::{Batch, EventKind};
 
-/// etcd itself gives up on a request after seven seconds; more is for finding a member.
+/// etcd times a request out after seven seconds. The rest is for finding a member.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Where API servers agree who compacts: its value is the revision, its version the time. As upstream's do.
+/// The key by which API servers agree which of them compacts, as upstream's do. Its value is the revision,
+/// and its version serves as a logical clock.
 const COMPACTION: Bytes = Bytes::from_static(b"compact_rev_key");
 
 pub(super) struct Remote {
     client: Client,
     names: Arc<Names>,
-    /// The version of the key above as last seen.
+    /// The last seen version of the compaction key.
     compaction: Mutex<i64>,
 }
 
-/// What was done, to be told when the view has its revision.
+/// The result of a request, which is returned once the view reaches its revision.
 pub(super) enum Done {
     Txn(Txn, proto::TxnResponse, Arc<Names>),
     Revision(i64),
-    /// What lies before `kept` is not wanted any more.
+    /// Revisions before `kept` are no longer needed.
     Compacted {
         kept: i64,
         revision: i64,
     },
-    /// Needs no waiting.
+    /// A reply that need not wait for the view.
     Reply(Reply),
 }
 
@@ -56,7 +57,7 @@ impl Remote {
         Remote { client, names, compaction: Mutex::default() }
     }
 
-    /// Carries a request out, unless who asks stops waiting.
+    /// Executes a request, unless the caller stops waiting.
     pub(super) async fn run(self: Arc<Self>, request: Request, mut reply: oneshot::Sender<Answer>) -> Ended {
         let done = tokio::select! {
             biased;
@@ -66,10 +67,12 @@ impl Remote {
         Ended::Request(reply, done)
     }
 
-    /// etcd's newest revision: everything that it has acknowledged by now is in it. So is `seen`, unless it was restored.
+    /// Fetches etcd's newest revision, which covers everything acknowledged so far. It is at least `seen`,
+    /// unless etcd was restored.
     pub(super) async fn barrier(self: Arc<Self>, replies: Vec<oneshot::Sender<Answer>>, seen: i64) -> Ended {
         let mut answer = self.revision().await;
-        // Reading can be repeated: another member may know. And one stale answer is no reason to give up.
+        // A read is safe to retry, and another member may succeed. One stale response is also no reason to
+        // give up.
         let again = match &answer {
             Ok(revision) => *revision < seen,
             Err(error) => matches!(error, Error::Remote(_) | Error::Timeout),
@@ -137,12 +140,13 @@ impl Remote {
             }
             Request::Barrier => Done::Revision(0),
             Request::Set(_) | Request::Permitted { .. } | Request::Members(_) | Request::MoveLeader(_) => {
-                return Err(Error::Remote("this is for etcd's own members to do".into()));
+                return Err(Error::Remote("this request is not supported with an external etcd".into()));
             }
         })
     }
 
-    /// Compacts if it is this server's turn: several keep one etcd, and whoever writes the key first compacts.
+    /// Compacts if it is this server's turn. Of the servers that share an etcd, the first to write the key
+    /// compacts.
     async fn compact(&self, revision: i64) -> Result<Option<proto::ResponseHeader>, Error> {
         let known = *self.compaction.lock();
         let put = PutRequest { key: COMPACTION, value: revision.to_string().into(), ..PutRequest::default() };
@@ -184,7 +188,7 @@ fn error(status: &Status) -> Error {
         "etcdserver: request is too large" => Error::TooLarge,
         "etcdserver: too many operations in txn request" => Error::TooManyOps,
         "etcdserver: duplicate key given in txn request" => Error::DuplicateKey,
-        // So large that etcd has not even read it.
+        // The request was too large for etcd to read.
         message if message.starts_with("grpc: received message larger than max") => Error::TooLarge,
         _ if status.code() == Code::DeadlineExceeded => Error::Timeout,
         message => Error::Remote(message.into()),
@@ -260,7 +264,7 @@ fn op_request(op: &Op, names: &Names) -> Result<proto::RequestOp, Error> {
 }
 
 impl Done {
-    /// The revision that the view must have before this is told.
+    /// The revision that the view must reach before this is returned.
     pub(super) fn revision(&self) -> i64 {
         match self {
             Done::Txn(_, answer, _) => answer.header.unwrap_or_default().revision,
@@ -269,7 +273,7 @@ impl Done {
         }
     }
 
-    /// Once the view is there.
+    /// Builds the reply, once the view has reached the revision.
     pub(super) fn answer(self, shared: &Shared) -> Answer {
         match self {
             Done::Reply(reply) => Ok(reply),
@@ -285,11 +289,11 @@ impl Done {
     }
 }
 
-/// What a transaction's answer is made of, beside the answer itself.
+/// The context for converting a transaction's response.
 struct Told<'a> {
     revision: i64,
-    /// What the watch has told of this revision: the very versions that others see. `None` when nothing was changed, or
-    /// when all has been read anew since then, so that nobody knows what exactly has happened.
+    /// The watch events of this revision, with the same `Arc`s that other readers get. `None` if nothing
+    /// changed, or if the view has been reloaded since, so that the exact changes are unknown.
     changed: Option<Arc<Batch>>,
     names: &'a Names,
     shared: &'a Shared,
@@ -320,7 +324,7 @@ fn txn_response(txn: Txn, answer: proto::TxnResponse, told: &Told<'_>) -> Result
             (Op::Txn(txn), Some(ProtoAnswer::ResponseTxn(answer))) => {
                 OpResponse::Txn(txn_response(txn, answer, told)?)
             }
-            _ => return Err(Error::Remote("etcd's answer does not fit the request".into())),
+            _ => return Err(Error::Remote("etcd's response does not match the request".into())),
         });
     }
     Ok(TxnResponse { revision, succeeded: answer.succeeded, responses })
@@ -329,7 +333,7 @@ fn txn_response(txn: Txn, answer: proto::TxnResponse, told: &Told<'_>) -> Result
 type Changed = (Arc<KeyValue>, Option<Arc<KeyValue>>);
 
 impl Told<'_> {
-    /// What was put or deleted in a range, with the versions before.
+    /// The puts or deletions in a range, with their previous versions.
     fn events(&self, kind: EventKind, keys: &KeyRange) -> Vec<Changed> {
         let events = self.changed.iter().flat_map(|batch| &batch.events);
         let wanted = events.filter(|event| event.kind == kind && keys.contains(&event.kv.key));

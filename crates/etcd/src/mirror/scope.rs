@@ -1,4 +1,4 @@
-//! Which keys are watched, and how the revisions of others become known.
+//! Which keys the mirror watches, and how it learns the revisions of other keys.
 
 use std::future::pending;
 use std::time::Duration;
@@ -9,25 +9,25 @@ use super::MirrorError;
 use crate::client::{self, Client, Progress};
 use crate::proto::etcdserverpb::StatusRequest;
 
-/// An answer that was lost with its connection is asked for again after this.
+/// The interval at which a progress request is repeated, in case it was lost with its connection.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) enum Scope {
-    /// All keys: every revision comes by itself.
+    /// All keys, so every revision arrives as an event.
     All,
-    /// Only those that we may read. Of the revisions between them etcd tells when it is asked.
+    /// Only the keys that the mirror may read. Other revisions arrive as requested progress notifications.
     Ours(Progress),
 }
 
 impl Scope {
-    /// Lets the watch say how far it is, if it does not by itself.
+    /// Requests a progress notification, if this scope needs them.
     pub(super) fn ask(&self) {
         if let Scope::Ours(progress) = self {
             progress.request();
         }
     }
 
-    /// Until it is time to ask again.
+    /// Waits until the next progress request is due.
     pub(super) async fn pause(&self) {
         match self {
             Scope::All => pending().await,
@@ -36,14 +36,14 @@ impl Scope {
     }
 }
 
-/// Whether what etcd says of a watch's progress is true: before 3.4.25 and 3.5.8 it may be ahead of the events that were
-/// sent (etcd's issue 15220).
+/// Checks that etcd's progress notifications are reliable. Before 3.4.25 and 3.5.8 they can be ahead of the
+/// events sent (etcd issue 15220).
 pub(super) async fn check(client: &Client) -> Result<(), MirrorError> {
     let status = client::within(Duration::from_secs(20), client.maintenance().status(StatusRequest {})).await;
     match status {
         Ok(status) if is_true(&status.version) => Ok(()),
         Ok(status) => Err(MirrorError::TooOld { version: status.version }),
-        // Versions that do not tell everybody are newer than that.
+        // Versions that restrict the status call are new enough.
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
         Err(status) => Err(MirrorError::Refused(status)),
     }

@@ -1,4 +1,4 @@
-//! A mirror whose members differ. Each is a store of its own, so a test says what it has.
+//! Tests of a mirror whose members disagree. Each member is a separate store, so the test controls its data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::disk::SimDisk;
 use crate::server::{self, Server, Tokens, Work};
 use crate::{KeyRange, Put, Store, Watch, client};
 
-/// After this, something hangs.
+/// A timeout that only a hang reaches.
 const EVER: Duration = Duration::from_secs(50);
 
 async fn listen() -> (TcpListener, String) {
@@ -22,7 +22,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// An empty store, and where it answers.
+/// Starts an empty store, and returns it with its endpoint.
 async fn member() -> (Store, String) {
     member_with(server::Config::default()).await
 }
@@ -107,7 +107,7 @@ async fn all_is_read_anew_while_a_request_connects() {
     put(&there).await;
     let newest = put(&there).await;
     there.compact(newest).await.unwrap();
-    // The watch sets out to the first member, and the question after it to the second.
+    // The watch goes to the first member, and the following request to the second.
     let client = mirror.client.clone();
     let mut running = Box::pin(mirror.run());
     assert!(running.as_mut().now_or_never().is_none());

@@ -1,7 +1,7 @@
-//! Whether what answers in etcd's place takes transactions over several keys.
+//! Checks that the etcd endpoint supports multi-key transactions.
 //!
-//! kine takes only the few forms that upstream's API server sends. It also shows nothing to a watch of all keys, so that
-//! the first write would be done and never answered.
+//! kine accepts only the few forms that upstream's API server sends. It also sends no events to a watch of
+//! all keys, so the first write would be applied but never return.
 
 use super::names::Names;
 use super::{GREETING, MirrorError};
@@ -9,7 +9,8 @@ use crate::client::{self, Client};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
 
-/// Tries a transaction that only reads. Any other failure passes: an etcd that is full or between leaders is still one.
+/// Tries a read-only transaction. Other errors pass the check: an etcd that is full or has no leader is still
+/// an etcd.
 pub(super) async fn check(client: &Client, names: &Names) -> Result<(), MirrorError> {
     let read = RequestOp { request: Some(Request::RequestRange(names.hello())) };
     let request = TxnRequest { success: vec![read; 2], ..TxnRequest::default() };
@@ -21,7 +22,7 @@ pub(super) async fn check(client: &Client, names: &Names) -> Result<(), MirrorEr
     }
 }
 
-/// In the words of kine, of its older releases, and of an etcd with `--max-txn-ops=1`.
+/// The messages of kine, of its older releases, and of an etcd with `--max-txn-ops=1`.
 fn refuses_the_form(message: &str) -> bool {
     ["etcdserver: unsupported operations", "unsupported transaction", "etcdserver: too many operations"]
         .iter()

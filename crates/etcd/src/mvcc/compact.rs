@@ -1,4 +1,5 @@
-//! Forgetting what only revisions before the compacted one could read, a few keys at a time.
+//! Physical compaction: drops versions that are visible only before the compacted revision, a few keys at a
+//! time.
 
 use std::ops::Bound;
 
@@ -8,11 +9,11 @@ use super::history::History;
 use super::{Load, Older, View};
 use crate::error::Error;
 
-/// Trims the history of up to `max` keys after `from`. Gives back the last key seen, to go on from, or `None`
-/// when all are done.
+/// Trims the history of up to `max` keys after `from`. Returns the last key visited, from which to continue,
+/// or `None` when done.
 ///
-/// A version that the compacted revision still sees, but that was made before it, is read from the log and
-/// kept in memory, so that no old segment has to stay for it: at most one version per key.
+/// A version that was written before the compacted revision but is still visible at it is read from the log
+/// and kept in memory, so that it pins no old segment. There is at most one such version per key.
 pub(crate) fn step(
     view: &mut View,
     from: Bound<&Bytes>,
@@ -32,8 +33,8 @@ pub(crate) fn step(
         seen += 1;
         last = Some(key.clone());
         if let Some(trimmed) = trim(view, key, history, load)? {
-            // The last entries are what is left. The first of them may have been read from the log, and now weighs
-            // what it is, no longer what it was taken for.
+            // The last entries remain. The first of them may have been loaded from the log, so its actual
+            // weight replaces the estimate.
             let gone = history.len() - trimmed.len();
             freed += history.iter().take(gone + 1).map(Older::weight).sum::<u64>();
             left += trimmed.iter().take(1).map(Older::weight).sum::<u64>();
@@ -58,7 +59,7 @@ pub(crate) fn step(
     Ok(last.filter(|_| seen == max))
 }
 
-/// What is left of one key's history; `None` when all of it.
+/// Trims one key's history. Returns `None` if nothing is removed.
 fn trim(view: &View, key: &Bytes, history: &History, load: Load<'_>) -> Result<Option<History>, Error> {
     let compacted = view.compact_revision;
     if view.keys.get(key).is_some_and(|kv| kv.mod_revision <= compacted) {

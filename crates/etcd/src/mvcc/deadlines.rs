@@ -1,4 +1,4 @@
-//! When leases run out. The first is asked for at every batch, and there may be a lease for each key.
+//! Lease deadlines. Every batch asks for the earliest, and there may be one lease per key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Deadlines {
         }
     }
 
-    /// The earliest, with its lease; of equal ones that with the least id.
+    /// The earliest deadline and its lease. The lowest ID breaks ties.
     pub(super) fn first(&self) -> Option<(Duration, i64)> {
         self.in_order.first().copied()
     }

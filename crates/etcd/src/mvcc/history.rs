@@ -1,14 +1,15 @@
-//! One key's versions that are no longer newest, oldest first.
+//! The superseded versions of one key, oldest first.
 
 use std::sync::Arc;
 
 use super::Older;
 
-/// So many are kept in one piece, which a change after a clone copies.
+/// The number of versions per chunk. A change after a clone copies one chunk.
 const PIECE: usize = 64;
 
-/// In pieces, so that a key that is written very often between two compactions costs no more than others.
-/// A clone shares all of it, since a write clones the histories of its key's neighbours in the tree.
+/// Stored in chunks, so that a key that is written very often between compactions costs no more per write
+/// than others. Clones share everything, because a write clones the histories of the key's neighbours in the
+/// tree.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History(Arc<Pieces>);
 
@@ -19,7 +20,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// If there is no room, it is made for so many.
+    /// If the chunk is full, its capacity grows by `room`.
     fn push(&mut self, older: Older, room: usize) {
         let Pieces { full, recent } = self;
         if recent.len() == PIECE {
@@ -33,9 +34,9 @@ impl Pieces {
 }
 
 impl History {
-    /// `older` must be newer than everything there.
+    /// `older` must be newer than all existing entries.
     pub(crate) fn push(&mut self, older: Older) {
-        // Room to spare would be of no use: the next write finds it shared, and copies it.
+        // Spare capacity would be wasted: the next write finds the chunk shared, and copies it.
         Arc::make_mut(&mut self.0).push(older, 1);
     }
 
@@ -47,7 +48,7 @@ impl History {
         self.full().len() * PIECE + self.0.recent.len()
     }
 
-    /// From the entry with this index on.
+    /// Iterates from the entry at index `at`.
     pub(crate) fn iter_from(&self, at: usize) -> impl Iterator<Item = &Older> {
         let full = self.full().iter().skip(at / PIECE).flat_map(|piece| piece.iter());
         let recent = self.0.recent.iter();
@@ -59,7 +60,7 @@ impl History {
         self.iter_from(0)
     }
 
-    /// The last entry of a revision not after `revision`, and its index.
+    /// The last entry at or before `revision`, and its index.
     pub(crate) fn newest(&self, revision: i64) -> Option<(usize, &Older)> {
         let within =
             |piece: &[Older]| piece.partition_point(|older| older.revision() <= revision).checked_sub(1);

@@ -1,7 +1,8 @@
-//! The state: every key's newest version and an index of the older ones, as one persistent value.
+//! The MVCC state, as one persistent data structure: each key's newest version, and an index of the older
+//! ones.
 //!
 //! Start with [`View`]. [`range`] reads it, [`sequence`] turns requests into [`Entry`]s and applies them,
-//! [`compact`] forgets, and [`quiet`] knows where there was nothing to forget.
+//! [`compact`] drops old versions, and [`quiet`] determines whether a compaction removed events from a range.
 
 pub(crate) mod compact;
 mod deadlines;
@@ -24,24 +25,24 @@ use quiet::Deletions;
 use remaining::Remaining;
 use tree::Tree;
 
-/// The store at one revision. A clone is cheap and stays as it is, whatever is written afterwards.
+/// The store at one revision. A clone is cheap, and later writes do not affect it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub revision: i64,
     /// The oldest revision that can be read.
     pub compact_revision: i64,
     pub keys: Tree<Arc<KeyValue>>,
-    /// Per key, oldest first, what is no longer newest and not yet forgotten.
+    /// Per key, the superseded versions that have not been compacted, oldest first.
     pub history: Tree<History>,
-    /// What is left of the deletions that `history` has forgotten.
+    /// A summary of the deletions that were compacted out of `history`.
     pub deletions: Deletions,
-    /// By [`lease_key`].
+    /// Keyed by [`lease_key`].
     pub leases: Tree<Lease>,
     /// The last lease id that the store chose itself.
     pub last_lease: i64,
-    /// What belongs to the cluster and not to its users' keys: see [`crate::SettingsChange`].
+    /// Cluster metadata, separate from the users' keys: see [`crate::SettingsChange`].
     pub settings: Tree<Bytes>,
-    /// The weight of every version that can be read, old ones included.
+    /// The total weight of all readable versions, including old ones.
     pub bytes: u64,
     /// Shared by all views of one history: see [`range::page`].
     pub remaining: Arc<Remaining>,
@@ -50,9 +51,9 @@ pub(crate) struct View {
 /// A version that has been overwritten or deleted, or a deletion.
 #[derive(Debug, Clone)]
 pub(crate) enum Older {
-    /// To be read back from the log, where this revision lies; with its weight.
+    /// A version that is read back from the log: its revision and its weight.
     Logged(i64, u32),
-    /// Was made before the compacted revision, so the log does not keep it; still current at that revision.
+    /// A version that is older than the compacted revision but still current at it. The log no longer has it.
     Kept(Arc<KeyValue>),
     Deleted(i64),
 }
@@ -65,7 +66,7 @@ impl Older {
         }
     }
 
-    /// What it counts in [`View::bytes`].
+    /// Its contribution to [`View::bytes`].
     pub(crate) fn weight(&self) -> u64 {
         match self {
             Older::Logged(_, weight) => u64::from(*weight),
@@ -87,7 +88,7 @@ pub(crate) fn lease_key(id: i64) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
 }
 
-/// What is logged and applied as one: all of it at one revision.
+/// A log entry: changes that are logged and applied atomically, at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The store's revision after this entry.
@@ -96,12 +97,12 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// It has a revision of its own.
+    /// Whether the entry changes keys, and so creates a revision.
     pub(crate) fn changes_keys(&self) -> bool {
         self.effects.iter().any(|effect| matches!(effect, Effect::Put(_) | Effect::Delete(_)))
     }
 
-    /// What was put, if that is all of it.
+    /// The new version, if the entry is a single put.
     pub(crate) fn lone_put(&self) -> Option<&KeyValue> {
         match self.effects.as_slice() {
             [Effect::Put(kv)] => Some(kv),
@@ -109,7 +110,7 @@ impl Entry {
         }
     }
 
-    /// The version of a key that was put here.
+    /// The version of `key` that this entry put.
     pub(crate) fn version(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
         self.effects.iter().find_map(|effect| match effect {
             Effect::Put(kv) if kv.key == key => Some(Arc::clone(kv)),
@@ -118,7 +119,7 @@ impl Entry {
     }
 }
 
-/// One change, with its outcome, so that applying it again needs no decision.
+/// One change with its outcome, so that replaying it needs no decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
     Put(Arc<KeyValue>),
@@ -134,7 +135,7 @@ pub(crate) enum Effect {
     Compact {
         revision: i64,
     },
-    /// Of a setting; `None` removes it.
+    /// Changes a setting. `None` removes it.
     Set {
         key: Bytes,
         value: Option<Bytes>,
@@ -145,7 +146,7 @@ pub(crate) enum Effect {
 pub(crate) type Load<'a> = &'a dyn Fn(i64, &Bytes) -> Result<Arc<KeyValue>, Error>;
 
 impl View {
-    /// Applies an entry of the log. `None` when it is not the next one.
+    /// Applies a log entry. Returns `None` if it is not the next one.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<()> {
         if entry.revision != self.revision + i64::from(entry.changes_keys()) {
             return None;
@@ -156,8 +157,8 @@ impl View {
         Some(())
     }
 
-    /// Applies an entry that another has sequenced; gives back what watchers see of it. `None` when it is not the
-    /// next one.
+    /// Applies an entry that another member sequenced, and returns its events for watchers. Returns `None` if
+    /// it is not the next one.
     pub(crate) fn replay(&mut self, entry: &Entry) -> Option<Option<Arc<Batch>>> {
         let revision = entry.revision;
         if revision != self.revision + i64::from(entry.changes_keys()) {
@@ -231,8 +232,8 @@ impl View {
         }
     }
 
-    /// Adds a key-value of a snapshot. `None` when its revisions do not fit. Its lease may be gone: a history that
-    /// came from elsewhere has keys whose leases ran out after it begins.
+    /// Adds a key-value from a snapshot. Returns `None` if its revisions are inconsistent. Its lease may be
+    /// missing: an imported history has keys whose leases expired after its first revision.
     pub(crate) fn restore(&mut self, kv: Arc<KeyValue>) -> Option<()> {
         if kv.mod_revision > self.revision {
             return None;
@@ -245,7 +246,7 @@ impl View {
     }
 
     fn remember(&mut self, prev: &Arc<KeyValue>, deleted: Option<i64>) {
-        // A store that was restored begins with the compacted revision, and its log with the one after.
+        // A restored store starts at the compacted revision, and its log at the next one.
         let older = if prev.mod_revision <= self.compact_revision {
             Older::Kept(Arc::clone(prev))
         } else {

@@ -1,7 +1,8 @@
-//! Whether a compaction has taken any event of a range: if not, a watch can go on from before it.
+//! Determines whether a compaction removed any event in a range. If it certainly did not, a watch can resume
+//! from a compacted revision. The API server's watches use this; etcd clients cannot request it.
 //!
-//! A compaction leaves each key's last version, which tells when it was put. Only of a key that is gone it leaves
-//! nothing: [`Deletions`] stands in for those.
+//! A compaction keeps each key's last version, which records when it was put. It keeps nothing of a deleted
+//! key, so [`Deletions`] summarizes those.
 
 use bytes::Bytes;
 
@@ -9,17 +10,18 @@ use super::tree::Tree;
 use super::{Older, View};
 use crate::kv::KeyRange;
 
-/// So many directories are told apart.
+/// The maximum number of directories tracked.
 const MOST: usize = 1024;
-/// A directory has so many slashes and bytes at most.
+/// The maximum number of slashes, and of bytes, in a directory.
 const DEEPEST: usize = 5;
 const LONGEST: usize = 256;
 
-/// When keys were last deleted, of the deletions that have left the history. In memory only, and not by key but by
-/// directory, which is a key's beginning through a slash. It may name a later revision than the true one, never an earlier.
+/// The latest revisions of deletions that have been compacted. They are kept only in memory, and per
+/// directory (a key prefix that ends in a slash), not per key. A recorded revision may be later than the true
+/// one, but never earlier.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Deletions {
-    /// Through this revision any key may have been deleted. `None`: at any time.
+    /// Any key may have been deleted up to this revision. `None` means at any revision.
     unknown_through: Option<i64>,
     directories: Tree<i64>,
 }
@@ -30,7 +32,7 @@ impl Deletions {
         if self.directories.len() <= MOST {
             return;
         }
-        // The deepest go into their parents, until there is room for a while.
+        // Merge the deepest directories into their parents until there is headroom.
         for depth in (0..DEEPEST).rev() {
             let finer = std::mem::take(&mut self.directories);
             for (name, revision) in finer.iter() {
@@ -48,7 +50,7 @@ impl Deletions {
         }
     }
 
-    /// None of them in `keys` is later than this revision.
+    /// An upper bound on the revision of the deletions in `keys`.
     fn newest(&self, keys: &KeyRange) -> i64 {
         let near =
             self.directories.iter().filter(|(name, _)| keys.start.starts_with(name) || keys.contains(name));
@@ -63,15 +65,16 @@ fn directory(key: &[u8], depth: usize) -> &[u8] {
 }
 
 impl View {
-    /// For a view that was read from somewhere: its history has every deletion after the compacted revision, and
-    /// of earlier ones nothing is known.
+    /// Marks a view as loaded from storage: its history has every deletion after the compacted revision, and
+    /// earlier ones are unknown.
     pub(crate) fn loaded(self) -> View {
         let deletions = Deletions { unknown_through: Some(self.compact_revision), ..Deletions::default() };
         View { deletions, ..self }
     }
 
-    /// The first revision from `from` on that changes something in `keys`; the one after the view's if none does. `None`
-    /// unless that is certain, and later than the compacted one. Looks at every key of the range, and at no value.
+    /// The first revision at or after `from` that changes a key in `keys`, or the view's revision plus one if
+    /// there is none. Returns `None` unless the result is certain and later than the compacted revision.
+    /// Visits every key in the range, but no value.
     pub(crate) fn next_change(&self, keys: &KeyRange, from: i64) -> Option<i64> {
         if self.deletions.newest(keys) >= from {
             return None;

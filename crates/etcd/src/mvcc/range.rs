@@ -1,4 +1,4 @@
-//! Reading a view, at its newest or at an older revision.
+//! Range reads on a view, at its newest or at an older revision.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
 use crate::txn::{Range, RangeResponse, Selected};
 
-/// Refuses revisions that the view cannot answer.
+/// Refuses revisions that the view cannot serve.
 pub(crate) fn check_revision(view: &View, revision: i64) -> Result<(), Error> {
     if revision > view.revision {
         return Err(Error::FutureRevision { revision });
@@ -26,9 +26,11 @@ pub(crate) fn range(view: &View, range: &Range, load: Load<'_>) -> Result<RangeR
     read(view, range, None, load)
 }
 
-/// [`range`], which leaves the count of the rest to a read that goes on right behind its last key, as API servers do.
+/// Like [`range`], but caches the count of remaining keys for a read that continues right after the last key,
+/// as API servers do when they paginate.
 ///
-/// Only for a published view: the newest revision of a sequencer's may be half made, or never be committed.
+/// Use it only on a published view: the sequencer's newest revision may be incomplete, or may never be
+/// committed.
 pub(crate) fn page(view: &View, range: &Range, load: Load<'_>) -> Result<RangeResponse, Error> {
     let asked = Some(range.revision).filter(|revision| *revision > 0);
     let found =
@@ -40,7 +42,7 @@ pub(crate) fn page(view: &View, range: &Range, load: Load<'_>) -> Result<RangeRe
     Ok(found)
 }
 
-/// `count` is that of the range's keys, if it is known.
+/// `count` is the number of keys in the range, if known.
 fn read(view: &View, range: &Range, count: Option<usize>, load: Load<'_>) -> Result<RangeResponse, Error> {
     check_revision(view, range.revision)?;
     let limit = match (range.count_only, range.limit) {
@@ -75,8 +77,8 @@ fn read(view: &View, range: &Range, count: Option<usize>, load: Load<'_>) -> Res
     Ok(response)
 }
 
-/// What `pick` makes of the versions at `revision`, up to `limit` of them, and whether there is more. It goes no further than
-/// it must to know that.
+/// Applies `pick` to the versions at `revision`, and returns up to `limit` results and whether there are
+/// more. It reads no further than needed to know that.
 pub(crate) fn select(
     view: &View,
     (keys, revision, limit): (&KeyRange, i64, usize),
@@ -110,7 +112,7 @@ fn without_value(kv: &KeyValue) -> Arc<KeyValue> {
     })
 }
 
-/// The version of `key` just before `revision`, as far as it is remembered.
+/// The version of `key` just before `revision`, if it has not been compacted.
 pub(crate) fn before(
     view: &View,
     key: &Bytes,
@@ -140,7 +142,7 @@ impl<'a> Version<'a> {
     }
 }
 
-/// The version that was current at `revision`; `None` if the key was not there.
+/// The version that was current at `revision`, or `None` if the key did not exist.
 fn newest(history: &History, revision: i64) -> Option<Version<'_>> {
     match history.newest(revision)?.1 {
         Older::Logged(revision, _) => Some(Version::Logged(*revision)),
@@ -149,7 +151,7 @@ fn newest(history: &History, revision: i64) -> Option<Version<'_>> {
     }
 }
 
-/// Walks keys and history side by side.
+/// Iterates over keys and history in step.
 struct AtRevision<'a> {
     revision: i64,
     keys: std::iter::Peekable<super::tree::Iter<'a, Arc<KeyValue>>>,
@@ -238,7 +240,7 @@ mod tests {
         range(&view, &Range::new(KeyRange::all()).limit(1), &load).unwrap();
         page(&view, &Range::new(KeyRange::all()).limit(2), &load).unwrap();
         put(&mut view, 9);
-        // Without a trace, so that only who counts again can tell.
+        // Remove a key without recording history, so that only a recount would notice.
         view.keys.remove(&[4]);
         let count = |last| page(&view, &behind(&[last]).revision(5).count_only(), &load).unwrap().count;
         assert_eq!([count(0), count(1), count(1)], [3, 3, 2]);

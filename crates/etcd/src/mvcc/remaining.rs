@@ -1,5 +1,5 @@
-//! How many keys a read in pages has left. Those of an older revision are counted one by one, and a read's revision is an older one
-//! as soon as anything is written: counting at every page would take time by the square of the read's length.
+//! Caches the number of keys that a paginated read has left. Keys at an older revision must be counted one by
+//! one, and any write makes a read's revision old, so counting for every page would take quadratic time.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,12 +8,13 @@ use bytes::Bytes;
 
 use crate::kv::KeyRange;
 
-/// Reads that are under way, or were given up. One that is forgotten is counted again.
+/// The maximum number of reads tracked, in progress or abandoned. An evicted one is counted again.
 const MOST: usize = 256;
-/// Bytes of a range's two ends. Kubernetes' have less than a third of it; a client's may have a mebibyte.
+/// The maximum size of a range's two bounds. Kubernetes uses less than a third of this; a client could send 1
+/// MiB.
 const LONGEST: usize = 4096;
 
-/// Counts of ranges at their revisions, which never change. Each is what one page has left for the next.
+/// Key counts of ranges at given revisions, which never change. Each is left by one page for the next.
 #[derive(Debug, Default)]
 pub(crate) struct Remaining(Mutex<VecDeque<Rest>>);
 
@@ -25,7 +26,7 @@ struct Rest {
 }
 
 impl Remaining {
-    /// At `revision`, `count` keys lie behind `last` and before `end`.
+    /// Records that at `revision` there are `count` keys after `last` and before `end`.
     pub(super) fn note(&self, last: &[u8], end: Option<&[u8]>, revision: i64, count: usize) {
         if last.len() + end.map_or(0, <[u8]>::len) > LONGEST {
             return;

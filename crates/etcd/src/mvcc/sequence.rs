@@ -1,7 +1,7 @@
-//! The state machine: requests in, entries and answers out. No disk, no clock, no threads.
+//! The state machine, which turns requests into log entries and replies. It has no disk, clock or threads.
 //!
-//! [`Core`] holds the sequenced state, which is ahead of the visible one until its entries are durable. A
-//! replicated log goes between [`Core::handle`] and making the resulting view visible.
+//! [`Core`] holds the sequenced state, which is ahead of the visible state until its entries are durable.
+//! Replication happens between [`Core::handle`] and publishing the resulting view.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::watch::{Batch, Event, EventKind};
 #[derive(Debug)]
 pub(crate) enum Request {
     Txn(Txn),
-    /// Id 0: the store chooses.
+    /// With ID 0, the store chooses one.
     Grant {
         id: i64,
         ttl: i64,
@@ -32,20 +32,20 @@ pub(crate) enum Request {
     TimeToLive(i64),
     Compact(i64),
     Set(SettingsChange),
-    /// Done only while [`AUTH`] is as it was when somebody found the request permitted.
+    /// Executes a request only if [`AUTH`] is unchanged since the request was authorized.
     Permitted {
         auth: Option<Bytes>,
         request: Box<Request>,
     },
-    /// Answered when everything that was acknowledged before can be read.
+    /// Returns when all earlier acknowledged writes are readable.
     Barrier,
-    /// All of them at once.
+    /// Membership changes that are applied atomically.
     Members(Vec<MemberChange>),
     MoveLeader(u64),
 }
 
 impl Request {
-    /// Roughly the bytes that it brings along.
+    /// The request's approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
             Request::Txn(txn) => txn.size(),
@@ -65,13 +65,13 @@ pub(crate) enum Reply {
     TimeToLive(LeaseTimeToLiveResponse),
     /// The store's revision.
     Done(i64),
-    /// Whether the settings were as expected, and so have changed.
+    /// Whether the settings had the expected values, and so were changed.
     Set(bool),
-    /// Ids of those that were added.
+    /// The IDs of the added members.
     Members(Vec<u64>),
 }
 
-/// What came of one request: the answer may be given once the entry is durable.
+/// The result of sequencing one request. The reply may be sent once the entry is durable.
 pub(crate) struct Handled {
     pub reply: Reply,
     pub entry: Option<Entry>,
@@ -85,9 +85,10 @@ impl From<Reply> for Handled {
 }
 
 pub(crate) struct Core {
-    /// Everything sequenced, also what is not yet durable.
+    /// The sequenced state, including entries that are not yet durable.
     pub head: View,
-    /// When leases run out, on the writer's clock. Not logged: after a start they run anew, as in etcd.
+    /// When leases expire, on the writer's clock. Deadlines are not logged: a restart renews all leases, as
+    /// in etcd.
     deadlines: Deadlines,
 }
 
@@ -98,7 +99,7 @@ impl Core {
         core
     }
 
-    /// Goes back to `view`, because what was sequenced after it did not become durable.
+    /// Rolls back to `view`, because the entries sequenced after it did not become durable.
     pub(crate) fn reset(&mut self, view: View, now: Duration) {
         let old = std::mem::take(&mut self.deadlines);
         for (_, lease) in view.leases.iter() {
@@ -107,12 +108,12 @@ impl Core {
         self.head = view;
     }
 
-    /// Answers a transaction that changes nothing in either branch.
+    /// Executes a transaction that writes in neither branch.
     pub(crate) fn read_only(view: &View, txn: &Txn, load: Load<'_>) -> Result<TxnResponse, Error> {
         let mut core = Core { head: view.clone(), deadlines: Deadlines::default() };
         match core.txn(txn, load)?.reply {
             Reply::Txn(response) => Ok(response),
-            other => unreachable!("a transaction was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a transaction: {other:?}"),
         }
     }
 
@@ -149,17 +150,17 @@ impl Core {
                 false => Err(Error::AuthOldRevision),
             },
             Request::Barrier => Ok(Reply::Done(self.head.revision).into()),
-            // A cluster's members see to these themselves.
+            // In a cluster, the replica handles these requests itself.
             Request::Members(_) | Request::MoveLeader(_) => Err(Error::Alone),
         }
     }
 
-    /// The first lease that has run out.
+    /// The first expired lease.
     pub(crate) fn expired(&self, now: Duration) -> Option<i64> {
         self.deadlines.first().filter(|(at, _)| *at <= now).map(|(_, id)| id)
     }
 
-    /// When the next lease runs out.
+    /// When the next lease expires.
     pub(crate) fn next_expiry(&self) -> Option<Duration> {
         self.deadlines.first().map(|(at, _)| at)
     }
@@ -175,8 +176,8 @@ impl Core {
         Ok(change.finish(Reply::Txn(response)))
     }
 
-    /// Whether the compares hold. Adds the same for each inner transaction that will be done, outermost first:
-    /// all of them see the state before the whole transaction.
+    /// Evaluates the compares. Appends the result for each nested transaction that will run, outermost first.
+    /// All of them see the state before the whole transaction.
     fn decide(&self, txn: &Txn, inner: &mut Vec<bool>) -> bool {
         let succeeded = txn.compare.iter().all(|compare| {
             let mut any = false;
@@ -196,8 +197,8 @@ impl Core {
         succeeded
     }
 
-    /// Finds what would make an operation fail, and reads what older revisions are asked for. `at` counts the
-    /// inner transactions.
+    /// Detects operations that would fail, and performs the reads at older revisions. `at` counts the nested
+    /// transactions.
     fn check(&self, ops: &[Op], plan: &mut Plan, at: &mut usize, load: Load<'_>) -> Result<(), Error> {
         for op in ops {
             match op {
@@ -260,7 +261,7 @@ impl Core {
         Ok(TxnResponse { revision: self.head.revision, succeeded, responses })
     }
 
-    /// What a put makes of a key.
+    /// The version that a put creates.
     fn version(&self, put: &Put, revision: i64) -> KeyValue {
         let old = self.head.keys.get(&put.key);
         KeyValue {
@@ -306,7 +307,7 @@ impl Core {
         }
     }
 
-    /// Deletes the lease and, at one revision, every key on it.
+    /// Deletes the lease and all its keys, at one revision.
     fn revoke(&mut self, id: i64) -> Result<Handled, Error> {
         let lease: Lease = self.head.get_lease(id).cloned().ok_or(Error::LeaseNotFound)?;
         self.deadlines.remove(id);
@@ -348,11 +349,11 @@ impl Core {
     }
 }
 
-/// What is known of a transaction before it changes anything.
+/// What is computed for a transaction before it changes anything.
 struct Plan {
-    /// Which branches the inner transactions take, in the order in which they are done.
+    /// The branch that each nested transaction takes, in execution order.
     inner: VecDeque<bool>,
-    /// What was read at older revisions, in order.
+    /// The results of the reads at older revisions, in order.
     older: VecDeque<RangeResponse>,
 }
 

@@ -1,7 +1,7 @@
-//! An ordered map whose clones share what they have in common.
+//! A persistent (copy-on-write) B-tree map.
 //!
-//! A clone costs one reference count; a change copies the nodes on its path that a clone still shares, and
-//! changes the others in place. So a reader works on a snapshot for as long as it likes and stops nobody.
+//! A clone costs one reference count. A change copies the shared nodes on its path, and modifies the others
+//! in place. So a reader can hold a snapshot indefinitely without blocking the writer.
 
 use std::sync::Arc;
 
@@ -24,9 +24,9 @@ enum Node<V> {
 
 #[derive(Debug)]
 struct Child<V> {
-    /// Not above any key of `node`, and above every key of the child before.
+    /// At most the smallest key of `node`, and greater than every key of the previous child.
     from: Bytes,
-    /// Entries below `node`.
+    /// The number of entries under `node`.
     len: usize,
     node: Arc<Node<V>>,
 }
@@ -48,7 +48,7 @@ impl<V: Clone> Tree<V> {
         self.root.len()
     }
 
-    /// Nothing has changed since one was cloned from the other.
+    /// Whether the two are clones, with no change to either since.
     pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.root, &other.root)
     }
@@ -83,7 +83,7 @@ impl<V: Clone> Tree<V> {
         }
     }
 
-    /// Sets `key` and gives back what it was before.
+    /// Sets `key`, and returns its previous value.
     pub(crate) fn insert(&mut self, key: Bytes, value: V) -> Option<V> {
         let (old, split) = Arc::make_mut(&mut self.root).insert(key, value);
         if let Some(right) = split {
@@ -94,7 +94,7 @@ impl<V: Clone> Tree<V> {
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
-        // Looked up first: a key that is not there must copy nothing.
+        // Look the key up first, so that a missing key copies nothing.
         self.get(key)?;
         let old = Arc::make_mut(&mut self.root).remove(key);
         while let Node::Inner(children) = &*self.root {
@@ -104,7 +104,7 @@ impl<V: Clone> Tree<V> {
         old
     }
 
-    /// How many keys are below `key`.
+    /// The number of keys less than `key`.
     fn rank(&self, key: &[u8]) -> usize {
         let mut node = &*self.root;
         let mut rank = 0;
@@ -163,8 +163,9 @@ fn child_of<V>(children: &[Child<V>], key: &[u8]) -> usize {
     children.partition_point(|child| child.from.as_ref() <= key).saturating_sub(1)
 }
 
-/// Inserts at `at`; gives back the right part of a node that was full. That is split in the middle, or, when keys come
-/// in order, at the end, so that the left part stays full. Before the insertion: one entry more would double its room.
+/// Inserts at `at`. If the node was full, splits it and returns the right part. The split is in the middle,
+/// or, for ascending keys, at the end, so that the left part stays full. It precedes the insertion, because
+/// one more entry would double the capacity.
 fn insert_at<T>(entries: &mut Vec<T>, at: usize, entry: T) -> Option<Vec<T>> {
     if entries.len() < MAX {
         entries.insert(at, entry);
@@ -225,7 +226,7 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// `key` must be there.
+    /// `key` must exist.
     fn remove(&mut self, key: &[u8]) -> Option<V> {
         match self {
             Node::Leaf(entries) => {
@@ -248,7 +249,7 @@ impl<V: Clone> Node<V> {
     }
 }
 
-/// Joins the narrow child `at` with a neighbour when both fit in one node.
+/// Merges the underfull child `at` with a neighbour, if both fit in one node.
 fn merge<V: Clone>(children: &mut Vec<Child<V>>, at: usize) {
     let width = |at: usize| children.get(at).map_or(usize::MAX / 2, |child| child.node.width());
     let left = if at > 0 && width(at - 1) + width(at) <= MAX {
@@ -273,7 +274,8 @@ pub(crate) struct Iter<'a, V> {
     stack: Vec<std::slice::Iter<'a, Child<V>>>,
     leaf: std::slice::Iter<'a, (Bytes, V)>,
     end: Option<&'a [u8]>,
-    /// In this leaf. The keys of the others are not read: each lies somewhere else in memory.
+    /// Whether the range may end in this leaf. Keys of other leaves are not compared, because each is a
+    /// separate allocation.
     may_end: bool,
 }
 

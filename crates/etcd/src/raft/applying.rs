@@ -1,4 +1,4 @@
-//! What Raft wants done: entries made durable, committed ones applied and shown, snapshots taken over.
+//! Handles Raft's `Ready`: persists entries, applies and publishes committed ones, and installs snapshots.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use crate::mvcc::{Entry, View};
 use crate::snapshot::{Content, SnapshotWriter};
 use crate::watch::Batch;
 
-/// A write that found no room is tried again after this time.
+/// The delay before a write that ran out of space is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Unwritten {
@@ -30,7 +30,7 @@ pub(super) struct Unwritten {
 }
 
 impl Replica {
-    /// Does what Raft wants until it wants nothing more. False when that cannot be done now, for want of room.
+    /// Handles `Ready` batches until there are none. Returns false if a lack of space prevents that for now.
     pub(super) fn advance(&mut self, now: Duration) -> bool {
         loop {
             self.notice(now);
@@ -38,7 +38,7 @@ impl Replica {
                 Some(Unwritten { ready, entries }) => (ready, entries),
                 None if self.ended.is_none() && self.node.has_ready() => {
                     let mut ready = self.node.ready();
-                    // A leader's; the others write while it does.
+                    // The leader's messages go out first, so that followers write in parallel with it.
                     self.send(ready.take_messages());
                     let entries = ready.take_entries();
                     (ready, entries)
@@ -75,12 +75,12 @@ impl Replica {
         self.release();
     }
 
-    /// Gives the answers that were waiting for what has been applied by now.
+    /// Sends the replies that were waiting for entries that are now applied.
     pub(super) fn release(&mut self) {
         let applied = self.node.store().standing.index;
         for read in self.reads.release(applied) {
             let answer = match read.answer {
-                // Whoever asks for a revision wants the newest here.
+                // Revision 0 is a placeholder for this member's newest revision.
                 Ok(Reply::Done(0)) => Ok(Reply::Done(self.shared.view.load().revision)),
                 answer => answer,
             };
@@ -112,13 +112,13 @@ impl Replica {
         };
         let written = write(self);
         if let Err((Failed::NoSpace, _)) = &written {
-            tracing::error!("the disk is full, or no file can be opened: this member waits");
+            tracing::error!("the disk is full or too many files are open; this member will retry");
             self.retry = now.saturating_add(RETRY);
         }
         written
     }
 
-    /// Applies what has been committed, shows it, and answers.
+    /// Applies and publishes committed entries, and sends their replies.
     fn apply(&mut self, committed: Vec<RaftEntry>, now: Duration) {
         let (mut applied, mut batches, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         let mut view = None;
@@ -136,7 +136,7 @@ impl Replica {
                 }
                 None => match decode(&entry, &mut self.core.head, &mut batches) {
                     Some(entries) => entries,
-                    None => return self.end(Error::History("the replicated log makes no sense".into())),
+                    None => return self.end(Error::History("the replicated log is malformed".into())),
                 },
             };
             self.locate(entry.index, &entries);
@@ -151,7 +151,7 @@ impl Replica {
             if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == entry.term)
                 && !std::mem::replace(&mut leading.ready, true)
             {
-                // Leases run their whole time again, as this member does not know how much was left.
+                // Renew all leases, because this member does not know their remaining time.
                 self.core = Core::new(self.core.head.clone(), now);
             }
         }
@@ -173,7 +173,7 @@ impl Replica {
         self.upkeep.committed(applied, 0, &self.shared, &self.log);
     }
 
-    /// Remembers where the revisions of an entry lie in the log.
+    /// Records the log positions of an entry's revisions.
     fn locate(&mut self, index: u64, entries: &[Entry]) {
         let mut positions = self.shared.segments.positions();
         for (entry, position) in entries.iter().zip(self.node.store().positions(index)) {
@@ -183,7 +183,8 @@ impl Replica {
         }
     }
 
-    /// The answers to what this member sequenced at this index when it led, now that it is known whether it counts.
+    /// Resolves the replies that this member sequenced at this index as leader, now that the committed entry
+    /// is known.
     fn settle(&mut self, entry: &RaftEntry, answers: &mut Vec<(Asker, Answer)>) {
         while let Some(outcome) = self.outcomes.pop_front_if(|outcome| outcome.index <= entry.index) {
             let counts = outcome.index == entry.index && outcome.term == entry.term;
@@ -199,12 +200,13 @@ impl Replica {
         if change.is_none() && conf.voters_outgoing.is_empty() {
             return;
         }
-        // Without a change it is the end of a time in which two sets of members decided.
+        // An empty change leaves joint consensus.
         match self.node.apply_conf_change(&change.unwrap_or_default()) {
             Ok(conf) => {
                 self.node.mut_store().standing.conf = conf;
                 self.conf_index = index;
-                // Those who go are told so by those who know. That must not be forgotten with a crash.
+                // Removed members learn of their removal from members that applied it, so the commit index
+                // must survive a crash.
                 if let Err((failed @ Failed::Broken(..), _)) =
                     self.log.append_raft(Vec::new(), &self.node.raft.hard_state())
                 {
@@ -216,14 +218,14 @@ impl Replica {
         self.steady();
     }
 
-    /// The cluster goes on without this member. It stays until another one says so: as long as not everybody knows that
-    /// this is committed, its vote may be needed.
+    /// Whether this member has been removed. It keeps running until another member dismisses it, because its
+    /// vote may be needed until the others know that the removal is committed.
     pub(super) fn is_removed(&self) -> bool {
         self.node.raft.prs().get(self.id).is_none()
             && self.shared.view.load().settings.get(&member::removed_key(self.id)).is_some()
     }
 
-    /// Nobody needs the votes of former members any more: a majority knows that they are gone.
+    /// Whether the votes of removed members are no longer needed, because a majority knows of their removal.
     pub(super) fn may_dismiss(&self) -> bool {
         let (progress, voters) = (self.node.raft.prs(), &self.node.store().standing.conf.voters);
         let knows = |id: &&u64| {
@@ -245,10 +247,11 @@ impl Replica {
         }
     }
 
-    /// Puts a snapshot of another member in the place of everything.
+    /// Replaces the whole state with another member's snapshot.
     fn install(&mut self, metadata: &SnapshotMetadata, now: Duration) -> Result<(), Failed> {
-        let broken = |what: &'static str| Failed::Broken(what, std::io::Error::other("it is not there"));
-        let incoming = self.incoming.take().ok_or_else(|| broken("taking over a snapshot"))?;
+        let broken =
+            |what: &'static str| Failed::Broken(what, std::io::Error::other("the snapshot is missing"));
+        let incoming = self.incoming.take().ok_or_else(|| broken("installing a snapshot"))?;
         let installed = self.install_from(&incoming, metadata, now);
         if installed.is_err() {
             self.incoming = Some(incoming);
@@ -264,8 +267,8 @@ impl Replica {
     ) -> Result<(), Failed> {
         let Some((view, _)) = incoming.content() else {
             return Err(Failed::Broken(
-                "taking over a snapshot",
-                std::io::Error::other("it is not complete"),
+                "installing a snapshot",
+                std::io::Error::other("the snapshot is incomplete"),
             ));
         };
         self.upkeep.abandon();
@@ -288,12 +291,12 @@ impl Replica {
             Ok(snapshot)
         };
         let snapshot = write().map_err(|error| {
-            let doing = "writing a snapshot of another member";
+            let doing = "writing a snapshot from another member";
             if no_space(&error) {
                 self.log.spares.remove_all(&*self.disk);
                 Failed::NoSpace
             } else if linux::disk::no_descriptor(&error) {
-                // Anybody who can connect can bring that about, and it passes.
+                // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
                 tracing::error!(%error, "{doing}");
                 Failed::NoSpace
             } else {
@@ -307,7 +310,7 @@ impl Replica {
         self.upkeep.replaced(&snapshot, keep, &self.shared, &self.log);
         self.conf_index = standing.index;
         self.node.mut_store().replace(standing);
-        // Whether they count cannot be seen any more.
+        // Whether these were committed can no longer be determined.
         for outcome in std::mem::take(&mut self.outcomes) {
             outcome.answers.into_iter().for_each(|(asker, _)| self.answer(asker, Err(Error::Timeout), 0));
         }

@@ -1,16 +1,18 @@
-//! When a member wants to lead.
+//! Deterministic election timeouts.
 //!
-//! Raft has everybody wait for a random time, so that now and then two begin together and take each other's votes. Here
-//! each voter has a rung of its own on a ladder that all of them know, so one is always first. With the term the rungs
-//! change hands: who was first in vain is so no more.
+//! With Raft's random timeouts, two voters sometimes campaign together and split the vote. Here each voter's
+//! timeout follows from its rank among the voters, so one is always first. The ranks rotate with the term, so
+//! a voter that failed as the first is not first again.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, Storage};
 
-/// Ticks without a word from a leader after which a voter wants to lead: below `2 * election`.
+/// The number of ticks without contact from a leader after which a voter campaigns. It is below `2 *
+/// election`.
 ///
-/// `led`: it knows a leader, who may not be disturbed within an election timeout. Nobody else is: others are asked
-/// first, and refuse while they hear one.
+/// `led` means that the voter knows a leader, which must not be disrupted within an election timeout. An
+/// earlier campaign without one disrupts no member: it starts with a pre-vote, which members with a live
+/// leader reject.
 fn patience(election: usize, voters: &[u64], id: u64, term: u64, led: bool) -> usize {
     let count = voters.len().max(1);
     let rank = voters.iter().filter(|voter| **voter < id).count();
@@ -19,7 +21,7 @@ fn patience(election: usize, voters: &[u64], id: u64, term: u64, led: bool) -> u
     (least + rung * (election / count).max(1)).min(2 * election - 1)
 }
 
-/// Whether the time has come.
+/// Whether this member should campaign now.
 pub(super) fn is_due<S: Storage>(raft: &Raft<S>, voters: &[u64]) -> bool {
     let led = raft.leader_id != 0;
     raft.state != StateRole::Leader
@@ -27,7 +29,8 @@ pub(super) fn is_due<S: Storage>(raft: &Raft<S>, voters: &[u64]) -> bool {
         && raft.election_elapsed >= patience(raft.election_timeout(), voters, raft.id, raft.term, led)
 }
 
-/// The leader itself wants to be elected: it leads no more, and nobody has to wait for its silence.
+/// Whether the leader itself requests votes. It has then stepped down, so there is no need to wait for a
+/// timeout.
 pub(super) fn has_resigned<S: Storage>(raft: &Raft<S>, message: &Message) -> bool {
     let wants = matches!(message.msg_type, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
     wants && message.from == raft.leader_id && message.term > raft.term
@@ -52,7 +55,7 @@ mod tests {
                     assert!(apart, "{count} voters, term {term}: {waits:?}");
                     assert!(waits.iter().all(|(wait, _)| (!led || *wait > election) && *wait < 2 * election));
                 }
-                assert_eq!(firsts.len(), voters.len(), "everybody comes first at some time");
+                assert_eq!(firsts.len(), voters.len(), "every voter is first in some term");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Where messages of other members come in.
+//! The inbox for messages from other members.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use super::transfer::Incoming;
 use crate::store::Shared;
 use crate::sync::Mutex;
 
-/// What has not been looked at may take so many bytes. What is over that is lost, which Raft is made for.
+/// The maximum bytes of unprocessed messages. Further messages are dropped, which Raft tolerates.
 const MAX: usize = 64 << 20;
 
 pub(super) enum Arrived {
     Message(u64, Message),
     Snapshot(u64, Message, Box<Incoming>),
-    /// Whether a snapshot has reached this member.
+    /// Whether a snapshot reached the given member.
     Sent(u64, bool),
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Inbox {
     bytes: usize,
 }
 
-/// Hands what comes from other members to a [`super::Replica`], from any thread. A clone is the same mailbox.
+/// Delivers messages from other members to a [`super::Replica`], from any thread. Clones share the mailbox.
 #[derive(Clone)]
 pub struct Mailbox {
     pub(super) shared: Arc<Shared>,
@@ -47,21 +47,21 @@ impl Mailbox {
         std::mem::take(&mut inbox.arrived)
     }
 
-    /// Takes a message; `from` must be known from the connection. False when it makes no sense.
+    /// Delivers a message. `from` must come from the connection. Returns false if the message is malformed.
     pub fn deliver(&self, from: u64, message: &[u8]) -> bool {
         let Some(read) = Message::read(message) else { return false };
         self.push(Arrived::Message(from, read), message.len());
         true
     }
 
-    /// The same for a message that came with a snapshot, of which nothing is missing.
+    /// Delivers a message together with its snapshot, which must be complete.
     pub fn deliver_snapshot(&self, from: u64, message: &[u8], incoming: Incoming) -> bool {
         let Some(read) = Message::read(message) else { return false };
         self.push(Arrived::Snapshot(from, read, Box::new(incoming)), message.len());
         true
     }
 
-    /// Says what came of sending a snapshot.
+    /// Reports whether a snapshot was delivered.
     pub fn sent(&self, to: u64, arrived: bool) {
         self.push(Arrived::Sent(to, arrived), 0);
     }

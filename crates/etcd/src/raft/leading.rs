@@ -1,4 +1,4 @@
-//! What the leader does with requests, and the others, who pass them on.
+//! Request handling: the leader sequences requests, and followers forward them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,29 +19,29 @@ use crate::mvcc::sequence::{Reply, Request};
 use crate::mvcc::{Entry, View};
 use crate::watch::{self, Batch};
 
-/// So many group commits are on their way at once.
+/// The maximum number of group commits in flight.
 const PIPELINE: usize = 64;
-/// One is closed when it has so many bytes.
+/// A group commit is closed at this size.
 const MAX_GROUP_BYTES: usize = 4 << 20;
-/// Who has been heard of for so long counts as connected: upstream's `HealthInterval`.
+/// A member counts as connected after this long in contact: upstream's `HealthInterval`.
 const HEALTHY: Duration = Duration::from_secs(5);
 
-/// What is only so while this member leads.
+/// The state that exists only while this member is the leader.
 pub(super) struct Leading {
     pub term: u64,
-    /// Everything of former leaders has been applied, so requests can be sequenced.
+    /// All entries of earlier leaders are applied, so requests can be sequenced.
     pub ready: bool,
-    /// What was sequenced and is not committed yet.
+    /// The groups that are sequenced but not yet committed.
     pub groups: VecDeque<Group>,
-    /// The newest forwarded request that was taken, by member and its session.
+    /// The number of the newest forwarded request accepted, by member and session.
     pub taken: BTreeMap<(u64, u64), u64>,
-    /// Changes of members, which go one after the other.
+    /// Pending membership changes, which run one at a time.
     pub changes: VecDeque<(Vec<MemberChange>, Asker)>,
-    /// Whom to let lead, and who wants it.
+    /// A pending leadership transfer: its target and its caller.
     pub moving: Option<(u64, Asker)>,
 }
 
-/// One group commit: what was sequenced together, and is one entry of Raft.
+/// One group commit: requests that were sequenced together into one Raft entry.
 pub(super) struct Group {
     pub index: u64,
     pub view: View,
@@ -50,7 +50,7 @@ pub(super) struct Group {
     pub answers: Vec<(Asker, Answer)>,
 }
 
-/// Answers of a group whose leader leads no more. They are right if its entry is committed after all.
+/// The replies of a group whose leader stepped down. They are valid if its entry is committed after all.
 pub(super) struct Outcome {
     pub index: u64,
     pub term: u64,
@@ -58,7 +58,7 @@ pub(super) struct Outcome {
 }
 
 impl Replica {
-    /// Takes note of who leads now. To be called before anything that depends on it.
+    /// Updates the record of the current leader. Call it before anything that depends on the leader.
     pub(super) fn notice(&mut self, now: Duration) {
         let raft = &self.node.raft;
         let (term, leads) = (raft.term, raft.state == StateRole::Leader);
@@ -80,7 +80,8 @@ impl Replica {
         let leader = self.node.raft.leader_id;
         let before = std::mem::replace(&mut self.leader, leader);
         if before != leader {
-            // Whom requests were given to may still answer, but not for long; and not at all if it is gone.
+            // The old leader may still reply to forwarded requests, but only soon, and not at all if it is
+            // down.
             let patience = self.config.heartbeat * self.config.election;
             let heard = self.heard.get(&before).map_or(now, |(_, last)| *last);
             let soon = heard.max(now.saturating_sub(patience)).saturating_add(patience);
@@ -89,7 +90,7 @@ impl Replica {
     }
 
     fn lose(&mut self, lost: Leading, now: Duration) {
-        // Nobody has seen anything of what was not committed.
+        // Uncommitted entries were never visible.
         self.core.reset(View::clone(&self.shared.view.load()), now);
         for Group { index, answers, .. } in lost.groups {
             self.outcomes.push_back(Outcome { index, term: lost.term, answers });
@@ -100,12 +101,12 @@ impl Replica {
             self.answer(asker, Err(Error::LeaderChanged), 0);
         }
         if let Some((to, asker)) = lost.moving {
-            // It is known when the new one speaks up.
+            // The outcome is known once the new leader makes contact.
             self.moved = Some((to, asker));
         }
     }
 
-    /// Gives each request that waits to whom it belongs.
+    /// Sequences or forwards the waiting requests.
     pub(super) fn serve(&mut self, now: Duration) {
         for (_, asker) in extract(&mut self.waiting, |(request, _)| matches!(request, Request::Barrier)) {
             let answer = Ok(Reply::Done(0));
@@ -113,7 +114,7 @@ impl Replica {
         }
         if let Some(leading) = &self.leading {
             let room = leading.groups.len() < PIPELINE;
-            // Upkeep needs a moment in which nothing is on its way.
+            // Upkeep needs a moment with no group in flight.
             let upkeep = !leading.groups.is_empty() && self.upkeep.is_due(&self.shared, &self.log, now);
             if leading.ready && room && !upkeep && self.node.raft.lead_transferee.is_none() {
                 self.sequence(now);
@@ -131,7 +132,7 @@ impl Replica {
             && let Some((to, asker)) = self.moved.take()
         {
             let answer = if to == self.leader { Ok(Reply::Done(0)) } else { Err(Error::Timeout) };
-            // Who is answered asks next who leads.
+            // Publish the status first: the caller will next ask which member is the leader.
             self.tell_status();
             self.answer(asker, answer, 0);
         }
@@ -147,7 +148,8 @@ impl Replica {
         }
     }
 
-    /// A request from another member. It is done once at most: numbers rise, and another term does not take it.
+    /// Accepts a forwarded request. It runs at most once: numbers must increase, and a request for another
+    /// term is rejected.
     pub(super) fn take_call(&mut self, from: u64, term: u64, call: Call, request: Request, now: Duration) {
         let refusal = self.refusal();
         let deadline = now.saturating_add(self.config.patience);
@@ -166,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// Sequences what waits, and leases that have run out, as one group.
+    /// Sequences the waiting requests and the expired leases as one group.
     fn sequence(&mut self, now: Duration) {
         let Some(leading) = &mut self.leading else { return };
         let shared = &*self.shared;
@@ -198,7 +200,7 @@ impl Replica {
                     batches.extend(handled.batch);
                 }
                 Err(error) => {
-                    tracing::error!(%error, lease = id, "revoking a lease that has run out");
+                    tracing::error!(%error, lease = id, "revoking an expired lease failed");
                     break;
                 }
             }
@@ -219,7 +221,7 @@ impl Replica {
     ) {
         let Some(leading) = &mut self.leading else { return };
         if entries.is_empty() {
-            // There is nothing to commit, which would show that nobody else leads: so that is asked.
+            // No commit will prove that this member is still the leader, so confirm that with a read index.
             let after = leading.groups.back().map_or(0, |group| group.index);
             for (asker, answer) in answers {
                 self.reads.confirm(Read { asker, answer, after, term: leading.term });
@@ -237,7 +239,7 @@ impl Replica {
             Some(change) => self.node.propose_conf_change(carried, change),
         };
         if let Err(error) = proposed {
-            tracing::warn!(%error, "Raft does not take an entry");
+            tracing::warn!(%error, "Raft rejected a proposal");
             let before = leading.groups.back().map(|group| group.view.clone());
             self.core.reset(before.unwrap_or_else(|| View::clone(&self.shared.view.load())), now);
             answers.into_iter().for_each(|(asker, _)| self.answer(asker, Err(Error::LeaderChanged), 0));
@@ -247,7 +249,7 @@ impl Replica {
         leading.groups.push_back(Group { index, view: self.core.head.clone(), entries, batches, answers });
     }
 
-    /// Begins the next change of members, if none is under way.
+    /// Starts the next membership change, if none is in progress.
     fn change_members(&mut self, now: Duration) {
         let raft = &self.node.raft;
         let conf = self.node.store().standing.conf.clone();
@@ -313,7 +315,7 @@ impl Replica {
         }
     }
 
-    /// The last entry that nobody lacks who has been heard of lately.
+    /// The last index that every recently active member has.
     pub(super) fn needed(&self) -> u64 {
         let applied = self.node.store().standing.index;
         if self.leading.is_none() {
@@ -328,7 +330,7 @@ impl Replica {
     }
 }
 
-/// A version that is no longer the newest, also if what replaced it has only just been sequenced.
+/// Loads a superseded version, even if its successor has only just been sequenced.
 fn load(
     shared: &crate::store::Shared,
     groups: &VecDeque<Group>,

@@ -1,5 +1,5 @@
-//! Who may join, leave and vote: upstream's rules (`server/etcdserver/server.go` and `api/membership/cluster.go` of
-//! etcd 3.6), as pure functions.
+//! Validates membership changes by upstream's rules (`server/etcdserver/server.go` and
+//! `api/membership/cluster.go` of etcd 3.6), as pure functions.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,20 @@ use crate::error::Error;
 use crate::member::{Member, MemberChange, member_key, removed_key};
 use crate::settings::SettingsChange;
 
-/// A learner is ready for its vote when it has so much of what the leader has.
+/// A learner can be promoted when it has this fraction of the leader's log.
 const READY: f64 = 0.9;
 
-/// What the leader knows about the members, beside who they are.
+/// The leader's knowledge of the members' health.
 pub(super) struct Health {
     pub leader: u64,
-    /// Those that have been heard of without a break for a while, the leader among them.
+    /// The members that have been in continuous contact for a while, including the leader.
     pub connected: BTreeSet<u64>,
-    /// Those that have been heard of at all lately.
+    /// The members with any recent contact.
     pub active: BTreeSet<u64>,
-    /// Learners with nearly everything that the leader has.
+    /// The learners that have nearly caught up.
     pub ready: BTreeSet<u64>,
     pub max_learners: usize,
-    /// Refuse changes that could cost the cluster its majority.
+    /// Refuse changes that could lose quorum.
     pub strict: bool,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn is_ready(matched: u64, leader: u64) -> bool {
     matched as f64 >= leader as f64 * READY
 }
 
-/// What the changes make of the members: the settings to be changed, and the ids of those added. `id` gives new ids.
+/// Returns the settings that the changes write, and the IDs of the added members. `id` generates new IDs.
 pub(super) fn plan(
     mut members: Vec<Member>,
     changes: &[MemberChange],
@@ -90,7 +90,7 @@ pub(super) fn plan(
         };
         settings.changes.push((member_key(changed.id), Some(changed.write())));
     }
-    // Nobody could decide anything any more.
+    // A cluster without voters could never commit again.
     if voters(&members).next().is_none() { Err(Error::NotEnoughStarted) } else { Ok((settings, added)) }
 }
 
@@ -98,7 +98,7 @@ fn voters(members: &[Member]) -> impl Iterator<Item = &Member> + Clone {
     members.iter().filter(|member| !member.is_learner)
 }
 
-/// Whether enough have started for a majority, with so many more voters, of which so many count as started.
+/// Whether the started voters form a quorum, given `more` extra voters, of which `started` count as started.
 fn enough<'a>(voters: impl Iterator<Item = &'a Member> + Clone, more: usize, started: usize) -> bool {
     let count = voters.clone().count() + more;
     voters.filter(|member| member.is_started()).count() + started > count / 2
@@ -108,7 +108,7 @@ fn may_add(members: &[Member], is_learner: bool, health: &Health) -> Result<(), 
     if !health.strict {
         return Ok(());
     }
-    // One that is alone may always get a second: that is how a cluster is built up again.
+    // A single member may always add a second, which is how a cluster is rebuilt.
     let alone = voters(members).count() == 1 && voters(members).all(Member::is_started);
     if !is_learner && !alone && !enough(voters(members), 1, 0) {
         return Err(Error::NotEnoughStarted);
@@ -126,7 +126,7 @@ fn may_remove(members: &[Member], id: u64, health: &Health) -> Result<(), Error>
     if !enough(voters(members).filter(|member| member.id != id), 0, 0) {
         return Err(Error::NotEnoughStarted);
     }
-    // Who is down is not part of the majority that works.
+    // A member that is down is not part of the working quorum.
     if id != health.leader && !health.active.contains(&id) {
         return Ok(());
     }
@@ -142,8 +142,8 @@ fn urls_are_free(members: &[Member], id: u64, urls: &[String]) -> Result<(), Err
     if others.any(|url| urls.contains(url)) { Err(Error::PeerUrlExists) } else { Ok(()) }
 }
 
-/// How Raft gets from those who vote to those who are to. More than one change goes through a time in which both
-/// decide. `None`: there is nothing to change.
+/// The Raft configuration change from the current voters to `members`, or `None` if they are equal. More than
+/// one change uses joint consensus.
 pub(super) fn conf_change(conf: &ConfState, members: &[Member]) -> Option<ConfChangeV2> {
     let mut changes = Vec::new();
     let mut change = |node_id, kind: ConfChangeType| {

@@ -1,8 +1,8 @@
-//! What members tell each other, as bytes.
+//! The wire encoding of messages between members.
 //!
-//! In the encoding of the log: reading takes whatever bytes come, reserves no memory that they do not pay for, and
-//! gives `None` where they make no sense. (Raft's own protobuf reader does not limit how deep it goes.) Another
-//! layout needs another path on the peers' port.
+//! It uses the log's codec: decoding accepts any input, reserves memory only in proportion to it, and returns
+//! `None` for malformed bytes. Raft's own protobuf decoder is not used, because it has no recursion limit. A
+//! change of this encoding needs a new path on the peer port.
 
 use raft::eraftpb::{Entry, Message as RaftMessage, MessageType, Snapshot, SnapshotMetadata};
 
@@ -14,30 +14,32 @@ use crate::mvcc::sequence::{Reply, Request};
 #[derive(Debug)]
 pub(super) enum Message {
     Raft(RaftMessage),
-    /// A request that came to a follower, for the leader of this term.
+    /// A request that a follower forwards to the leader of this term.
     Forward {
         term: u64,
         call: Call,
         request: Request,
     },
-    /// What came of it: the answer may be given where everything through `index` has been applied.
+    /// The reply to a forwarded request. The follower may return it once it has applied `index`.
     Answer {
         call: Call,
         index: u64,
         answer: Result<Reply, Error>,
     },
-    /// Whoever gets this is not in the cluster any more.
+    /// Tells the recipient that it has been removed from the cluster.
     Removed,
-    /// Wants to know whether it still is.
+    /// Asks whether the sender is still a member.
     Here,
-    /// This one has asked a follower, who takes it for removed. The leader says whether it can do without its vote.
+    /// A follower reports contact from a removed member. The leader replies whether it can do without that
+    /// member's vote.
     Gone {
         id: u64,
         dismissed: bool,
     },
 }
 
-/// Names a forwarded request: `session` is new with each start of a member, and the numbers in it rise.
+/// Identifies a forwarded request. `session` is new for each start of a member, and numbers increase within
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Call {
     pub session: u64,
@@ -81,7 +83,7 @@ impl Message {
         into
     }
 
-    /// Bytes that are enough for most messages.
+    /// An initial buffer capacity that fits most messages.
     fn room(&self) -> usize {
         128 + match self {
             Message::Raft(message) => message.entries.iter().map(|entry| carried(entry).len() + 32).sum(),
@@ -130,7 +132,8 @@ fn read_call(reader: &mut Reader<'_>) -> Option<Call> {
     Some(Call { session: read_u64(reader)?, number: read_u64(reader)? })
 }
 
-/// Those that members send each other. Requests have a way of their own, and others are Raft's own business.
+/// The message types that members exchange. Proposals are forwarded separately, and the other types are local
+/// to Raft.
 const KINDS: [MessageType; 13] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -148,7 +151,7 @@ const KINDS: [MessageType; 13] = [
 ];
 
 fn put_raft(into: &mut Vec<u8>, message: &RaftMessage) {
-    // Of another kind there is none.
+    // No other type is ever sent.
     into.push(KINDS.iter().position(|kind| *kind == message.msg_type).unwrap_or(KINDS.len()) as u8);
     let numbers = [
         message.to,
@@ -168,7 +171,7 @@ fn put_raft(into: &mut Vec<u8>, message: &RaftMessage) {
         into.push(kind(entry.entry_type));
         put_u64(into, entry.term);
         put_u64(into, entry.index);
-        // What is asked for by a read index is in the data.
+        // A read index request has its context in the entry's data.
         put_bytes(into, carried(entry));
     }
     put_bytes(into, &message.context);
@@ -295,7 +298,7 @@ mod tests {
         check(Message::Gone { id: u64::MAX, dismissed: true });
     }
 
-    /// Nesting costs an attacker a few bytes, and must not cost the process its stack.
+    /// Nesting costs an attacker a few bytes, and must not overflow the stack.
     #[test]
     fn transactions_do_not_nest_without_end() {
         let mut request = Txn::default();

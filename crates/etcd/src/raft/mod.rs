@@ -1,14 +1,17 @@
-//! The store on several members: what one acknowledges, a majority has on disk.
+//! Replicates the store with Raft: a write is acknowledged only when a majority has it on disk.
 //!
-//! Start with [`Replica`], which takes the place that [`crate::Writer`] has in a lone store: a synchronous state
-//! machine that is given requests, peers' messages and the time, and gives messages, views and answers. Consensus is
-//! the `raft` crate's. The leader sequences requests as a lone store does; each group commit is one entry of Raft,
-//! which holds outcomes, so that followers apply without deciding. `tail` is the log that others may lack, `transfer`
-//! what those get who lack more, `reads` how answers wait for certainty, `members` who may join, leave and vote.
+//! Start with [`Replica`], which replaces a standalone store's [`crate::Writer`]; callers still see a
+//! [`crate::Store`]. It is a synchronous state machine that takes requests, peer messages and the time, and
+//! produces messages, views and replies. The `raft` crate provides consensus. The leader sequences requests
+//! like a standalone store. Each group commit is one Raft entry, which holds outcomes, so followers apply it
+//! without deciding anything. `tail` keeps recent entries for lagging members, `transfer` sends snapshots to
+//! those further behind, `reads` implements linearizable reads, and `members` validates membership changes.
 //!
-//! **Invariants.** Nothing is visible anywhere before it is committed. An answer that depends on the state is given
-//! only after the leader knows that it still led when it was asked. A forwarded request is done once at most.
-//! Whatever the network does, a seed does the same again: nothing here depends on Raft's own randomness.
+//! **Invariants.** Nothing is visible on any member before it is committed. A reply that depends on the state
+//! is sent only after the leader has confirmed that it was still the leader when the request arrived. A
+//! forwarded request is executed at most once. A member that has lost data never continues under its ID: see
+//! [`crate::Store::member_replace`]. A simulation seed is reproducible, whatever the network does, because
+//! nothing depends on Raft's own randomness.
 
 mod applying;
 mod election;
@@ -35,31 +38,31 @@ pub use replica::{Replica, Step};
 pub use transfer::{Incoming, Transfer};
 pub use wire::{ClientTls, Wire, introduce, replace};
 
-/// How a member takes part. The defaults are etcd's.
+/// A member's Raft configuration. The defaults are etcd's.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// What an empty directory becomes. Ignored when it is not empty.
+    /// How to initialize an empty directory. Ignored otherwise.
     pub start: Start,
-    /// The leader is heard of so often.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// Without a word from the leader for so many heartbeats, another is elected: before twice as many have passed, if
-    /// all is well with the others.
+    /// The election timeout, in heartbeats. If the other members are healthy, a new leader is elected within
+    /// twice this time.
     pub election: u32,
-    /// Who asks gets an answer within this time, if only that it has passed.
+    /// A request fails with a timeout after this time.
     pub patience: Duration,
     pub max_learners: usize,
-    /// Refuse changes of members that could cost the cluster its majority.
+    /// Refuse membership changes that could lose quorum.
     pub strict: bool,
-    /// Random, and another one at each start.
+    /// A random seed, which must differ for each start.
     pub seed: u64,
 }
 
 #[derive(Debug, Clone)]
 pub enum Start {
-    /// A new cluster of these members, each of which is told the same. A lone store's directory becomes the first
-    /// member of a cluster.
+    /// Start a new cluster of these members. Each must be given the same list. A standalone store's directory
+    /// becomes the first member of a cluster.
     Bootstrap(Vec<Member>),
-    /// Part of a running cluster, which has added this member.
+    /// Join a running cluster, to which this member has been added.
     Join,
 }
 
@@ -77,11 +80,12 @@ impl Default for Config {
     }
 }
 
-/// Something for another member.
+/// A message for another member.
 pub struct Outgoing {
     pub to: u64,
-    /// To be given to its [`Mailbox::deliver`].
+    /// The bytes for the recipient's [`Mailbox::deliver`].
     pub message: Vec<u8>,
-    /// Goes along, piece by piece, to [`Mailbox::deliver_snapshot`]; afterwards [`Mailbox::sent`] must be told.
+    /// A snapshot to stream with the message, for [`Mailbox::deliver_snapshot`]. Report the result with
+    /// [`Mailbox::sent`].
     pub snapshot: Option<Transfer>,
 }

@@ -1,5 +1,5 @@
-//! Whether a member comes from where its certificate says. An authority may sign for more than members, and a key may
-//! be taken elsewhere.
+//! Verifies that a peer's address matches the SANs of its certificate. A CA may also sign for non-members,
+//! and a key may be copied to another host.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,23 +10,23 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::oneshot;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// Does work that blocks, away from the tasks.
+/// Runs a closure on a blocking thread.
 pub type Aside = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
 
-/// Where a certificate says that its holder is.
+/// A certificate's subject alternative names.
 #[derive(Debug, Default)]
 struct Places {
     addresses: Vec<IpAddr>,
     names: Vec<String>,
 }
 
-/// What the resolver has told so far.
+/// The result of one DNS lookup.
 #[derive(Debug)]
 enum Found {
     Nothing,
-    /// Of the address that the connection comes from.
+    /// The reverse lookup of the peer's address.
     Name(String),
-    /// Of one of the certificate's names.
+    /// The addresses of one of the certificate's names.
     Addresses(Vec<IpAddr>),
 }
 
@@ -48,16 +48,16 @@ impl Places {
         Some(places)
     }
 
-    /// Whether that is enough to let in who comes `from` there.
+    /// Whether this lookup result admits a peer that connects from `from`.
     fn admit(&self, from: IpAddr, found: &Found) -> bool {
-        // A port that takes both families shows IPv4 as IPv6.
+        // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6.
         let among = |all: &[IpAddr]| all.iter().any(|one| one.to_canonical() == from.to_canonical());
         match found {
             Found::Nothing => (self.addresses.is_empty() && self.names.is_empty()) || among(&self.addresses),
             Found::Addresses(addresses) => among(addresses),
             Found::Name(found) => {
                 let found = found.strip_suffix('.').unwrap_or(found.as_str());
-                // As in etcd, a star stands for any number of labels.
+                // As in etcd, a wildcard matches any number of labels.
                 self.names.iter().any(|name| match name.strip_prefix('*') {
                     Some(end) if end.starts_with('.') => found.ends_with(end),
                     _ => name.as_str() == found,
@@ -67,14 +67,15 @@ impl Places {
     }
 }
 
-/// Holds the address of a connection against the certificate that was shown on it.
+/// Checks a connection's source address against the certificate that the peer presented.
 pub(super) async fn check(certificate: &[u8], from: IpAddr, aside: &Aside) -> Result<(), String> {
     let from = from.to_canonical();
-    let places = Places::of(certificate).ok_or("its certificate cannot be read")?;
+    let places = Places::of(certificate).ok_or("its certificate cannot be parsed")?;
     if places.admit(from, &Found::Nothing) {
         return Ok(());
     }
-    // All at once: the other member would not outwait a name server that is silent about one of them.
+    // Look up all names concurrently: the peer would time out waiting for a name server that ignores one of
+    // them.
     let mut lookups = FuturesUnordered::new();
     for name in places.names.iter().filter(|name| !name.starts_with("*.")) {
         lookups.push(forward(name.clone()));
@@ -90,7 +91,7 @@ pub(super) async fn check(certificate: &[u8], from: IpAddr, aside: &Aside) -> Re
     let Places { addresses, names } = places;
     Err(format!(
         "its certificate is for the addresses {addresses:?} and the names {names:?} \
-         (--peer-skip-client-san-verification lets it in)"
+         (--peer-skip-client-san-verification skips this check)"
     ))
 }
 

@@ -1,4 +1,4 @@
-//! Messages to and from other members.
+//! Sends and handles messages between members.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Replica {
         for mut message in messages {
             let to = message.to;
             let snapshot = (message.msg_type == MessageType::MsgSnapshot).then(|| {
-                // As of now, whenever Raft asked for it.
+                // Send the current state, regardless of when Raft requested the snapshot.
                 let standing = &self.node.store().standing;
                 message.mut_snapshot().set_metadata(metadata(standing));
                 Transfer::new(&self.shared, View::clone(&self.shared.view.load()), standing.clone())
@@ -48,7 +48,7 @@ impl Replica {
                 let told = message.get_snapshot().get_metadata();
                 let same = incoming.content().is_some_and(|(_, standing)| *told == metadata(standing));
                 if same && message.from == from && message.to == self.id {
-                    // Before anything else is looked at, so that it is clear what the next entries come after.
+                    // Handle pending work first, so that it is clear what the next entries follow.
                     self.advance(now);
                     self.incoming = Some(*incoming);
                     let _ = self.node.step(message);
@@ -76,7 +76,7 @@ impl Replica {
         *last = now;
     }
 
-    /// It was a member, as far as this one knows.
+    /// Whether `id` is a removed member, as far as this member knows.
     fn is_gone(&self, id: u64) -> bool {
         let removed = || self.shared.view.load().settings.get(&removed_key(id)).is_some();
         self.node.raft.prs().get(id).is_none() && removed()
@@ -87,7 +87,7 @@ impl Replica {
             if self.may_dismiss() {
                 return self.tell(from, &Message::Removed);
             }
-            // It may know nobody of those who can lead now.
+            // The removed member may know none of the possible leaders.
             if self.leader != 0 && self.leading.is_none() {
                 self.tell(self.leader, &Message::Gone { id: from, dismissed: false });
             }
@@ -95,14 +95,15 @@ impl Replica {
         match message {
             Message::Raft(message) => {
                 if message.from == from && message.to == self.id && self.makes_sense(&message) {
-                    // It may lead at once, for which everything has to be written, as in `tick`.
+                    // This member may become leader at once, which requires everything to be persisted, as in
+                    // `tick`.
                     if message.msg_type == MessageType::MsgTimeoutNow && !self.advance(now) {
                         return;
                     }
                     if election::has_resigned(&self.node.raft, &message) {
                         self.node.raft.leader_id = 0;
                     }
-                    // It says that it was of no use, which lost and late ones are.
+                    // An error means that Raft ignored the message, which is normal for stray and late ones.
                     let _ = self.node.step(message);
                     self.steady();
                     self.notice(now);
@@ -113,7 +114,7 @@ impl Replica {
                 if call.session == self.session
                     && let Some(asker) = self.calls.remove(&call.number)
                 {
-                    // Whoever reads here afterwards must find it.
+                    // A later read on this member must see the write.
                     self.reads.catch_up(Read { asker, answer, after: index, term: 0 });
                     self.release();
                 }
@@ -127,12 +128,12 @@ impl Replica {
         }
     }
 
-    /// Raft takes some messages for granted, and would end the process.
+    /// Validates a message. Raft assumes that some fields are valid, and would panic otherwise.
     fn makes_sense(&self, message: &RaftMessage) -> bool {
         let last = self.node.raft.raft_log.last_index();
         match message.msg_type {
             MessageType::MsgHeartbeat if message.commit > last => {
-                let text = "this member's disk has lost part of the log: remove the member, and add it anew";
+                let text = "this member's disk has lost part of the log: remove the member, and add it again";
                 tracing::error!(last, committed = message.commit, "{text}");
                 false
             }
@@ -149,7 +150,7 @@ impl Replica {
             | MessageType::MsgHeartbeat
             | MessageType::MsgHeartbeatResponse
             | MessageType::MsgTimeoutNow => true,
-            // Requests have a way of their own, and a snapshot comes with its content.
+            // Proposals are forwarded separately, and a snapshot arrives with its content.
             _ => false,
         }
     }

@@ -1,6 +1,7 @@
-//! Answers that are given only when it is sure that nobody else leads, or when this member has caught up.
+//! Linearizable reads: holds replies until the leader has confirmed its leadership, or until this member has
+//! caught up.
 //!
-//! One round of asking (Raft's read index) serves everybody who waits when it begins.
+//! One read index round serves all reads that are waiting when it starts.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::mvcc::sequence::Reply;
 
 pub(super) type Answer = Result<Reply, Error>;
 
-/// Who waits for an answer, and until when.
+/// A caller that waits for a reply, and its deadline.
 pub(super) struct Asker {
     pub reply: ReplyTo,
     pub deadline: Duration,
@@ -20,18 +21,19 @@ pub(super) struct Asker {
 
 pub(super) enum ReplyTo {
     Local(oneshot::Sender<Answer>),
-    /// It came from this member.
+    /// The request was forwarded by this member.
     Member(u64, Call),
     Nobody,
 }
 
-/// An answer that waits.
+/// A reply that is being held back.
 pub(super) struct Read {
     pub asker: Asker,
     pub answer: Answer,
-    /// It is right once everything through this index has been applied here.
+    /// The reply is valid once this index has been applied locally.
     pub after: u64,
-    /// It was worked out by the leader of this term, from what may not have been committed; 0: it was not.
+    /// The term of the leader that computed the reply from possibly uncommitted state, or 0 if that is not
+    /// the case.
     pub term: u64,
 }
 
@@ -45,23 +47,24 @@ struct Round {
 pub(super) struct Reads {
     waiting: Vec<Read>,
     round: Option<Round>,
-    /// Nobody else led; they wait for their index only.
+    /// Reads for which leadership is confirmed. They wait only for their index.
     known: Vec<Read>,
     rounds: u64,
 }
 
 impl Reads {
-    /// Waits for a round that begins from now on.
+    /// Holds a reply until a read index round that starts after this call completes.
     pub(super) fn confirm(&mut self, read: Read) {
         self.waiting.push(read);
     }
 
-    /// Waits for its index.
+    /// Holds a reply until its index is applied.
     pub(super) fn catch_up(&mut self, read: Read) {
         self.known.push(read);
     }
 
-    /// What to ask Raft now. A round without an answer is asked again, as whom it was sent to may have gone.
+    /// The context of the read index request to send now, if any. An unanswered round is retried, because its
+    /// recipient may be down.
     pub(super) fn ask(&mut self, session: u64, now: Duration, patience: Duration) -> Option<Vec<u8>> {
         if self.round.is_none() && !self.waiting.is_empty() {
             self.rounds += 1;
@@ -73,7 +76,7 @@ impl Reads {
         Some(round.context.clone())
     }
 
-    /// Raft has answered: everything acknowledged before the round began is within `index`.
+    /// Handles a read index response: `index` covers everything acknowledged before the round started.
     pub(super) fn asked(&mut self, context: &[u8], index: u64) {
         if let Some(round) = self.round.take_if(|round| round.context == context) {
             self.known
@@ -81,7 +84,7 @@ impl Reads {
         }
     }
 
-    /// Those that can be answered.
+    /// Removes and returns the replies that can be sent.
     pub(super) fn release(&mut self, applied: u64) -> Vec<Read> {
         if self.known.iter().all(|read| read.after > applied) {
             return Vec::new();
@@ -89,7 +92,7 @@ impl Reads {
         self.known.extract_if(.., |read| read.after <= applied).collect()
     }
 
-    /// Those of whom this is so, wherever they wait.
+    /// Removes and returns the matching reads from all lists.
     pub(super) fn remove(&mut self, gone: impl Fn(&Read) -> bool) -> Vec<Read> {
         let round = self.round.as_mut().map(|round| &mut round.reads);
         let lists = [&mut self.waiting, &mut self.known].into_iter().chain(round);

@@ -1,4 +1,4 @@
-//! A member: opening it, and what it does in each step.
+//! A cluster member: opening its directory, and its main loop.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,66 +26,66 @@ use crate::snapshot::{Content, SnapshotWriter};
 use crate::store::{self, Shared, Store, Tidied};
 use crate::upkeep::{Point, Upkeep};
 
-/// So many requests, or so many bytes, are taken at once.
+/// The maximum number of requests, and of bytes, per batch.
 const MAX_BATCH: usize = 4096;
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Pieces of upkeep that are done while nothing waits to be committed.
+/// The number of upkeep steps to run while no commit is pending.
 const PIECES: usize = 16;
 
-/// A member of a cluster. Run it in a thread of its own, or step it by hand. When it is dropped, everything that
-/// waits gets [`Error::Stopped`].
+/// A cluster member. Run it on a dedicated thread, or step it manually. When it is dropped, all pending
+/// requests get [`Error::Stopped`].
 pub struct Replica {
     pub(super) id: u64,
     pub(super) shared: Arc<Shared>,
     pub(super) config: Config,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) node: RawNode<Tail>,
-    /// Of the leader: everything sequenced. Of others: everything applied.
+    /// The sequenced state on the leader, and the applied state on followers.
     pub(super) core: Core,
     pub(super) log: Log,
     pub(super) upkeep: Upkeep,
     pub(super) outbox: Box<dyn FnMut(Outgoing) + Send>,
     pub(super) mailbox: Mailbox,
     pub(super) random: Random,
-    /// Names this start, for others and for rounds of reads.
+    /// Identifies this start of the process, in forwarded requests and read index rounds.
     pub(super) session: u64,
-    /// 0 while there is none.
+    /// 0 while there is no leader.
     pub(super) leader: u64,
     pub(super) leading: Option<Leading>,
-    /// To whom this member has given the lead, and who wants to know when it takes it.
+    /// The target of a leadership transfer, and the caller that waits for it to complete.
     pub(super) moved: Option<(u64, Asker)>,
-    /// Requests that nobody has taken up yet.
+    /// Requests that have been neither sequenced nor forwarded.
     pub(super) waiting: VecDeque<(Request, Asker)>,
-    /// Requests that the leader has been given, by their numbers.
+    /// Requests forwarded to the leader, by number.
     pub(super) calls: BTreeMap<u64, Asker>,
     pub(super) next_call: u64,
-    /// Answers to what this member sequenced when it led, and which may still be committed.
+    /// Replies to requests that this member sequenced as leader, and that may still be committed.
     pub(super) outcomes: VecDeque<Outcome>,
     pub(super) reads: Reads,
-    /// Since when each other member has been heard of without a break, and when last.
+    /// For each peer, the start of its continuous contact, and its last contact.
     pub(super) heard: BTreeMap<u64, (Duration, Duration)>,
-    /// A snapshot that Raft is being told of.
+    /// A received snapshot that is being handed to Raft.
     pub(super) incoming: Option<Incoming>,
-    /// What found no room on the disk, and when to try it again.
+    /// A write that ran out of disk space, and when to retry it.
     pub(super) unwritten: Option<super::applying::Unwritten>,
     pub(super) retry: Duration,
-    /// Of the last change of who votes, or later.
+    /// An index at or after the last configuration change.
     pub(super) conf_index: u64,
     next_tick: Duration,
     started: bool,
     ticks: u64,
-    /// Why this member does nothing any more.
+    /// Why this member has stopped.
     pub(super) ended: Option<Error>,
 }
 
-/// What a [`Replica::step`] has left to do.
+/// The result of a [`Replica::step`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
     /// Step again soon.
     pub busy: bool,
-    /// Step again then at the latest.
+    /// The latest time for the next step.
     pub next: Duration,
-    /// The member takes no part any more: it was removed, or its disk has failed.
+    /// The member has stopped: it was removed, or its disk has failed.
     pub ended: bool,
 }
 
@@ -103,13 +103,13 @@ impl Random {
 }
 
 impl Replica {
-    /// The cluster and the member that a directory belongs to; `None` when it is empty, or a lone store's.
+    /// The cluster ID and member ID of a directory, or `None` if it is empty or a standalone store's.
     pub fn identity(disk: &dyn Disk) -> Result<Option<(u64, u64)>, OpenError> {
         Ok(recovery::identity(disk)?.filter(|(_, member)| *member != 0))
     }
 
-    /// Opens the directory, whether it was a member's or a lone store's. `config.member` says who this is, if the
-    /// directory does not know. What is for others goes to `outbox`, which must not wait.
+    /// Opens the directory of a member or of a standalone store. `config.member` supplies the identity if the
+    /// directory has none. Messages for peers go to `outbox`, which must not block.
     pub fn open(
         config: store::Config,
         cluster: Config,
@@ -127,7 +127,7 @@ impl Replica {
         if recovered.member_id == 0 {
             recovered.member_id = config.member.id;
             recovery::write_meta(&*disk, recovered.cluster_id, recovered.member_id)
-                .map_err(|source| OpenError::Io { doing: "naming the member".into(), source })?;
+                .map_err(|source| OpenError::Io { doing: "writing the member ID".into(), source })?;
         }
         let id = recovered.member_id;
         let status = Status {
@@ -192,7 +192,7 @@ impl Replica {
             ended: None,
         };
         replica.steady();
-        // So that what was known to be committed can be read at once.
+        // Apply the entries known to be committed, so that they are readable at once.
         replica.advance(Duration::ZERO);
         match replica.ended.take() {
             Some(error) => Err(OpenError::Io {
@@ -203,18 +203,18 @@ impl Replica {
         }
     }
 
-    /// Where messages of other members are handed in.
+    /// The mailbox for messages from other members.
     pub fn mailbox(&self) -> Mailbox {
         self.mailbox.clone()
     }
 
-    /// It has ended because the cluster has removed it.
+    /// Whether the member stopped because it was removed from the cluster.
     pub fn was_removed(&self) -> bool {
         matches!(self.ended, Some(Error::Removed))
     }
 
-    /// Blocks until [`Store::stop`], or until the member has ended. `now` is a clock that never goes back; only
-    /// differences matter. Gives back the failure that has ended it; to be removed is none.
+    /// Blocks until [`Store::stop`], or until the member stops by itself. `now` is a monotonic clock. Returns
+    /// the failure that stopped the member; removal is not a failure.
     pub fn run(mut self, mut now: impl FnMut() -> Duration) -> Option<Error> {
         loop {
             let time = now();
@@ -232,7 +232,7 @@ impl Replica {
         None
     }
 
-    /// Lets another member lead, so that nobody has to notice first that this one is gone.
+    /// Transfers leadership before stopping, so that the cluster need not wait for an election timeout.
     fn hand_over(&mut self, mut now: impl FnMut() -> Duration) {
         let Some(to) = self.successor() else { return };
         if self.leading.is_none() || self.unwritten.is_some() {
@@ -246,7 +246,7 @@ impl Replica {
         }
     }
 
-    /// The other member that is best fit to lead.
+    /// The best candidate for a leadership transfer.
     pub(super) fn successor(&self) -> Option<u64> {
         let voters = &self.node.store().standing.conf.voters;
         let others = self.node.raft.prs().iter().filter(|(id, other)| **id != self.id && other.recent_active);
@@ -254,7 +254,7 @@ impl Replica {
         fit.max_by_key(|(id, other)| (other.matched, **id)).map(|(id, _)| *id)
     }
 
-    /// Closes the log. What still waits gets [`Error::Stopped`].
+    /// Closes the log. Pending requests get [`Error::Stopped`].
     pub fn finish(mut self) {
         if self.ended.is_none()
             && self.unwritten.is_none()
@@ -264,18 +264,19 @@ impl Replica {
         }
     }
 
-    /// Does everything that can be done now.
+    /// Does all work that is possible now.
     pub fn step(&mut self, now: Duration) -> Step {
         if !std::mem::replace(&mut self.started, true) {
             self.next_tick = now.saturating_add(self.config.heartbeat);
-            // Nobody else could lead.
+            // The only voter campaigns at once.
             if self.node.raft.prs().is_singleton() && self.node.raft.promotable() {
                 let _ = self.node.campaign();
                 self.steady();
             }
         }
         self.take_requests(now);
-        // One at a time: a process that was halted must hear the others before it acts on their silence.
+        // Tick at most once per step: a process that was paused must read its peers' messages before it times
+        // them out.
         let ticks = now >= self.next_tick;
         if ticks {
             self.next_tick = now.saturating_add(self.config.heartbeat);
@@ -300,7 +301,7 @@ impl Replica {
         let leading = self.leading.as_ref().filter(|leading| leading.ready);
         let leases = leading.and(self.core.next_expiry());
         let next = leases.map_or(self.next_tick, |at| at.min(self.next_tick)).max(self.retry);
-        // What the last group had no room for.
+        // Requests that did not fit into the last group.
         let more = !self.waiting.is_empty() && leading.is_some_and(|leading| leading.groups.is_empty());
         Step { busy: busy || more || !self.shared.queue.is_empty(), next, ended: self.ended.is_some() }
     }
@@ -318,7 +319,7 @@ impl Replica {
         }
     }
 
-    /// Why nothing can be asked now.
+    /// The error for new requests, if none can be accepted now.
     pub(super) fn refusal(&self) -> Option<Error> {
         if self.unwritten.is_some() {
             return Some(Error::NoSpace);
@@ -334,9 +335,9 @@ impl Replica {
         self.node.tick();
         if election::is_due(&self.node.raft, &self.node.store().standing.conf.voters) {
             self.node.raft.election_elapsed = 0;
-            // Who is alone leads at once, and Raft wants everything written by then.
+            // A single voter becomes leader at once, and Raft requires everything to be persisted by then.
             if self.advance(now) {
-                // Not while a change of the members waits to be applied.
+                // Raft does not campaign while a membership change waits to be applied.
                 let _ = self.node.campaign();
             }
         }
@@ -347,8 +348,8 @@ impl Replica {
         }
     }
 
-    /// Who hears nothing of the members, and does not call for an election, may have been removed: they tell. Former members
-    /// do not count, who may know as little.
+    /// A member that hears from no peer and does not campaign may have been removed, so it asks the others.
+    /// Contact from former members does not count, because they may know no more.
     fn ask_around(&mut self, now: Duration) {
         let silence = self.config.heartbeat * self.config.election;
         let mut others = member::of(&self.shared.view.load());
@@ -363,14 +364,14 @@ impl Replica {
         }
     }
 
-    /// Raft draws election timeouts from a source of its own. That must not count, or no seed would do the same again: it
-    /// is `election` that says when. To be called whenever Raft may have drawn one.
+    /// Overrides the election timeout that Raft draws from its own random source, which would make seeds
+    /// irreproducible. The `election` module decides instead. Call this whenever Raft may have drawn one.
     pub(super) fn steady(&mut self) {
         let raft = &mut self.node.raft;
         raft.set_randomized_election_timeout(2 * raft.election_timeout() - 1);
     }
 
-    /// Tells the cluster the name and the URLs of this member, if they are not what it knows.
+    /// Publishes this member's name and URLs, if the cluster has different ones.
     fn introduce(&mut self, now: Duration) {
         let view = self.shared.view.load_full();
         let key = member::member_key(self.id);
@@ -390,7 +391,7 @@ impl Replica {
         }
     }
 
-    /// Trims, writes snapshots; true when there is more to do soon.
+    /// Trims history and writes snapshots. Returns true if more work remains.
     fn keep_up(&mut self, now: Duration) -> bool {
         let settled = self.leading.as_ref().is_none_or(|leading| leading.groups.is_empty());
         if self.unwritten.is_some() || !(settled || self.upkeep.is_writing()) {
@@ -406,7 +407,7 @@ impl Replica {
         (0..pieces).all(|_| self.upkeep.step(&self.shared, &mut self.core, log, point, now))
     }
 
-    /// Those who have waited long enough are told so.
+    /// Times out the requests that are past their deadline.
     fn expire(&mut self, now: Duration) {
         let mut late: Vec<Asker> = Vec::new();
         late.extend(
@@ -430,11 +431,11 @@ impl Replica {
         late.into_iter().for_each(|asker| self.answer(asker, Err(Error::Timeout), 0));
     }
 
-    /// `index`: the answer is right where everything through it has been applied.
+    /// Sends a reply, which is valid on a member that has applied `index`.
     pub(super) fn answer(&mut self, asker: Asker, answer: Answer, index: u64) {
         match asker.reply {
             ReplyTo::Local(reply) => {
-                // The asker may have gone.
+                // The caller may have stopped waiting.
                 let _ = reply.send(answer);
             }
             ReplyTo::Member(from, call) => self.reply(from, call, index, answer),
@@ -448,7 +449,8 @@ impl Replica {
 
     pub(super) fn tell_status(&self) {
         let (raft, tail) = (&self.node.raft, self.node.store());
-        // Who waits for room hears nobody: what it knows of a leader is old, and its watches are to go elsewhere.
+        // A member that waits for disk space ignores its peers, so its leader is stale, and its watches
+        // should move elsewhere.
         let deaf = self.unwritten.is_some() && !raft.prs().is_singleton();
         if let Some(status) = &self.shared.status {
             let mut status = status.lock();
@@ -464,9 +466,9 @@ impl Replica {
         }
     }
 
-    /// Takes no part any more.
+    /// Stops this member.
     pub(super) fn end(&mut self, error: Error) {
-        tracing::error!(%error, cause = std::error::Error::source(&error), "this member has ended");
+        tracing::error!(%error, cause = std::error::Error::source(&error), "this member has stopped");
         self.shared.queue.close(error.clone());
         let waiting: Vec<_> = self.waiting.drain(..).collect();
         self.ended = Some(error.clone());
@@ -483,7 +485,7 @@ impl Drop for Replica {
     }
 }
 
-/// Takes out those of which this is so.
+/// Removes and returns the matching items.
 pub(super) fn extract<T>(from: &mut VecDeque<T>, wanted: impl Fn(&T) -> bool) -> Vec<T> {
     if !from.iter().any(&wanted) {
         return Vec::new();
@@ -497,7 +499,7 @@ fn ids(members: &[Member]) -> BTreeSet<u64> {
     members.iter().map(|member| member.id).collect()
 }
 
-/// Makes a member of a directory that is empty or a lone store's.
+/// Initializes a member from an empty directory or a standalone store's.
 fn begin(
     recovered: &mut Recovered,
     start: &Start,
@@ -509,12 +511,13 @@ fn begin(
     let members = match start {
         Start::Join if is_new => return Ok(Remembered::default()),
         Start::Bootstrap(members) if !written || members.len() == 1 => members,
-        // A directory that was restored for this cluster, with some history. Those of its other members hold the same.
+        // The directory was restored for this cluster, with history. The other members' directories hold the
+        // same.
         Start::Bootstrap(members) if ids(members) == ids(&member::of(&recovered.view)) => members,
         _ => return Err(OpenError::NotEmpty),
     };
     let settings = &mut recovered.view.settings;
-    // A backup brings those of its cluster.
+    // A backup contains the members of its original cluster.
     let old: Vec<_> = settings.iter().map(|(key, _)| key.clone()).filter(member::is_key).collect();
     old.iter().for_each(|key| {
         settings.remove(key);
@@ -544,9 +547,9 @@ fn begin(
     };
     write().map_err(|source: std::io::Error| OpenError::Io {
         doing: if no_space(&source) {
-            "beginning a member, for which there is no room"
+            "initializing the member on a full disk"
         } else {
-            "beginning a member"
+            "initializing the member"
         }
         .into(),
         source,

@@ -1,4 +1,4 @@
-//! Requests and their answers as bytes, for those that a follower passes on to the leader.
+//! The wire encoding of requests that a follower forwards to the leader, and of their replies.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ fn put_list<T>(into: &mut Vec<u8>, list: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
 }
 
 fn read_list<'a, T>(reader: &mut Reader<'a>, read: impl Fn(&mut Reader<'a>) -> Option<T>) -> Option<Vec<T>> {
-    // No more room at first than the bytes that are there can fill by far.
+    // Cap the initial capacity, because an item in memory is much larger than its encoding.
     let count = reader.count()?;
     let mut list = Vec::with_capacity(count.min(1024));
     for _ in 0..count {
@@ -98,7 +98,8 @@ fn read_compare(reader: &mut Reader<'_>) -> Option<Compare> {
     Some(Compare { keys, relation, target })
 }
 
-/// Transactions within transactions go no deeper: whoever asks may have so many operations in one at most.
+/// The maximum nesting depth of transactions. A client cannot exceed it, because of the limit on operations
+/// per transaction.
 const DEPTH: usize = 256;
 
 fn put_txn(into: &mut Vec<u8>, txn: &Txn) {
@@ -338,9 +339,9 @@ fn read_op_response(reader: &mut Reader<'_>, depth: usize) -> Option<OpResponse>
     })
 }
 
-/// Errors that say all with their name.
+/// The errors that have no fields.
 const ERRORS: [Error; 24] = [
-    // Also in the place of those that are not here: what is wrong with a member's disk, its own log says.
+    // Also stands in for errors that are not listed. A member reports its disk errors in its own log.
     Error::Timeout,
     Error::DuplicateKey,
     Error::EmptyKey,

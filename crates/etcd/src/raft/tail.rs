@@ -1,4 +1,4 @@
-//! The newest part of Raft's log, kept in memory for members that are a little behind.
+//! The recent part of the Raft log, kept in memory for members that lag slightly.
 
 use std::collections::VecDeque;
 
@@ -9,13 +9,14 @@ use crate::log::Position;
 use crate::log::replicated::{Logged, Remembered, Standing, carried};
 use crate::snapshot::LogEnd;
 
-/// Entries that everybody has are kept up to so many bytes.
+/// The bytes to keep of entries that all members have.
 const KEEP: usize = 8 << 20;
-/// The same for entries that somebody still lacks. Who is further behind gets a snapshot.
+/// The bytes to keep of entries that some member still lacks. A member that is further behind gets a
+/// snapshot.
 const KEEP_FOR_OTHERS: usize = 128 << 20;
 
 pub(super) struct Tail {
-    /// As of the last entry applied.
+    /// The state as of the last applied entry.
     pub standing: Standing,
     /// Index and term of the entry before the first one here.
     before: (u64, u64),
@@ -39,7 +40,7 @@ impl Tail {
         self.entries.get(at)
     }
 
-    /// Adds what has become durable. It takes the place of everything with its indices or later ones.
+    /// Appends durable entries, replacing any with the same or later indexes.
     pub(super) fn append(&mut self, logged: Vec<Logged>) {
         if let Some(first) = logged.first() {
             let keep = first.entry.index.saturating_sub(self.before.0 + 1) as usize;
@@ -50,22 +51,22 @@ impl Tail {
         self.entries.extend(logged);
     }
 
-    /// Begins anew after a snapshot from another member.
+    /// Resets the tail after a snapshot from another member.
     pub(super) fn replace(&mut self, standing: Standing) {
         *self = Tail::new(Remembered::new(standing));
     }
 
-    /// Where the store's entries in the entry with this index lie in the log.
+    /// The log positions of the store entries in the Raft entry at `index`.
     pub(super) fn positions(&self, index: u64) -> &[Position] {
         self.get(index).map_or(&[], |logged| &logged.positions)
     }
 
-    /// Where reading the log again has to begin to find everything not yet applied; `None` when there is nothing.
+    /// The log position from which a replay finds all unapplied entries, or `None` if there are none.
     pub(super) fn unapplied(&self) -> Option<LogEnd> {
         self.get(self.standing.index + 1).map(|logged| logged.begin)
     }
 
-    /// Lets go of old entries. Somebody lacks those after `needed`.
+    /// Drops old entries. Some member still lacks those after `needed`.
     pub(super) fn trim(&mut self, needed: u64) {
         while let Some(first) = self.entries.front()
             && first.entry.index <= self.standing.index
@@ -126,7 +127,7 @@ impl Storage for Tail {
         Ok(self.before.0 + self.entries.len() as u64)
     }
 
-    /// Only says what a snapshot would stand for: its content goes beside the message.
+    /// Returns only the snapshot's metadata. Its content is streamed alongside the message.
     fn snapshot(&self, request_index: u64, _: u64) -> Result<Snapshot> {
         if self.standing.index == 0 || self.standing.index < request_index {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));

@@ -1,5 +1,5 @@
-//! What a member gets that is too far behind for the log: the whole view, and the store's entries of every revision
-//! that can still be read, so that watchers and readers of older revisions find there what they find elsewhere.
+//! Snapshot transfer to a member that is too far behind for the log. It sends the whole view, and the entries
+//! of all readable revisions, so that watches and historical reads give the same results on every member.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::mvcc::View;
 use crate::snapshot::{Content, Decoder, Encoder, LogEnd};
 use crate::store::Shared;
 
-/// So many bytes of entries are sent in one piece.
+/// The bytes of entries per chunk.
 const PIECE: usize = 256 << 10;
 
 const HEADER: u8 = 0;
@@ -23,12 +23,12 @@ const BLOCK: u8 = 1;
 const ENTRIES: u8 = 2;
 const END: u8 = 3;
 
-/// The pieces to be sent, in order. An error ends it: the other side has to get another one.
+/// An iterator over the chunks to send. An error ends it, and the recipient then needs a new transfer.
 pub struct Transfer {
     shared: Arc<Shared>,
     header: Option<FileHeader>,
     encoder: Option<Encoder>,
-    /// The next revision whose entry goes along, and the last.
+    /// The next and the last revision whose entries are sent.
     next: i64,
     last: i64,
     ended: bool,
@@ -93,25 +93,26 @@ impl Iterator for Transfer {
     }
 }
 
-/// Puts the pieces together.
+/// Reassembles a snapshot from its chunks.
 #[derive(Default)]
 pub struct Incoming {
     chain: Option<Chain>,
     decoder: Option<Decoder>,
     /// The revision of the first entry in `entries`.
     pub(super) first: i64,
-    /// Pieces of entries, each with its length before it.
+    /// Chunks of length-prefixed entries.
     pub(super) entries: Vec<Bytes>,
     complete: bool,
 }
 
 impl Incoming {
-    /// Takes the next piece. False when it makes no sense: then all of it has to be sent again.
+    /// Adds the next chunk. Returns false if it is malformed, in which case the whole snapshot must be
+    /// resent.
     pub fn push(&mut self, piece: &[u8]) -> bool {
         self.take(piece).is_some()
     }
 
-    /// Nothing is missing.
+    /// Whether all chunks have arrived.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
@@ -143,13 +144,13 @@ impl Incoming {
         Some(())
     }
 
-    /// The view, and how its member stood. `None` when something is missing.
+    /// The view and its Raft state, or `None` if the snapshot is incomplete.
     pub(super) fn content(&self) -> Option<(&View, &Standing)> {
         let content = self.decoder.as_ref().filter(|_| self.complete)?.content();
         Some((&content.view, content.raft.as_ref()?))
     }
 
-    /// The entries, encoded, a piece at a time.
+    /// The encoded entries, chunk by chunk.
     pub(super) fn pieces(&self) -> impl Iterator<Item = impl Iterator<Item = &[u8]>> {
         self.entries.iter().map(|piece| parts(piece).flatten())
     }

@@ -1,8 +1,9 @@
-//! The way between members: HTTP/2, with TLS on both sides if it is asked for.
+//! The peer transport, the counterpart of upstream's `rafthttp`: HTTP/2, optionally with mutual TLS.
 //!
-//! Messages to a member go as the body of one request that does not end; each snapshot has a request of its own. What
-//! cannot be sent at once is lost: Raft sends it again, and whoever asked for something hears that it took too long.
-//! `GET /members` tells a new member who it is, and one that has lost its data asks to be [`replace`]d.
+//! Messages to a member are streamed in the body of one long-lived request, and each snapshot has its own
+//! request. Messages that cannot be sent at once are dropped: Raft resends its own, and forwarded requests
+//! time out. `GET /members` tells a new member its ID, and a member that has lost its data asks to be
+//! [`replace`]d.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -34,47 +35,49 @@ use crate::server::Tls;
 use crate::store::Store;
 use crate::sync::Mutex;
 
-/// Another layout of messages needs other paths.
+/// A change of the message encoding needs new paths.
 const MESSAGES: &str = "/corten/raft/1/messages";
 const SNAPSHOT: &str = "/corten/raft/1/snapshot";
 const REPLACE: &str = "/corten/raft/1/replace";
 const MEMBERS: &str = "/members";
-/// As upstream's members call them.
+/// The header names that upstream's members use.
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
 const PEER_URLS: &str = "x-peerurls";
 
-/// Longer pieces are not taken: a group commit with its largest transaction is far below.
+/// The maximum chunk size, far above a group commit with the largest transaction.
 const MAX_PIECE: usize = 64 << 20;
-/// Messages to one member that wait; more are lost.
+/// The maximum number of queued messages per member. Further ones are dropped.
 const WAITING: usize = 4096;
-/// More members have never been in one cluster.
+/// The maximum number of self-reported peer addresses, which is above any real cluster size.
 const MOST_MET: usize = 64;
 const CONNECT: Duration = Duration::from_secs(1);
-/// A connection on which nothing comes back for so long is given up.
+/// A connection that is unresponsive for this long is closed.
 const SILENCE: Duration = Duration::from_secs(2);
-/// The same for one that may carry a snapshot: on a slow link a ping waits behind that, and each try begins anew.
+/// The timeout of a connection that may carry a snapshot. On a slow link pings queue behind the data, and
+/// each attempt starts from the beginning.
 const LONG_SILENCE: Duration = Duration::from_secs(120);
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Gives the configuration for the next connection to another member.
+/// Returns the TLS configuration for the next connection to a peer.
 pub type ClientTls = Arc<dyn Fn() -> Arc<rustls::ClientConfig> + Send + Sync>;
 
 type Sent = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Carries what a [`super::Replica`] has for others, and takes what they have for it.
+/// Sends a [`super::Replica`]'s messages to its peers, and receives theirs.
 #[derive(Clone)]
 pub struct Wire {
     store: Store,
     mailbox: Mailbox,
     tls: Option<ClientTls>,
-    /// Where those are that have told it themselves: a new member hears of them before it has the cluster's list.
+    /// The URLs that peers have reported for themselves. A new member hears from them before it has the
+    /// member list.
     met: Arc<Mutex<BTreeMap<u64, Vec<String>>>>,
-    /// Where names are looked up. Without it members may come from anywhere.
+    /// Runs the DNS lookups for SAN verification. If `None`, peers may connect from any address.
     origins: Option<Aside>,
 }
 
-/// Why something did not get through; it is only told.
+/// A transport error, which is only reported.
 type Lost = Box<dyn std::error::Error + Send + Sync>;
 
 impl Wire {
@@ -82,12 +85,12 @@ impl Wire {
         Wire { store, mailbox, tls, met: Arc::default(), origins: None }
     }
 
-    /// Who shows a certificate with names or addresses must come from one of them.
+    /// Requires a peer whose certificate has SANs to connect from one of them.
     pub fn checking_origins(self, aside: Aside) -> Self {
         Wire { origins: Some(aside), ..self }
     }
 
-    /// Sends what comes out of `outgoing`, until `shutdown`.
+    /// Sends the messages from `outgoing`, until `shutdown`.
     #[inline(never)]
     pub fn send(
         self,
@@ -111,7 +114,7 @@ impl Wire {
                 tokio::spawn(async move {
                     let sent = wire.send_snapshot(to, message, transfer).await;
                     if let Err(error) = &sent {
-                        tracing::warn!(to = format!("{to:x}"), %error, "sending a snapshot");
+                        tracing::warn!(to = format!("{to:x}"), %error, "sending a snapshot failed");
                     }
                     wire.mailbox.sent(to, sent.is_ok());
                 });
@@ -125,7 +128,7 @@ impl Wire {
                 );
                 sender
             });
-            // Whoever is too slow for them gets them again from Raft.
+            // If the peer is too slow, the message is dropped, and Raft resends it.
             let _ = other.try_send(message);
         }
     }
@@ -133,12 +136,12 @@ impl Wire {
     async fn keep_sending(self, to: u64, mut messages: mpsc::Receiver<Vec<u8>>) {
         let mut told = false;
         loop {
-            // What waits is old by now.
+            // The queued messages are stale by now.
             while messages.try_recv().is_ok() {}
             if let Err(error) = self.send_messages(to, &mut messages).await
                 && !std::mem::replace(&mut told, true)
             {
-                tracing::warn!(to = format!("{to:x}"), %error, "there is no way to a member");
+                tracing::warn!(to = format!("{to:x}"), %error, "peer is unreachable");
             }
             if messages.is_closed() {
                 return;
@@ -160,7 +163,7 @@ impl Wire {
         loop {
             tokio::select! {
                 biased;
-                // It comes only when the other side wants no more.
+                // The response arrives only when the peer ends the stream.
                 answer = &mut answer => return Err(answer.map_err(|failure| failure.error)?.status().to_string().into()),
                 count = messages.recv_many(&mut waiting, 256) => {
                     if count == 0 {
@@ -169,7 +172,7 @@ impl Wire {
                     let mut piece = BytesMut::with_capacity(waiting.iter().map(|message| message.len() + 4).sum());
                     waiting.drain(..).for_each(|message| put(&mut piece, &message));
                     if timeout(SILENCE, body.send(piece.freeze())).await.is_err() {
-                        return Err("it takes nothing".into());
+                        return Err("timed out sending to the peer".into());
                     }
                 }
             }
@@ -186,9 +189,9 @@ impl Wire {
                 put(&mut framed, &piece);
                 Some(framed.freeze())
             }
-            // The other side sees that the end is missing.
+            // The peer will notice that the end marker is missing.
             Err(error) => {
-                tracing::warn!(%error, "reading a snapshot for another member");
+                tracing::warn!(%error, "reading a snapshot for another member failed");
                 None
             }
         });
@@ -214,18 +217,18 @@ impl Wire {
         let members = self.store.members();
         let listed = members.into_iter().find(|member| member.id == to).map(|member| member.peer_urls);
         let urls = listed.or_else(|| self.met.lock().get(&to).cloned());
-        let mut lost: Lost = "it is not known where it is".into();
+        let mut lost: Lost = "the peer has no known URL".into();
         for url in urls.unwrap_or_default() {
             match timeout(CONNECT, connect(&url, self.tls.as_ref(), silence)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => lost = error,
-                Err(_) => lost = format!("{url} does not answer").into(),
+                Err(_) => lost = format!("{url} does not respond").into(),
             }
         }
         Err(lost)
     }
 
-    /// Takes what other members send, until `shutdown`. `tls` is asked at each handshake.
+    /// Receives from peers, until `shutdown`. `tls` is called for each handshake.
     #[inline(never)]
     pub fn serve(
         self,
@@ -256,7 +259,7 @@ impl Wire {
                         None => wire.drive(stream).await,
                         Some(config) => match timeout(CONNECT, tls::accept(&config, stream)).await {
                             Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
-                            Ok(Err(error)) => tracing::warn!(%error, "a member's TLS handshake"),
+                            Ok(Err(error)) => tracing::warn!(%error, "peer TLS handshake failed"),
                             Err(_) => {}
                         },
                     }
@@ -267,13 +270,13 @@ impl Wire {
     }
 
     async fn admit(self, stream: tokio_rustls::server::TlsStream<TcpStream>, from: IpAddr) {
-        // None is asked for where no authority is named, as with certificates that members make themselves.
+        // Without a CA, as with self-signed peer certificates, no client certificate is requested.
         let shown =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|own| own.to_vec());
         if let (Some(certificate), Some(aside)) = (&shown, &self.origins)
             && let Err(why) = origin::check(certificate, from, aside).await
         {
-            tracing::warn!(%from, "a member is refused: {why}");
+            tracing::warn!(%from, "peer rejected: {why}");
             return;
         }
         self.drive(stream).await;
@@ -284,7 +287,7 @@ impl Wire {
         builder
             .http2()
             .timer(TokioTimer::new())
-            // Each frame is a system call for its sender.
+            // Each frame costs its sender a system call.
             .max_frame_size(1 << 20)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
@@ -295,7 +298,7 @@ impl Wire {
             async move { Ok::<_, Infallible>(wire.answer(request).await) }
         });
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-            tracing::debug!(%error, "a member's connection has ended");
+            tracing::debug!(%error, "peer connection closed");
         }
     }
 
@@ -318,7 +321,7 @@ impl Wire {
             (Method::GET, MEMBERS, _) => answer(StatusCode::OK, members(&self.store)),
             (Method::POST, MESSAGES | SNAPSHOT | REPLACE, Some(from)) => {
                 if number(CLUSTER) != Some(status.cluster_id) {
-                    return answer(StatusCode::PRECONDITION_FAILED, "another cluster".into());
+                    return answer(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".into());
                 }
                 if path == REPLACE {
                     return match self.store.member_replace(from).await {
@@ -338,7 +341,7 @@ impl Wire {
                     Err(error) => answer(StatusCode::BAD_REQUEST, error.to_string()),
                 }
             }
-            _ => answer(StatusCode::NOT_FOUND, "no such thing here".into()),
+            _ => answer(StatusCode::NOT_FOUND, "not found".into()),
         }
     }
 
@@ -353,7 +356,7 @@ impl Wire {
         let mut pieces = Pieces { body, there: BytesMut::new() };
         while let Some(piece) = pieces.next().await? {
             if !self.mailbox.deliver(from, &piece) {
-                return Err("a message makes no sense".into());
+                return Err("malformed message".into());
             }
         }
         Ok(())
@@ -361,27 +364,27 @@ impl Wire {
 
     async fn take_snapshot(&self, from: u64, body: Body) -> Result<(), Lost> {
         let mut pieces = Pieces { body, there: BytesMut::new() };
-        let message = pieces.next().await?.ok_or("there is nothing")?;
+        let message = pieces.next().await?.ok_or("empty snapshot request")?;
         let mut incoming = Incoming::default();
         while let Some(piece) = pieces.next().await? {
             if !incoming.push(&piece) {
-                return Err("a piece makes no sense".into());
+                return Err("malformed snapshot chunk".into());
             }
         }
         match incoming.is_complete() && self.mailbox.deliver_snapshot(from, &message, incoming) {
             true => Ok(()),
-            false => Err("something is missing".into()),
+            false => Err("incomplete snapshot".into()),
         }
     }
 }
 
-/// Adds a piece with its length before it.
+/// Appends a length-prefixed chunk.
 fn put(into: &mut BytesMut, piece: &[u8]) {
     into.extend_from_slice(&(piece.len() as u32).to_le_bytes());
     into.extend_from_slice(piece);
 }
 
-/// Takes a body apart into what [`put`] has put together.
+/// Splits a body into the chunks that [`put`] wrote.
 struct Pieces {
     body: Body,
     there: BytesMut,
@@ -392,7 +395,7 @@ impl Pieces {
         loop {
             if let Some(len) = self.there.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
                 if len > MAX_PIECE {
-                    return Err("a piece is too long".into());
+                    return Err("chunk is too long".into());
                 }
                 if self.there.len() >= len + 4 {
                     self.there.advance(4);
@@ -406,13 +409,13 @@ impl Pieces {
                     }
                 }
                 None if self.there.is_empty() => return Ok(None),
-                None => return Err("a piece is cut short".into()),
+                None => return Err("chunk is truncated".into()),
             }
         }
     }
 }
 
-/// As upstream's members tell it to new ones.
+/// The member list, in the form that upstream's members serve to new ones.
 fn members(store: &Store) -> String {
     let members = store.members().into_iter().map(|member| {
         serde_json::json!({
@@ -426,7 +429,7 @@ fn members(store: &Store) -> String {
     serde_json::Value::from_iter(members).to_string()
 }
 
-/// Opens an HTTP/2 connection to a peer URL. It ends if a ping has no answer within `silence`.
+/// Opens an HTTP/2 connection to a peer URL. It is closed if a ping gets no response within `silence`.
 async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, Lost>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
@@ -439,7 +442,7 @@ where
     if !secure {
         return handshake(stream, silence).await;
     }
-    let tls = tls.ok_or("there is no certificate for peers")?;
+    let tls = tls.ok_or("no peer certificate is configured")?;
     let name = rustls::pki_types::ServerName::try_from(host.to_owned())?;
     handshake(tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?, silence).await
 }
@@ -461,12 +464,12 @@ where
     Ok(Sender::spawn(sender, connection))
 }
 
-/// What a new member is told by one that is there: the cluster's id, and the id that goes with these peer URLs.
+/// Asks an existing member for the cluster ID, and for the ID of the member with the peer URLs `own`.
 pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Result<(u64, u64), Lost> {
     let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
     let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
     let response = timeout(CONNECT, connection.send(request)).await?.map_err(|failure| failure.error)?;
-    let cluster = response.headers().get(CLUSTER).ok_or("it does not name its cluster")?.to_str()?;
+    let cluster = response.headers().get(CLUSTER).ok_or("the response has no cluster ID")?.to_str()?;
     let cluster = u64::from_str_radix(cluster, 16)?;
     let body =
         timeout(CONNECT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect()).await??;
@@ -479,7 +482,7 @@ pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Re
     Ok((cluster, id.ok_or("the cluster has no member with these peer URLs: it has to be added first")?))
 }
 
-/// Asks the member at `url` for [`Store::member_replace`]; gives the new id.
+/// Asks the member at `url` to run [`Store::member_replace`], and returns the new ID.
 pub async fn replace(url: &str, tls: Option<&ClientTls>, cluster: u64, member: u64) -> Result<u64, Lost> {
     let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
     let request = Request::post(format!("http://member{REPLACE}"))

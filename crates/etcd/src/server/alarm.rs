@@ -1,7 +1,8 @@
-//! The quota, and the alarm that follows when it is used up.
+//! The storage quota and the `NOSPACE` alarm.
 //!
-//! As in etcd, the first write that does not fit raises `NOSPACE`, and from then on every member refuses what adds data.
-//! Otherwise than there, the alarm goes by itself once there is room again: here compaction alone makes room.
+//! As in etcd, the first write that does not fit raises `NOSPACE`, and every member then refuses requests
+//! that add data. Unlike in etcd, the alarm clears automatically once there is space, because compaction
+//! alone frees it here.
 
 use prost::Message as _;
 
@@ -13,7 +14,7 @@ use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, Alarm
 use crate::settings::{ALARMS, SettingsChange};
 
 impl Rules {
-    /// Refuses changes, or, for want of space, those that add something.
+    /// Refuses all changes under a corruption alarm, and those that add data under `NOSPACE`.
     pub(super) fn refuse_by_alarm(&self, adds: bool) -> Result<(), Status> {
         if self.alarms.is_empty() {
             Ok(())
@@ -28,31 +29,33 @@ impl Rules {
 }
 
 impl Server {
-    /// Raises the alarm when the store has no room for so many bytes more.
+    /// Raises the alarm if `bytes` more would exceed the quota.
     pub(super) async fn require_space(&self, bytes: u64) -> Result<(), Status> {
         let fits = |quota| bytes == 0 || self.store().size().saturating_add(bytes) < quota;
         if self.config().quota_bytes.is_none_or(fits) {
             return Ok(());
         }
         if !self.rules().has_alarm(AlarmType::Nospace) {
-            tracing::warn!("the quota is used up: nothing is added until something is deleted and compacted");
+            tracing::warn!(
+                "storage quota exceeded: writes that add data are refused until keys are deleted and compacted"
+            );
             self.set_alarm(self.store().status().member_id, AlarmType::Nospace, true).await?;
         }
         Err(errors::NO_SPACE)
     }
 
-    /// Takes this member's alarm back whenever a compaction has made room. Never returns.
+    /// Clears this member's alarm whenever a compaction has freed space. Never returns.
     pub(super) async fn lift_alarms(&self) {
         let mut tidied = self.store().shared().tidied.subscribe();
         loop {
             let id = self.store().status().member_id;
             let raised = |alarm: &AlarmMember| alarm.member_id == id && alarm.alarm() == AlarmType::Nospace;
-            // Some room, so that the next write does not raise it again.
+            // Require some headroom, so that the next write does not raise it again.
             let room = |quota: u64| self.store().size() < quota / 10 * 9;
             if self.config().quota_bytes.is_none_or(room) && self.rules().alarms.iter().any(raised) {
                 match self.set_alarm(id, AlarmType::Nospace, false).await {
-                    Ok(_) => tracing::info!("there is room again: the alarm has been taken back"),
-                    Err(error) => tracing::warn!(error = %error.text, "taking back an alarm"),
+                    Ok(_) => tracing::info!("space is available again; NOSPACE alarm cleared"),
+                    Err(error) => tracing::warn!(error = %error.text, "clearing an alarm failed"),
                 }
             }
             if tidied.changed().await.is_err() {
@@ -61,7 +64,7 @@ impl Server {
         }
     }
 
-    /// Whether that has changed anything.
+    /// Raises or clears an alarm. Returns whether its state changed.
     async fn set_alarm(&self, member_id: u64, kind: AlarmType, on: bool) -> Result<bool, Status> {
         let name = format!("{}/{member_id:016x}", kind.as_str_name());
         let key = [ALARMS, name.as_bytes()].concat().into();

@@ -1,4 +1,4 @@
-//! From a request to the method that answers it.
+//! Routes requests to their gRPC methods and HTTP endpoints.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use super::grpc::{Answers, Body, Code, Messages, Status, encode};
 use super::{Caller, Config, Server, errors, grpc, operations};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op};
 
-/// Over the longest request, what a message may have around it; etcd's `grpcOverheadBytes`.
+/// The allowance for gRPC overhead on top of the maximum request size: etcd's `grpcOverheadBytes`.
 const OVERHEAD: usize = 512 << 10;
-/// Keys or operations that are not worth going to another thread.
+/// Requests with up to this many keys or operations are not worth a separate task.
 const FEW: i64 = 16;
 
-/// A method that clients can call.
+/// A gRPC method.
 pub struct Call {
     service: &'static str,
     method: &'static str,
@@ -28,13 +28,13 @@ pub struct Call {
 }
 
 impl Call {
-    /// As gRPC names it.
+    /// The method's gRPC path.
     #[cfg(test)]
     pub fn path(&self) -> String {
         format!("/{}/{}", self.service, self.method)
     }
 
-    /// As etcd's metrics name it.
+    /// The method's labels in etcd's metrics.
     pub fn labels(&self) -> [(&'static str, &'static str); 3] {
         let kind = match self.kind {
             "often" | "unary" => "unary",
@@ -44,12 +44,12 @@ impl Call {
     }
 }
 
-/// The table of all methods: `often` (with the type of its message) and `unary` take one message and answer with one,
-/// the others are streams.
+/// Defines the method table. `often` (with its request type) and `unary` are unary calls, and the others are
+/// streams.
 macro_rules! calls {
     ($($service:literal { $($method:literal $kind:ident $name:ident $($request:ident)?,)* })*) => {
-        /// A place in [`CALLS`].
-        #[allow(non_camel_case_types, reason = "places are named as the calls are")]
+        /// An index into [`CALLS`].
+        #[allow(non_camel_case_types, reason = "variants are named after their handlers")]
         #[derive(Clone, Copy)]
         pub enum Place { $($($name,)*)* }
 
@@ -79,7 +79,7 @@ macro_rules! calls {
         }
         Ok(Body::Answer(Some(encode(&$self.$name(&$caller, request).await?))))
     }};
-    // In a box, so that the common ones stay small.
+    // Boxed, to keep the future of the common calls small.
     (@unary $self:ident $name:ident $caller:ident $messages:ident) => {
         Box::pin(async move {
             let request = $messages.only($self.metrics()).await?;
@@ -170,14 +170,14 @@ calls! {
     }
 }
 
-/// What a request costs.
+/// Estimates the cost of a request.
 trait Cost {
-    /// Refuses what would take too much memory to be read.
+    /// Rejects a request that would take too much memory to decode.
     fn fits(_: &[u8], _: &Config) -> Result<(), Status> {
         Ok(())
     }
 
-    /// Whether it is worth a task of its own: the streams of a connection share one.
+    /// Whether the request deserves its own task. A connection's streams otherwise share one.
     fn takes_long(&self) -> bool;
 }
 
@@ -208,7 +208,7 @@ impl Cost for TxnRequest {
     }
 }
 
-/// Lets a task of its own find the answer, which is given up with the request.
+/// Computes the response on a separate task, which is cancelled with the request.
 async fn aside(answer: impl Future<Output = Result<Bytes, Status>> + Send + 'static) -> Result<Body, Status> {
     match AbortOnDropHandle::new(tokio::spawn(answer)).await {
         Ok(answer) => Ok(Body::Answer(Some(answer?))),
@@ -239,9 +239,9 @@ impl Server {
         grpc::response(self.call(place, caller, messages).await)
     }
 
-    /// What is no call of gRPC.
+    /// Serves a request that is not gRPC.
     async fn answer_plainly(self, parts: Parts, body: Incoming, only_pages: bool) -> Response<Body> {
-        // Over HTTP/2 hyper sends what it is given even to a HEAD, and clients reset the stream.
+        // Over HTTP/2, hyper sends a body even in response to HEAD, and clients then reset the stream.
         let headless = parts.method == Method::HEAD && parts.version == Version::HTTP_2;
         let mut answer = if only_pages {
             self.page(&parts.method, &parts.uri).await
@@ -258,12 +258,12 @@ impl Server {
         answer
     }
 
-    /// No message of a request may be longer.
+    /// The maximum size of a request message.
     pub(super) fn message_limit(&self) -> usize {
         self.config().max_request_bytes + OVERHEAD
     }
 
-    /// Answers a call, and counts it.
+    /// Serves a call, and records its metrics.
     pub(super) async fn call(self, place: Place, caller: Caller, messages: Messages) -> Result<Body, Status> {
         let call = place as usize;
         self.metrics().started(call);
@@ -287,11 +287,11 @@ impl Server {
         }
     }
 
-    /// What holds for every call, before it is looked at.
+    /// The checks that apply to every call before its message is read.
     fn admit(&self, headers: &HeaderMap, call: usize) -> Result<(), Status> {
         let (status, call) = (self.store().status(), CALLS.get(call));
         let (method, kind) = call.map_or(("", ""), |call| (call.method, call.kind));
-        // Range is let through, since it may be content with what the learner has.
+        // Range is allowed, because a learner can serve serializable reads.
         if status.is_learner && !matches!(method, "Status" | "Range" | "Snapshot" | "Check") {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER);
         }
@@ -305,11 +305,11 @@ impl Server {
     }
 }
 
-/// A stream of answers, counted.
+/// A response stream that records metrics.
 struct Counted {
     server: Server,
     call: usize,
-    /// Until they end.
+    /// `None` once the stream has ended.
     answers: Option<Answers>,
 }
 
@@ -347,7 +347,7 @@ impl Drop for Counted {
     }
 }
 
-/// The client would rather be refused than wait for a leader.
+/// Whether the client wants an error instead of waiting when there is no leader.
 pub fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }

@@ -1,4 +1,4 @@
-//! The calls of etcd's `Cluster` service, and the one that moves the leader.
+//! etcd's `Cluster` service, and `MoveLeader`.
 
 use super::grpc::Status;
 use super::{Caller, Server, errors};
@@ -13,7 +13,7 @@ impl From<member::Member> for Member {
     }
 }
 
-/// Scheme, host and port, and nothing else.
+/// Whether the URL consists of exactly a scheme, a host and a port.
 fn is_url(text: &str) -> bool {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let parts = rest.and_then(|rest| rest.rsplit_once(':'));
@@ -29,8 +29,8 @@ impl Server {
         self.store().members().into_iter().map(Member::from).collect()
     }
 
-    /// What a store without peers refuses, with the reason that a cluster of one member would have: `own` if it is
-    /// about this member.
+    /// Maps a standalone store's refusal to the error of a single-member cluster. `own` applies if `id` is
+    /// this member.
     fn alone(&self, refused: Error, id: u64, own: Error) -> Status {
         match refused {
             Error::Alone if self.store().status().member_id == id => own.into(),
@@ -108,7 +108,7 @@ impl Server {
             return Err(errors::NOT_LEADER);
         }
         match self.store().move_leader(request.target_id).await {
-            // It leads already.
+            // This member is already the leader.
             Err(Error::Alone) if request.target_id == status.member_id => {}
             Err(Error::Alone) => return Err(errors::BAD_LEADER_TRANSFEREE),
             moved => moved?,

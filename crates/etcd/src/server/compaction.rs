@@ -1,4 +1,4 @@
-//! Compaction without anybody asking, as etcd's `--auto-compaction-mode` and `--auto-compaction-retention` say.
+//! Automatic compaction, as configured by etcd's `--auto-compaction-mode` and `--auto-compaction-retention`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use super::Server;
 use crate::error::Error;
 use crate::go;
 
-/// What of the past is kept.
+/// How much history to retain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compaction {
-    /// Revisions of so much time; looked at ten times in that, but at least ten times an hour.
+    /// Retains this much time. It is checked ten times per period, and at least ten times an hour.
     Periodic(Duration),
-    /// So many revisions; looked at every five minutes.
+    /// Retains this many revisions. It is checked every five minutes.
     Revisions(i64),
 }
 
@@ -21,14 +21,15 @@ const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRetention {
-    #[error("{0:?} is no mode of compaction: there are periodic and revision")]
+    #[error("unknown compaction mode {0:?}: use periodic or revision")]
     Mode(String),
     #[error("{0:?} is neither a number nor a duration")]
     Retention(String),
 }
 
 impl Compaction {
-    /// A number alone is hours, or revisions; 0, or nothing, is none.
+    /// A bare number means hours or revisions, depending on the mode. 0 or an empty string turns compaction
+    /// off.
     ///
     /// # Errors
     /// See [`BadRetention`].
@@ -39,7 +40,7 @@ impl Compaction {
             ("periodic", Some(hours)) => Compaction::Periodic(HOUR * hours),
             ("periodic", None) => Compaction::Periodic(period()?),
             ("revision", Some(revisions)) => Compaction::Revisions(revisions.into()),
-            // etcd takes a duration here too, and counts its nanoseconds.
+            // etcd also accepts a duration here, and takes its nanoseconds as the count.
             ("revision", None) => return Err(BadRetention::Retention(retention.into())),
             (mode, _) => return Err(BadRetention::Mode(mode.into())),
         };
@@ -48,10 +49,10 @@ impl Compaction {
     }
 }
 
-/// Decides when to compact at which revision. Time is what has passed since the start.
+/// Decides when to compact, and at which revision. Times are relative to the start.
 struct Schedule {
     compaction: Compaction,
-    /// The newest revision at each look, as far back as it is to be kept.
+    /// The newest revision at each check within the retention period.
     seen: VecDeque<i64>,
     last: i64,
     next: Duration,
@@ -66,7 +67,7 @@ impl Schedule {
         Schedule { compaction, seen: VecDeque::new(), last: 0, next }
     }
 
-    /// How long until the next look.
+    /// The interval between checks.
     fn interval(&self) -> Duration {
         match self.compaction {
             Compaction::Periodic(period) => period.min(HOUR) / 10,
@@ -74,7 +75,7 @@ impl Schedule {
         }
     }
 
-    /// Takes note of the newest revision at the beginning of an interval.
+    /// Records the newest revision at the start of an interval.
     fn see(&mut self, revision: i64) {
         if let Compaction::Periodic(period) = self.compaction {
             let kept = period.as_nanos() / self.interval().as_nanos().max(1) + 1;
@@ -103,7 +104,7 @@ impl Schedule {
 }
 
 impl Server {
-    /// Never returns.
+    /// Runs automatic compaction. Never returns.
     pub(super) async fn compact_by_itself(&self) {
         let Some(compaction) = self.config().compaction else { return std::future::pending().await };
         let mut schedule = Schedule::new(compaction);
@@ -114,10 +115,10 @@ impl Server {
             let Some(at) = schedule.due(start.elapsed(), self.store().revision()) else { continue };
             match self.store().compact(at).await {
                 Ok(_) | Err(Error::Compacted { .. }) => {
-                    tracing::info!(revision = at, "compacted by itself");
+                    tracing::info!(revision = at, "auto-compaction completed");
                     schedule.done(start.elapsed(), at);
                 }
-                Err(error) => tracing::warn!(%error, revision = at, "compacting by itself"),
+                Err(error) => tracing::warn!(%error, revision = at, "auto-compaction failed"),
             }
         }
     }
@@ -146,7 +147,7 @@ mod tests {
         }
     }
 
-    /// Of a store that begins with revision 1 and gets one more each second.
+    /// The compactions of a store that starts at revision 1 and gains one per second.
     fn compactions(compaction: Compaction, until: u64) -> Vec<(u64, i64)> {
         let mut schedule = Schedule::new(compaction);
         let (mut now, mut found) = (Duration::ZERO, Vec::new());
@@ -166,7 +167,7 @@ mod tests {
     fn keeps_what_it_is_told_to() {
         let minutes = compactions(Compaction::Periodic(Duration::from_secs(600)), 1800);
         assert_eq!(minutes, [(600, 1), (1200, 541), (1800, 1141)]);
-        // Of a day, every hour.
+        // A retention of one day compacts every hour.
         let day = compactions(Compaction::Periodic(24 * HOUR), 26 * 3600);
         assert_eq!(day, [(86_400, 1), (90_000, 3241), (93_600, 6841)]);
         assert_eq!(compactions(Compaction::Revisions(100), 700), [(300, 201), (600, 501), (900, 801)]);

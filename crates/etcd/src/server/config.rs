@@ -1,4 +1,4 @@
-//! What can be set, with etcd's defaults.
+//! The server's configuration, with etcd's defaults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,32 +10,32 @@ use super::metrics::Syncs;
 pub struct Config {
     /// Longer requests are refused; etcd's `--max-request-bytes`.
     pub max_request_bytes: usize,
-    /// In one branch of a transaction, inner ones included; `--max-txn-ops`.
+    /// The maximum operations in one branch of a transaction, including nested ones; `--max-txn-ops`.
     pub max_txn_ops: usize,
-    /// What the store may hold, in bytes, old revisions included; `None` is no limit. `--quota-backend-bytes`.
+    /// The storage quota in bytes, including old revisions, or `None` for no limit; `--quota-backend-bytes`.
     pub quota_bytes: Option<u64>,
     pub compaction: Option<Compaction>,
-    /// Calls at one time on one connection; `--max-concurrent-streams`.
+    /// The maximum concurrent calls per connection; `--max-concurrent-streams`.
     pub max_concurrent_streams: u32,
-    /// Clients that say nothing are asked whether they are there so often; `None` is never.
+    /// The interval at which idle clients are pinged, or `None` for never.
     pub keep_alive_interval: Option<Duration>,
-    /// After this without an answer the connection is closed.
+    /// The connection is closed if a ping gets no response within this time.
     pub keep_alive_timeout: Duration,
-    /// In seconds. Shorter leases are made longer: they would not outlive a change of the leader.
+    /// In seconds. Shorter TTLs are raised to this, because they would not survive a leader change.
     pub min_lease_ttl: i64,
-    /// Watches that ask for it and had no events hear where they stand so often.
+    /// The interval of progress notifications, for idle watches that request them.
     pub progress_interval: Duration,
-    /// The common name of a client's certificate says who it is.
+    /// Use the common name of a client certificate as the user name.
     pub common_name_is_user: bool,
-    /// What is known of the disk, for the metrics.
+    /// Disk statistics for the metrics.
     pub syncs: Option<Arc<Syncs>>,
-    /// Answer calls with JSON over HTTP; `--enable-grpc-gateway`.
+    /// Serve the JSON gateway; `--enable-grpc-gateway`.
     pub gateway: bool,
-    /// Web pages of these origins may make such calls, `*` is all; `--cors`.
+    /// The origins that may call the gateway from a browser, or `*` for all; `--cors`.
     pub cors: Vec<String>,
-    /// Also answer the v2 API, whose keys are others and open to everybody; `--enable-v2`.
+    /// Also serve the v2 API, which has a separate keyspace and no authentication; `--enable-v2`.
     pub v2: bool,
-    /// How much work a guess at a password is: one more is twice as much. `--bcrypt-cost`.
+    /// The bcrypt cost of password hashes. Each step doubles the work; `--bcrypt-cost`.
     pub bcrypt_cost: u32,
 }
 

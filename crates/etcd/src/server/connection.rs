@@ -1,4 +1,4 @@
-//! Connections: accept, TLS, HTTP/1.1 or HTTP/2, and an orderly end.
+//! Connection handling: accept, TLS, HTTP/1.1 or HTTP/2, and graceful shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +22,24 @@ use super::grpc::Body;
 use super::pings::Gathering;
 use http_plumbing::server::{Begun, Pool, Turns, Wire};
 
-/// A client that has not finished its handshake, or the head of an HTTP/1.1 request, by then is dropped.
+/// The timeout for a TLS handshake, and for the headers of an HTTP/1.1 request.
 const PATIENCE: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: u32 = 1 << 20;
-/// Windows that let a request of the usual limit through without waiting for the client at every 64 KiB.
+/// Flow-control windows that fit a request of the usual maximum size, without a round trip every 64 KiB.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// After the end was asked for, calls in flight have this long.
+/// How long calls in flight may run after shutdown starts.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Gives the configuration for the next handshake, so that certificates can be changed at any time.
+/// Returns the TLS configuration for the next handshake, so that certificates can be rotated at any time.
 pub type Tls = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
 
-/// Whoever is at the other end.
+/// The client of a connection.
 #[derive(Default)]
 pub struct Peer {
     /// See [`super::Caller`].
     pub common_name: Option<Arc<str>>,
-    /// It has come in where only health and metrics are served.
+    /// The client connected to a port that serves only health and metrics.
     pub only_pages: bool,
 }
 
@@ -53,10 +53,10 @@ impl Peer {
     }
 }
 
-/// Where clients come in.
+/// A listener for client connections.
 pub enum Listener {
     Tcp(TcpListener),
-    /// Who may open the socket is trusted; TLS is for the others.
+    /// Any process that can open the socket is trusted. TLS applies only to TCP.
     Unix(UnixListener),
 }
 
@@ -86,7 +86,7 @@ impl Listener {
     }
 }
 
-/// How a request is answered, and where its future goes.
+/// A request handler, and the place for its futures.
 struct Answers<F> {
     begin: fn(Server, Arc<Peer>, Request<Incoming>) -> F,
     pool: Pool<F>,
@@ -96,7 +96,8 @@ struct Answers<F> {
 trait Answer: Future<Output = Response<Body>> + Send + 'static {}
 impl<F: Future<Output = Response<Body>> + Send + 'static> Answer for F {}
 
-/// In a box, so that it is compiled here and for speed (docs/decisions/0009-size.md).
+/// Returns a boxed future, so that it is compiled in this crate, optimized for speed
+/// (docs/decisions/0009-size.md).
 #[inline(never)]
 pub fn serve(
     server: Server,
@@ -130,8 +131,8 @@ async fn accept(
                 connections.spawn(connection(server, answers, stream, config, shutdown.clone()));
             }
             Err(error) => {
-                // Out of file descriptors or the like: give the others time to close theirs.
-                tracing::warn!(%error, "accepting a connection");
+                // Probably out of file descriptors. Give other connections time to close.
+                tracing::warn!(%error, "accepting a connection failed");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -170,7 +171,7 @@ async fn connection<F: Answer>(
     }
 }
 
-/// One connection that somebody else has accepted.
+/// Serves one connection that the caller has accepted.
 pub async fn serve_one(
     server: Server,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -193,7 +194,7 @@ async fn drive<F: Answer>(
     builder
         .http2()
         .timer(TokioTimer::new())
-        // etcd says none, and it would be in every answer to a call.
+        // etcd sends no Date header, and it would be in every gRPC response.
         .auto_date_header(false)
         .max_concurrent_streams(server.config().max_concurrent_streams)
         .max_header_list_size(MAX_HEADER_BYTES)
@@ -211,6 +212,6 @@ async fn drive<F: Answer>(
         .until(shutdown.cancelled(), |connection| connection.graceful_shutdown())
         .await;
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection has ended");
+        tracing::debug!(%error, "client connection closed");
     }
 }

@@ -1,4 +1,5 @@
-//! What etcd says when it refuses, to the letter: clients match on the texts. From `api/v3rpc/rpctypes/error.go`.
+//! etcd's errors, from `api/v3rpc/rpctypes/error.go`. The texts must match to the letter, because clients
+//! compare them.
 
 use super::grpc::{Code, Status};
 use crate::error::Error;
@@ -104,7 +105,7 @@ impl From<Error> for Status {
             Error::BadTransferee => BAD_LEADER_TRANSFEREE,
             Error::Alone => Status::with(Code::FailedPrecondition, error.to_string()),
             Error::Removed => Status::with(Code::Unavailable, error.to_string()),
-            // A full disk is not the quota, which clients may wait for.
+            // A full disk is distinct from the quota error, which clients may wait out.
             Error::NoSpace => Status::with(Code::ResourceExhausted, error.to_string()),
             Error::Broken { .. } => Status::with(Code::Unavailable, error.to_string()),
             Error::History(_) => Status::with(Code::DataLoss, error.to_string()),

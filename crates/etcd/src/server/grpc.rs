@@ -1,7 +1,8 @@
-//! gRPC over HTTP/2 as far as a server needs it: messages out of a body, messages and a status into one.
+//! Minimal server-side gRPC framing over HTTP/2: reads messages from a body, and writes messages and a
+//! status.
 //!
-//! In its place tonic would wrap, box and copy each request several times, which costs as much as a put itself, and
-//! it has texts of its own for what clients of etcd match on.
+//! tonic is not used here because it wraps, boxes and copies each request several times, which costs as much
+//! as a put, and because its error texts differ from those that etcd's clients match on.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -23,10 +24,10 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Before each message: whether it is compressed, and its length.
+/// The size of a message's prefix: a compression flag and the length.
 pub const PREFIX: usize = 5;
 
-/// How a call ends.
+/// A gRPC status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub code: Code,
@@ -62,7 +63,7 @@ impl Status {
     }
 }
 
-/// What is not printable ASCII, and `%`, as gRPC has them in its headers.
+/// Percent-encodes `%` and everything but printable ASCII, as gRPC requires in headers.
 fn percent_encoded(text: &str) -> Cow<'_, str> {
     const ESCAPED: percent_encoding::AsciiSet = percent_encoding::CONTROLS.add(b'%');
     percent_encoding::utf8_percent_encode(text, &ESCAPED).into()
@@ -71,14 +72,14 @@ fn percent_encoded(text: &str) -> Cow<'_, str> {
 /// The messages that a client sends in one call.
 pub struct Messages {
     body: Incoming,
-    /// Of the next message, what has come.
+    /// The bytes received so far of the next message.
     buffer: BytesMut,
     /// Longer messages are refused before they are read.
     limit: usize,
     encoding: Option<String>,
-    /// They come as JSON.
+    /// Set if the messages are JSON.
     json: Option<Json>,
-    /// Where the call is counted.
+    /// The method's index, for metrics.
     call: usize,
 }
 
@@ -89,31 +90,31 @@ impl Messages {
         Messages { body, buffer: BytesMut::new(), limit, encoding, json: None, call }
     }
 
-    /// The objects of a body without gRPC's framing.
+    /// Reads JSON objects from a body without gRPC framing.
     pub fn json(json: Json, body: Incoming, limit: usize, call: usize) -> Self {
         Messages { body, buffer: BytesMut::new(), limit, encoding: None, json: Some(json), call }
     }
 
-    /// The only message of a call.
+    /// Reads the only message of a unary call.
     pub async fn only<M: Message + Default>(&mut self, metrics: &Metrics) -> Result<M, Status> {
         self.only_if(metrics, |_| Ok(())).await
     }
 
-    /// The same, if its bytes pass a check.
+    /// Reads the only message of a unary call, after checking its raw bytes.
     pub async fn only_if<M: Message + Default>(
         &mut self,
         metrics: &Metrics,
         check: impl FnOnce(&[u8]) -> Result<(), Status>,
     ) -> Result<M, Status> {
         let bytes = self.bytes(metrics).await?;
-        // No body says as much as an empty object.
+        // An empty body is equivalent to an empty object.
         let bytes = bytes.or_else(|| self.json.as_ref().map(|_| Bytes::new()));
         let bytes = bytes.ok_or(Status::new(Code::Internal, "grpc: the request has no message"))?;
         check(&bytes)?;
         decode(bytes, "grpc: error unmarshalling request")
     }
 
-    /// The next message; `None` when the client has ended its side. Cancel safe.
+    /// The next message, or `None` when the client has closed its side. Cancel safe.
     pub async fn next<M: Message + Default>(&mut self, metrics: &Metrics) -> Result<Option<M>, Status> {
         let bytes = self.bytes(metrics).await?;
         bytes.map(|bytes| decode(bytes, "grpc: failed to unmarshal the received message")).transpose()
@@ -128,7 +129,7 @@ impl Messages {
         Ok(bytes)
     }
 
-    /// Cancel safe: what has come stays.
+    /// Cancel safe: received bytes stay buffered.
     async fn next_bytes(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(length) = self.length(&self.buffer)?
@@ -154,7 +155,7 @@ impl Messages {
         }
     }
 
-    /// Cancel safe, too.
+    /// Cancel safe.
     async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
         let mut ended = false;
         loop {
@@ -166,7 +167,7 @@ impl Messages {
             if ended {
                 return Ok(None);
             }
-            // Bytes are longer as text.
+            // Bytes take more space in base64.
             if self.buffer.len() > self.limit.saturating_mul(3) / 2 {
                 return Err(Status::new(Code::ResourceExhausted, "the request is too large"));
             }
@@ -178,7 +179,7 @@ impl Messages {
         }
     }
 
-    /// The length of the message that begins here, once that is known.
+    /// The length of the message at the start of `bytes`, once its prefix has arrived.
     fn length(&self, bytes: &[u8]) -> Result<Option<usize>, Status> {
         let Some((prefix, _)) = bytes.split_first_chunk::<PREFIX>() else { return Ok(None) };
         let [compressed, length @ ..] = prefix;
@@ -206,25 +207,25 @@ fn decode<M: Message + Default>(bytes: Bytes, doing: &str) -> Result<M, Status> 
     M::decode(bytes).map_err(|error| Status::with(Code::Internal, format!("{doing}: {error}")))
 }
 
-/// A message with its prefix.
+/// Encodes a message with its prefix.
 pub fn encode(message: &impl Message) -> Bytes {
     let mut bytes = Vec::new();
     append(&mut bytes, message, &[]);
     bytes.into()
 }
 
-/// Puts a message, with its prefix, behind others. Its last fields may have been encoded before.
+/// Appends a message with its prefix. `last` holds its trailing fields, already encoded.
 pub fn append(bytes: &mut Vec<u8>, message: &impl Message, last: &[Bytes]) {
     let length = message.encoded_len() + last.iter().map(Bytes::len).sum::<usize>();
     bytes.reserve(PREFIX + length);
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // There is room for all of it.
+    // The buffer has enough capacity.
     message.encode_raw(bytes);
     last.iter().for_each(|field| bytes.extend_from_slice(field));
 }
 
-/// The messages that were put one behind the other, without their prefixes.
+/// Splits concatenated messages, and strips their prefixes.
 pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let ([_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX>()?;
@@ -234,25 +235,25 @@ pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// What a call answers with, one message or some at a time; an error ends it.
+/// A stream of responses, one or more messages per item. An error ends it.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// The body of every response.
 pub enum Body {
-    /// Some bytes, which may be none.
+    /// A complete body, which may be empty.
     Whole(Option<Bytes>),
-    /// The only message of a call that went well.
+    /// The only message of a successful unary call.
     Answer(Option<Bytes>),
     Answers(Answers),
-    /// Text that comes bit by bit.
+    /// Streamed text.
     Lines(Answers),
-    /// Of the v2 API, which knows no calls.
+    /// A body of the v2 API, which does not use gRPC.
     V2(crate::v2::Body),
     Ended,
 }
 
 impl Body {
-    /// What is known of its length in bytes.
+    /// The body's length in bytes, as far as it is known.
     pub fn len(&self) -> usize {
         match self {
             Body::Whole(Some(bytes)) | Body::Answer(Some(bytes)) => bytes.len(),
@@ -316,7 +317,7 @@ impl hyper::body::Body for Body {
     }
 }
 
-/// The response to a call.
+/// Builds a gRPC response.
 pub fn response(body: Result<Body, Status>) -> http::Response<Body> {
     let (body, status) = match body {
         Ok(body) => (body, None),
@@ -330,7 +331,7 @@ pub fn response(body: Result<Body, Status>) -> http::Response<Body> {
     response
 }
 
-/// Whether a request is a call.
+/// Whether a request is gRPC.
 pub fn is_call(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(GRPC.as_bytes()))
 }

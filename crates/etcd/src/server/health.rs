@@ -1,4 +1,4 @@
-//! The HTTP endpoints beside the calls: health in its three forms, the version, metrics.
+//! The HTTP endpoints `/health`, `/livez`, `/readyz`, `/version` and `/metrics`, and gRPC's health service.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +18,7 @@ use crate::txn::Range;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// One thing that must be well.
+/// One health check.
 pub struct Check {
     pub name: &'static str,
     what: What,
@@ -50,7 +50,7 @@ fn answer(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Res
     response
 }
 
-/// The values of one name in a query, decoded as far as names of checks need it.
+/// The values of one query parameter, decoded as far as check names require.
 fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.filter(move |(given, _)| *given == name).map(|(_, value)| value)
@@ -83,12 +83,12 @@ impl Server {
         }
     }
 
-    /// As `/health?exclude=NOSPACE&serializable=true`.
+    /// Serves requests such as `/health?exclude=NOSPACE&serializable=true`.
     async fn health(&self, query: &str) -> Response<Body> {
         let excluded = |kind: AlarmType| values(query, "exclude").any(|name| name == kind.as_str_name());
         let local = values(query, "serializable").next() == Some("true");
         let alarm = self.rules().alarms.iter().map(|alarm| alarm.alarm()).find(|kind| !excluded(*kind));
-        // A full disk has no room for an alarm either, but who watches over the member looks for one.
+        // A full disk cannot store an alarm, but monitoring expects one.
         let is_full = self.store().shared().is_full.load(Ordering::Acquire) && !excluded(AlarmType::Nospace);
         let reason = if let Some(kind) = alarm.or(is_full.then_some(AlarmType::Nospace)) {
             format!("ALARM {}", kind.as_str_name())
@@ -111,7 +111,7 @@ impl Server {
         }
     }
 
-    /// Reads something, here or as all members agree.
+    /// Checks that a read succeeds: a serializable one if `local`, otherwise a linearizable one.
     async fn readable(&self, local: bool) -> Result<(), Error> {
         if !local {
             self.store().linearizable().await?;
@@ -149,7 +149,7 @@ impl Server {
     }
 }
 
-/// The checks behind a path: all of an endpoint, or one.
+/// The checks for a path: all of an endpoint's, or a single one.
 fn checks(path: &str) -> Option<(&'static str, &'static [Check])> {
     let (endpoint, one) = match path.strip_prefix('/')?.split_once('/') {
         Some((endpoint, one)) => (endpoint, Some(one)),
@@ -169,7 +169,7 @@ fn checks(path: &str) -> Option<(&'static str, &'static [Check])> {
     }
 }
 
-/// gRPC's own question, which etcd answers for the server as a whole.
+/// gRPC's standard health service, which in etcd covers the server as a whole.
 impl Server {
     pub(super) async fn health_check(
         &self,
@@ -195,7 +195,7 @@ impl Server {
         };
         let server = self.clone();
         let news = async move {
-            // It changes once, when the store stops.
+            // The status changes once, when the store stops.
             let _ = server.store().wait_for(i64::MAX).await;
             Ok(encode(&server.serving()))
         };

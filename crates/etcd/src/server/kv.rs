@@ -1,4 +1,4 @@
-//! The calls of etcd's `KV` service.
+//! etcd's `KV` service.
 
 use prost::Message as _;
 
@@ -11,7 +11,7 @@ use crate::mvcc::sequence::{Core, Reply, Request};
 use crate::proto::etcdserverpb::*;
 use crate::txn::{DeleteResponse, Op, OpResponse, Txn, TxnResponse as Done};
 
-/// A request that was permitted under rules that have changed since is looked at again so often.
+/// The number of attempts at a request whose authorization was invalidated by a concurrent auth change.
 const TRIES: usize = 8;
 
 impl Server {
@@ -38,7 +38,7 @@ impl Server {
         Ok(response)
     }
 
-    /// Reads from one view, in which the caller must be permitted to.
+    /// Authorizes and performs a read against one view.
     fn read<T>(
         &self,
         caller: &Caller,
@@ -66,12 +66,12 @@ impl Server {
         let change = Txn { success: vec![Op::Put(put)], ..Txn::default() };
         let permitted = |rules: &Rules, who: Option<&Who>| {
             txn::may_put(&request, rules, who)?;
-            // Its keys go with the lease, so whoever takes part in it must be able to end it.
+            // A lease's keys are deleted with it, so attaching a key requires permission to revoke the lease.
             self.may_end(lease, rules, who)
         };
         let mut done = self.change(caller, change, true, permitted).await?;
         let Some(OpResponse::Put(put)) = done.responses.pop() else {
-            unreachable!("a put was answered with {done:?}")
+            unreachable!("unexpected reply to a put: {done:?}")
         };
         self.metrics().put.add(1);
         let mut response = txn::put_response(&request, put);
@@ -91,7 +91,7 @@ impl Server {
         let mut done = self.change(caller, change, false, permitted).await?;
         let deleted = match done.responses.pop() {
             Some(OpResponse::Delete(deleted)) => deleted,
-            other => unreachable!("a deletion was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a delete: {other:?}"),
         };
         self.metrics().delete.add(1);
         let mut response =
@@ -109,7 +109,7 @@ impl Server {
                 return Ok(());
             }
             txn::may(&request, rules, who)?;
-            // As for a put by itself (CVE-2026-44283).
+            // The same check as for a single put (CVE-2026-44283).
             txn::leases(&request).into_iter().try_for_each(|lease| self.may_end(lease, rules, who))
         };
         let done = if change.is_read_only() {
@@ -139,14 +139,15 @@ impl Server {
             false => self.store().compact(request.revision).await,
         };
         let revision = match done {
-            // To etcd a store that was never compacted is so at -1, not at 0.
+            // In etcd, a store that was never compacted has compact revision -1, not 0.
             Err(Error::Compacted { compact_revision: 0 }) if request.revision == 0 => self.store().revision(),
             done => done?,
         };
         Ok(CompactionResponse { header: self.header_at(revision) })
     }
 
-    /// Has a change done that is permitted, and still is when its turn comes. `adds`: it needs room.
+    /// Applies a change if it is permitted, both now and when it is sequenced. `adds` means that it needs
+    /// space.
     async fn change(
         &self,
         caller: &Caller,
@@ -160,13 +161,13 @@ impl Server {
             let who = self.who(caller, &rules)?;
             rules.refuse_by_alarm(adds)?;
             permitted(&rules, who.as_ref())?;
-            // Only where users may change something has a request to be kept for another try.
+            // A copy for a retry is needed only if authentication is enabled.
             let txn = if rules.enabled && last > 0 { change.clone() } else { change.take() };
             let Some(txn) = txn else { break };
             let request = Box::new(Request::Txn(txn));
             match self.store().ask(Request::Permitted { auth: rules.state.clone(), request }).await {
                 Ok(Reply::Txn(done)) => return Ok(done),
-                Ok(other) => unreachable!("a transaction was answered with {other:?}"),
+                Ok(other) => unreachable!("unexpected reply to a transaction: {other:?}"),
                 Err(Error::AuthOldRevision) if last > 0 && change.is_some() => {}
                 Err(error) => return Err(error.into()),
             }

@@ -1,4 +1,4 @@
-//! The calls of etcd's `Lease` service.
+//! etcd's `Lease` service.
 
 use futures::stream;
 
@@ -21,7 +21,7 @@ fn keys(view: &View, id: i64) -> impl Iterator<Item = KeyRange> {
 }
 
 impl Server {
-    /// Whoever ends a lease deletes its keys.
+    /// Checks permission to revoke a lease, which deletes its keys.
     pub(super) fn may_end(&self, id: i64, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
         if !rules.enabled || id == 0 || rules.admin(who).is_ok() {
             return Ok(());
@@ -29,7 +29,7 @@ impl Server {
         keys(&self.store().view(), id).try_for_each(|key| rules.may_write(who, &key))
     }
 
-    /// Who is somebody may go on.
+    /// Requires an authenticated caller, if authentication is enabled.
     fn known(&self, caller: &Caller) -> Result<(), Status> {
         let rules = self.rules();
         let who = self.who(caller, &rules)?;
@@ -47,7 +47,7 @@ impl Server {
         let ttl = request.ttl.max(self.config().min_lease_ttl);
         let granted = match request.id {
             0 => match self.store().lease_grant(self.random_id(), ttl).await {
-                // The store knows one that is free.
+                // The random ID is taken, so let the store choose a free one.
                 Err(Error::LeaseExists) => self.store().lease_grant(0, ttl).await?,
                 granted => granted?,
             },
@@ -62,7 +62,7 @@ impl Server {
         })
     }
 
-    /// Random, so that whoever holds a lease from before a backup was restored does not hold somebody else's.
+    /// IDs are random, so that a lease ID from before a restore does not refer to another client's lease.
     fn random_id(&self) -> i64 {
         let mut id = [0; 8];
         (self.world().random)(&mut id);
@@ -108,7 +108,7 @@ impl Server {
         })
     }
 
-    /// Everything that hangs on these leases may be read.
+    /// Checks read permission on all keys attached to these leases.
     fn may_see(&self, ids: &[i64], rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
         if !rules.enabled || rules.admin(who).is_ok() {
             return Ok(());
@@ -151,7 +151,8 @@ impl Server {
         caller: &Caller,
         request: LeaseKeepAliveRequest,
     ) -> Result<LeaseKeepAliveResponse, Status> {
-        // From before, so that nobody sees a lease kept alive at a revision at which it was gone.
+        // Take the header first, so that no client sees a lease renewed at a revision at which it had
+        // expired.
         let header = self.header();
         let rules = self.rules();
         if rules.enabled {

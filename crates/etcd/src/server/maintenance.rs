@@ -1,4 +1,4 @@
-//! The calls of etcd's `Maintenance` service, but for alarms.
+//! etcd's `Maintenance` service, except for alarms.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,7 @@ use crate::bbolt::Snapshot;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::proto::etcdserverpb::*;
 
-/// Bytes of a snapshot in one message, and so many of those may wait.
+/// The snapshot bytes per message, and the number of messages that may be buffered.
 const PIECE: usize = 64 << 10;
 const PIECES: usize = 4;
 
@@ -38,7 +38,7 @@ impl Server {
             raft_term: status.raft_term,
             raft_applied_index: status.raft_applied_index,
             errors,
-            // What is deleted and compacted is not counted: there is nothing to be won by defragmenting.
+            // Deleted and compacted data is not counted, so defragmenting would gain nothing.
             db_size_in_use: size,
             is_learner: status.is_learner,
             storage_version: CLUSTER_VERSION.into(),
@@ -47,7 +47,7 @@ impl Server {
         })
     }
 
-    /// Frees the disk of what compaction has left behind. Nobody else waits for it.
+    /// Frees the disk space of compacted data. It blocks no other request.
     pub(super) async fn defragment(
         &self,
         caller: &Caller,
@@ -58,7 +58,7 @@ impl Server {
         Ok(DefragmentResponse { header: None })
     }
 
-    /// The file that upstream's tools restore, a piece at a time.
+    /// Streams a snapshot in the format that upstream's tools restore.
     pub(super) fn snapshot(&self, caller: &Caller, _: SnapshotRequest) -> Result<Answers, Status> {
         self.admin(caller)?;
         let (pieces, receiver) = mpsc::channel(PIECES);
@@ -69,7 +69,7 @@ impl Server {
                 snapshot.write(&mut pipe)
             });
             if let Err(error) = written {
-                // Who has gone will not hear it.
+                // The client may have disconnected.
                 let _ = pieces.blocking_send(Err(Status::with(Code::Internal, error.to_string())));
             }
         }));
@@ -97,7 +97,7 @@ impl Server {
         Ok(HashKvResponse {
             header: self.header(),
             hash: hash.hash,
-            // etcd's word for never.
+            // etcd reports -1 if it has never compacted.
             compact_revision: if hash.compact_revision == 0 { -1 } else { hash.compact_revision },
             hash_revision: hash.revision,
         })
@@ -110,7 +110,7 @@ impl Server {
     ) -> Result<DowngradeResponse, Status> {
         self.admin(caller)?;
         match request.action() {
-            // An older release of etcd reads a snapshot that was saved for it; the data directory it never reads.
+            // An older etcd can restore a saved snapshot, but can never read this data directory.
             DowngradeAction::Validate | DowngradeAction::Enable => Err(match is_version(&request.version) {
                 true => errors::INVALID_DOWNGRADE_TARGET_VERSION,
                 false => errors::WRONG_DOWNGRADE_VERSION_FORMAT,
@@ -122,10 +122,10 @@ impl Server {
     }
 }
 
-/// Where a snapshot is written to: messages for whoever wants it.
+/// A writer that sends a snapshot to the client as response messages.
 struct Pipe {
     pieces: mpsc::Sender<Result<Bytes, Status>>,
-    /// Bytes that are still to come.
+    /// The remaining bytes.
     left: u64,
     piece: Vec<u8>,
 }

@@ -1,11 +1,12 @@
-//! etcd's interface to its clients: every gRPC service of version 3 and the HTTP endpoints beside them, on one port.
+//! The etcd server: all gRPC services of the v3 API, the JSON gateway and the HTTP endpoints, on one port.
 //!
-//! Start with [`Server`]: what all calls share. `call` finds the method of a request, `kv`, `watch`, `lease`, `cluster`,
-//! `maintenance` and `auth` are the services, `health` and `metrics` the endpoints. `grpc` is the framing, `errors` the
-//! texts that clients match on; `gateway` takes the same calls as JSON. `queues` waits for locks and elections.
+//! Start with [`Server`], the state that all calls share. `call` routes requests. `kv`, `watch`, `lease`,
+//! `cluster`, `maintenance` and `auth` are the services, `queues` has `Lock` and `Election`, and `health` and
+//! `metrics` are the endpoints. `grpc` is the framing, `errors` has the texts that clients match on, and
+//! `gateway` serves the same calls as JSON.
 //!
-//! It knows the store through [`Store`] alone, whoever feeds that. **Invariant.** A call is refused for the reason for
-//! which etcd would refuse it, where several would do.
+//! The server depends only on [`Store`], whatever is behind it. Users, roles and alarms are settings of the
+//! store. **Invariant.** If a call has several errors, it fails with the one that etcd would report.
 
 mod alarm;
 mod auth;
@@ -50,24 +51,24 @@ use auth::Rules;
 pub(crate) use grpc::Status;
 use metrics::Metrics;
 
-/// What clients are told. The interface is that of this release.
+/// The version reported to clients: the etcd release whose API is served.
 pub const VERSION: &str = "3.6.9";
-/// The version that all members have in common.
+/// The cluster version.
 pub const CLUSTER_VERSION: &str = "3.6.0";
 
 /// etcd's default `--election-timeout`.
 const ELECTION: Duration = Duration::from_secs(1);
-/// After so many of them without a leader, streams that want one are ended.
+/// After this many election timeouts without a leader, streams that require one are closed.
 const PATIENCE: u32 = 3;
 
-/// The wall clock and randomness.
+/// The server's wall clock, randomness and blocking threads.
 #[derive(Clone)]
 pub struct World {
-    /// Since 1970.
+    /// The Unix time in seconds.
     pub seconds: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Fills the bytes; they become secrets.
+    /// Fills a buffer with random bytes, which are used as secrets.
     pub random: Arc<Random>,
-    /// Does something that takes its time, in a thread of its own.
+    /// Runs slow work on a blocking thread.
     pub aside: Arc<dyn Fn(Work) + Send + Sync>,
 }
 
@@ -75,16 +76,16 @@ pub type Work = Box<dyn FnOnce() + Send>;
 pub type Random = dyn Fn(&mut [u8]) + Send + Sync;
 
 impl World {
-    /// What comes of long work; `None` when it has panicked.
+    /// Runs `work` on a blocking thread. Returns `None` if it panicked.
     async fn wait<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        // Whoever wanted it may have gone.
+        // The caller may have stopped waiting.
         (self.aside)(Box::new(move || drop(sender.send(work()))));
         receiver.await.ok()
     }
 }
 
-/// Serves one store. All handles are the same server.
+/// Serves one store. Clones share the server.
 #[derive(Clone)]
 pub struct Server(Arc<State>);
 
@@ -100,11 +101,11 @@ struct State {
     leaderless: tokio::sync::watch::Sender<bool>,
 }
 
-/// Whoever makes a call.
+/// The client of a call.
 #[derive(Clone)]
 struct Caller {
     headers: HeaderMap,
-    /// In the certificate that was checked, if such names count as users.
+    /// The common name of the verified client certificate, if such names count as users.
     common_name: Option<Arc<str>>,
 }
 
@@ -118,17 +119,19 @@ impl Server {
         Server(Arc::new(State { store, config, tokens, world, rules, metrics, v2, leaderless }))
     }
 
-    /// Serves connections until `shutdown`, then lets calls in flight end. `tls` is asked at every handshake.
+    /// Serves connections until `shutdown`, then drains the calls in flight. `tls` is called for each
+    /// handshake.
     pub async fn serve(&self, listener: impl Into<Listener>, tls: Option<Tls>, shutdown: CancellationToken) {
         connection::serve(self.clone(), listener.into(), tls, false, shutdown).await;
     }
 
-    /// As [`Server::serve`], but only health, metrics and the version: such a port is commonly open to anybody.
+    /// Like [`Server::serve`], but serves only health, metrics and the version, because such a port is often
+    /// unauthenticated.
     pub async fn serve_pages(&self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
         connection::serve(self.clone(), listener.into(), tls, true, shutdown).await;
     }
 
-    /// Serves one connection that somebody else has accepted, as those of [`Server::serve`] without TLS.
+    /// Serves one connection that the caller has accepted, like those of [`Server::serve`] without TLS.
     pub async fn converse(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -137,7 +140,7 @@ impl Server {
         connection::serve_one(self.clone(), stream, shutdown).await;
     }
 
-    /// Looks after the store until `shutdown`: compaction, the quota.
+    /// Runs the background tasks until `shutdown`: automatic compaction and the quota alarm.
     pub async fn upkeep(&self, shutdown: CancellationToken) {
         let v2 = async {
             match self.v2() {
@@ -178,7 +181,7 @@ impl Server {
         &self.0.metrics
     }
 
-    /// Who may do what now.
+    /// The current users, roles and alarms.
     fn rules(&self) -> Arc<Rules> {
         let settings = &self.store().shared().view.load().settings;
         let rules = self.0.rules.load();
@@ -190,7 +193,7 @@ impl Server {
         rules
     }
 
-    /// As [`Server::rules`], and not older than what any member has said before.
+    /// Like [`Server::rules`], but includes every change that any member has acknowledged.
     async fn linearizable_rules(&self) -> Result<Arc<Rules>, Status> {
         self.store().linearizable().await?;
         Ok(self.rules())
@@ -201,7 +204,7 @@ impl Server {
         self.0.leaderless.subscribe()
     }
 
-    /// Never returns. Looks once in an election timeout, as etcd does.
+    /// Checks for a leader once per election timeout, as etcd does. Never returns.
     async fn watch_leader(&self) {
         let (mut last, mut missed) = (0, 0);
         loop {
@@ -218,7 +221,7 @@ impl Server {
         }
     }
 
-    /// What goes with every answer.
+    /// The response header for a revision.
     fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
         let status = self.store().status();
         Some(ResponseHeader {

@@ -1,16 +1,17 @@
-//! Counts what a transaction has before it is read: an empty operation is two bytes, and takes more than a hundred.
+//! Counts a transaction's operations before decoding it. An empty operation is two bytes encoded, but over a
+//! hundred in memory.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use super::grpc::Status;
 use crate::error::Error;
 
-/// Compares and operations, those of inner transactions included, for each one that a branch may have.
+/// The total compares and operations allowed, including nested ones, as a multiple of the limit per branch.
 const NESTED: usize = 256;
-/// The field of an operation that is a transaction.
+/// The field number of a nested transaction in an operation.
 const TXN: u32 = 4;
 
-/// Refuses a `TxnRequest` with far too many. What makes no sense is left to its reader.
+/// Rejects an encoded `TxnRequest` with far too many operations. Malformed input is left to the decoder.
 pub fn limit(txn: &[u8], max_txn_ops: usize) -> Result<(), Status> {
     let mut left = max_txn_ops.saturating_mul(NESTED);
     if txn.len() / 2 <= left {
@@ -30,7 +31,7 @@ pub fn limit(txn: &[u8], max_txn_ops: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// The fields of a message that have a length, with their tags.
+/// The length-delimited fields of a message, with their tags.
 fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !bytes.is_empty() {

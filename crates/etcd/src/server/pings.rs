@@ -1,7 +1,8 @@
-//! Answers to pings wait for something to go with.
+//! Coalesces HTTP/2 PING acknowledgements with the next write.
 //!
-//! etcd's clients ping with nearly every call, to learn how long the way is. h2 answers at once, which is a segment and
-//! a system call of its own, as dear as the answer to the call. Here that takes both along.
+//! etcd's clients ping with nearly every call, to measure the round-trip time. h2 acknowledges at once, which
+//! takes a TCP segment and a system call, and so costs as much as the call's response. Here the
+//! acknowledgement is sent with the response.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,14 +12,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How long an answer waits at most.
+/// The maximum delay of an acknowledgement.
 const PATIENCE: Duration = Duration::from_millis(1);
-/// How the frame begins that answers a ping: eight bytes long, of its type, with its flag.
+/// The start of a PING acknowledgement frame: length 8, type PING, flag ACK.
 const ANSWER: &[u8] = &[0, 0, 8, 6, 1];
 const LENGTH: usize = 17;
-/// So many wait at most; a client sends the next ping when it has the answer to the last.
+/// The maximum bytes of delayed acknowledgements. A client sends its next ping only after the last was
+/// acknowledged.
 const HELD: usize = 4 * LENGTH;
-/// Pieces of one write.
+/// The maximum number of buffers in one vectored write.
 const PIECES: usize = 16;
 
 pub struct Gathering<S> {
@@ -83,7 +85,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
             let sent = ready!(Pin::new(&mut this.stream).poll_write_vectored(cx, &pieces))?;
             let held = sent.min(this.held.len());
             this.held.drain(..held);
-            // Nothing of the rest must be said only when there is no rest.
+            // Do not report 0 bytes written just because only delayed acknowledgements went out.
             if sent == 0 || sent > held {
                 return Poll::Ready(Ok(sent - held));
             }
@@ -95,7 +97,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
         self.stream.is_write_vectored()
     }
 
-    /// Is not done while something waits for company: its time wakes whoever flushes.
+    /// Stays pending while an acknowledgement is delayed. Its timer wakes the flushing task.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.held.is_empty() {
             ready!(self.until.as_mut().poll(cx));
@@ -128,7 +130,7 @@ mod tests {
         stream.write_all(&answer()).await.unwrap();
         assert!(futures::poll!(std::pin::pin!(stream.flush())).is_pending());
         assert!(futures::poll!(std::pin::pin!(far.read(&mut got))).is_pending());
-        // In two parts, since the way is narrow.
+        // The pipe is small, so this takes two writes.
         let writing = async {
             stream.write_all(b"word").await.unwrap();
             stream.flush().await.unwrap();
@@ -137,7 +139,7 @@ mod tests {
         let mut both = vec![0; LENGTH + 4];
         let (mut stream, read) = tokio::join!(writing, far.read_exact(&mut both));
         assert_eq!((read.unwrap(), both), (LENGTH + 4, [&answer()[..], b"word"].concat()));
-        // Alone, when nothing comes.
+        // The acknowledgement goes out alone if no other write follows.
         stream.write_all(&answer()).await.unwrap();
         let (flushed, read) = tokio::join!(stream.flush(), far.read(&mut got));
         assert_eq!((flushed.is_ok(), read.unwrap(), &got[..LENGTH]), (true, LENGTH, &answer()[..]));

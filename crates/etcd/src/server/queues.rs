@@ -1,6 +1,6 @@
-//! etcd's services `Lock` and `Election`: the server waits in the queue in place of a client that cannot.
+//! etcd's `Lock` and `Election` services, in which the server waits in the queue on behalf of the client.
 //!
-//! [`recipes`] says what is asked for; it is done as if the client had asked, with its rights.
+//! [`recipes`] builds the requests, which run with the client's permissions.
 
 use bytes::Bytes;
 use futures::stream;
@@ -15,7 +15,7 @@ use crate::proto::v3lockpb::*;
 use crate::recipes::{self, Place};
 use crate::watch::{EventKind, Watch, WatchStream};
 
-/// Of the lease for who brings none, in seconds; clients' sessions have the same.
+/// The TTL in seconds of the lease for a client that supplies none. Clients' sessions use the same.
 const TTL: i64 = 60;
 
 // Upstream's texts.
@@ -24,24 +24,24 @@ const NO_LEADER: Status = Status::new(Code::Unknown, "election: no leader");
 const NOT_LEADER: Status = Status::new(Code::Unknown, "election: not leader");
 const NO_KEY: Status = Status::new(Code::Unknown, r#""leader" field must be provided"#);
 
-/// A place that is given up when this is dropped: whoever waited has gone, or was refused.
+/// A guard that leaves the queue when dropped, because the client disconnected or was refused.
 struct Waiting<'a> {
     server: &'a Server,
     caller: &'a Caller,
-    /// `None` once it is kept.
+    /// `None` once the entry is to be kept.
     place: Option<Place>,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        // Without a runtime the process ends, and the lease does it.
+        // Without a runtime the process is exiting, and the key expires with its lease.
         if let Some(place) = self.place.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (server, caller) = (self.server.clone(), self.caller.clone());
             runtime.spawn(async move {
                 if let Err(error) = server.txn(&caller, place.leave()).await {
-                    tracing::debug!(error = %error.text, "a place in a queue is left to its lease");
+                    tracing::debug!(error = %error.text, "deleting a lock or election key failed; it will expire with its lease");
                 }
             });
         }
@@ -49,7 +49,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Server {
-    /// The lease itself, or a new one in place of 0.
+    /// Returns `lease`, or grants a new one if it is 0.
     async fn session(&self, caller: &Caller, lease: i64) -> Result<i64, Status> {
         match lease {
             0 => Ok(self.lease_grant(caller, LeaseGrantRequest { ttl: TTL, id: 0 }).await?.id),
@@ -57,7 +57,7 @@ impl Server {
         }
     }
 
-    /// Queues up and waits until nobody is before the new place. Gives back the answer to the first as well.
+    /// Joins the queue, and waits until the new entry is first. Also returns the response to joining.
     async fn first(
         &self,
         caller: &Caller,
@@ -93,7 +93,7 @@ impl Server {
     pub(super) async fn lock(&self, caller: &Caller, request: LockRequest) -> Result<LockResponse, Status> {
         let lease = self.session(caller, request.lease).await?;
         let (place, _) = self.first(caller, &request.name, Bytes::new(), lease).await?;
-        // The lease may have run out meanwhile.
+        // The lease may have expired in the meantime.
         let own = RangeRequest { key: place.key.clone(), ..RangeRequest::default() };
         let own = self.range(caller, own).await?;
         if own.kvs.is_empty() {
@@ -179,12 +179,12 @@ impl Server {
     }
 }
 
-/// Tells who leads, and what the leader proclaims.
+/// Streams the election's leader and its proclaimed values.
 struct Observer {
     server: Server,
     caller: Caller,
     name: Bytes,
-    /// What happens to the leader's key.
+    /// A watch on the leader's key.
     leader: Option<WatchStream>,
 }
 
@@ -207,7 +207,7 @@ impl Observer {
                 self.leader = Some(self.server.follow(KeyRange::key(kv.key.clone()), after));
                 return Ok(LeaderResponse { header: answer.header, kv: Some(kv) });
             }
-            // Whoever comes next leads.
+            // The next candidate becomes the leader.
             let mut events = self.server.follow(KeyRange::prefix(recipes::prefix(&self.name)), after);
             events.next().await.ok_or(errors::STOPPED)??;
         }

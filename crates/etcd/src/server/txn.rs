@@ -1,5 +1,5 @@
-//! Between etcd's messages and the store's operations: what is asked, with etcd's checks in etcd's order, and what is
-//! answered.
+//! Converts etcd's requests to store operations, with etcd's checks in etcd's order, and converts the results
+//! to responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb;
 use crate::txn::{self, Keep, Op, OpResponse, Relation, Target};
 
-/// Headers within a transaction say only the revision.
+/// Headers inside a transaction have only the revision.
 fn revision(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
@@ -38,13 +38,13 @@ pub fn read(request: &RangeRequest) -> Result<txn::Range, Status> {
         keys: range(&request.key, &request.range_end),
         revision: request.revision,
         limit: if is_plain(request) { limit } else { 0 },
-        // Values are left out on the way back: here that would make new key-values.
+        // Values are dropped when the response is built. Dropping them here would allocate new key-values.
         keys_only: false,
         count_only: request.count_only,
     })
 }
 
-/// What the store gives is what is wanted: neither sorted otherwise nor filtered.
+/// Whether the store's result needs no sorting or filtering.
 fn is_plain(request: &RangeRequest) -> bool {
     request.sort_order() != range_request::SortOrder::Descend
         && request.sort_target() == range_request::SortTarget::Key
@@ -70,7 +70,7 @@ pub fn read_response(request: &RangeRequest, mut found: txn::RangeResponse) -> R
     }
 }
 
-/// Filters, sorts and cuts. `count` stays what the range holds.
+/// Filters, sorts and truncates. `count` remains the number of keys in the range.
 fn arrange(request: &RangeRequest, found: &mut txn::RangeResponse) {
     use range_request::{SortOrder, SortTarget};
     let within =
@@ -86,7 +86,7 @@ fn arrange(request: &RangeRequest, found: &mut txn::RangeResponse) {
         SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
         SortTarget::Value => a.value.cmp(&b.value),
     };
-    // What is equal stays in the order of the keys.
+    // The sort is stable, so ties stay in key order.
     match request.sort_order() {
         SortOrder::Descend => found.kvs.sort_by(|a, b| order(b, a)),
         SortOrder::None | SortOrder::Ascend => found.kvs.sort_by(order),
@@ -107,7 +107,7 @@ pub fn put(request: &PutRequest) -> Result<txn::Put, Status> {
         return Err(errors::LEASE_PROVIDED);
     }
     Ok(txn::Put {
-        // Copies: they live on, and the request's buffer is to go.
+        // Copy, so that the stored key and value do not keep the request's buffer alive.
         key: Bytes::copy_from_slice(&request.key),
         value: Bytes::copy_from_slice(&request.value),
         lease: request.lease,
@@ -162,7 +162,7 @@ fn operation(op: &RequestOp, max_ops: usize) -> Result<Op, Status> {
     })
 }
 
-/// What is given to compare with counts only if it is of the kind that is compared.
+/// The compare's value is used only if its type matches the target.
 fn condition(request: &Compare) -> Result<txn::Compare, Status> {
     use compare::{CompareResult, CompareTarget, TargetUnion};
     if request.key.is_empty() {
@@ -205,15 +205,15 @@ pub fn transaction_response(request: &TxnRequest, done: txn::TxnResponse) -> Txn
             (Request::RequestTxn(request), OpResponse::Txn(done)) => {
                 Response::ResponseTxn(transaction_response(request, done))
             }
-            (request, response) => unreachable!("{request:?} was answered with {response:?}"),
+            (request, response) => unreachable!("unexpected reply to {request:?}: {response:?}"),
         };
         Some(ResponseOp { response: Some(response) })
     });
     TxnResponse { header: revision(done.revision), succeeded: done.succeeded, responses: responses.collect() }
 }
 
-/// Whether somebody may do all of it, whichever branch is taken. A put that shows what was there needs the right to
-/// read it, also within a transaction, where etcd asks only since 3.6.11.
+/// Authorizes both branches of a transaction. A put that returns the previous value needs read permission,
+/// also inside a transaction, which etcd checks only since 3.6.11.
 pub fn may(request: &TxnRequest, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
     for compare in &request.compare {
         rules.may_read(who, &range(&compare.key, &compare.range_end))?;
@@ -230,7 +230,8 @@ pub fn may(request: &TxnRequest, rules: &Rules, who: Option<&Who>) -> Result<(),
     Ok(())
 }
 
-/// The leases that its puts name, whichever branch is taken; each once, since it may have many keys to look at.
+/// The leases that the puts in either branch use. Each is listed once, because checking it may visit many
+/// keys.
 pub fn leases(request: &TxnRequest) -> BTreeSet<i64> {
     let mut found = BTreeSet::new();
     for op in request.success.iter().chain(&request.failure) {
@@ -255,7 +256,7 @@ pub fn may_delete(request: &DeleteRangeRequest, rules: &Rules, who: Option<&Who>
     if request.prev_kv { rules.may_read(who, &keys) } else { Ok(()) }
 }
 
-/// All reads say that any member's state will do.
+/// Whether all reads are serializable.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(read)) => read.serializable,
@@ -263,14 +264,14 @@ pub fn is_serializable(request: &TxnRequest) -> bool {
     })
 }
 
-/// Over what is counted for a key and its value; from etcd's `storage/quota.go`.
+/// The quota overhead per key-value, from etcd's `storage/quota.go`.
 const KEY_COST: u64 = 256;
 
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
 }
 
-/// What the dearer branch would add to the store.
+/// The quota cost of the more expensive branch.
 pub fn cost(request: &TxnRequest) -> u64 {
     let branch = |ops: &[pb::RequestOp]| -> u64 {
         let op = |op: &pb::RequestOp| match &op.request {

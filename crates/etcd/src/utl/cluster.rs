@@ -1,5 +1,5 @@
-//! Who will be in the cluster that a snapshot is restored into. Every member is restored by itself and must come to
-//! the same ids, so they follow from the members' URLs and the token, in upstream's way.
+//! The membership of the cluster that a snapshot is restored into. Each member is restored separately and
+//! must compute the same IDs, so they are derived from the members' URLs and the token, as in upstream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use crate::member::Member;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Cluster {
     pub id: u64,
-    /// By their ids.
+    /// Sorted by ID.
     pub members: Vec<Member>,
 }
 
-/// Reads `--initial-cluster` and checks that `name` is in it with `advertised` as its URLs.
+/// Parses `--initial-cluster`, and checks that it has `name` with the URLs `advertised`.
 ///
 /// # Errors
-/// What is wrong, in upstream's words.
+/// Upstream's message for the invalid flag.
 pub(super) fn parse(initial: &str, token: &str, name: &str, advertised: &str) -> Result<Cluster, String> {
     let advertised = advertised.split(',').map(url).collect::<Result<BTreeSet<_>, _>>()?;
     let mut members: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -63,13 +63,13 @@ fn member(name: &str, mut urls: Vec<String>, token: &str) -> Member {
     Member { id, name: name.into(), peer_urls: urls, ..Member::default() }
 }
 
-/// The first eight bytes of the SHA-1, which protects nothing here.
+/// The first eight bytes of the SHA-1, which has no security role here.
 fn id(of: &[u8]) -> u64 {
     let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, of);
     hash.as_ref().first_chunk().copied().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// The URL of a member, if it is one that upstream takes; otherwise what is wrong with it.
+/// Validates a member URL by upstream's rules.
 pub(crate) fn url(text: &str) -> Result<String, String> {
     let text = text.trim();
     let rest =

@@ -1,4 +1,4 @@
-//! Scripts that let a shell complete commands and flags, made from the command line's own description.
+//! `etcdutl completion`: shell completion scripts, generated from the clap definition.
 
 use clap::{Command, CommandFactory};
 
@@ -8,7 +8,7 @@ pub(super) fn run(shell: &str) -> Result<(), Failure> {
     let words = words();
     let text = match shell {
         "bash" => bash(&words),
-        // zsh runs such scripts of bash's.
+        // zsh can run bash completion scripts.
         "zsh" => format!("#compdef etcdutl\nautoload -U +X bashcompinit && bashcompinit\n{}", bash(&words)),
         "fish" => fish(&words),
         _ => {

@@ -1,4 +1,4 @@
-//! What is done to a whole data directory.
+//! The `etcdutl` commands that operate on a whole data directory.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -13,7 +13,7 @@ use crate::disk::{Disk, RealDisk, create_anew, rename_durably};
 use crate::store::{Config, Store};
 use crate::writer::Writer;
 
-/// Makes the directory if it is not there.
+/// Requires an empty directory, and creates it if it is missing.
 pub(super) fn make_empty(directory: &Path) -> Result<(), Failure> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     match fs::read_dir(directory)?.next() {
@@ -36,8 +36,8 @@ pub(super) fn open_store(directory: &Path, config: Config) -> Result<(Store, Wri
     Ok(Store::open(config, Arc::new(RealDisk::new(directory)))?)
 }
 
-/// Writes the state anew and lets go of the log before it. A running store does so by itself; this is for one that
-/// was stopped while it had much to let go of.
+/// Writes a snapshot and removes the log before it. A running store does this automatically; the command is
+/// for one that was stopped with much space to reclaim.
 pub(super) fn defrag(directory: &Path) -> Result<(), Failure> {
     let database = upstream::database(directory);
     let defragmented = if database.exists() { defrag_upstream(&database) } else { defrag_own(directory) };
@@ -68,7 +68,7 @@ pub(super) fn lock(database: &Path) -> Result<File, Failure> {
     }
 }
 
-/// A snapshot file of a store that does not run.
+/// Saves a snapshot file of a stopped store.
 pub(super) fn save(directory: &Path, to: &Path) -> Result<(), Failure> {
     let (store, _writer) = open_store(directory, Config::default())?;
     let snapshot = Snapshot::new(&store)?;
@@ -77,7 +77,7 @@ pub(super) fn save(directory: &Path, to: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a file beside `to`, which then takes its place: whole or not at all.
+/// Writes `to` atomically, through a temporary file next to it.
 pub(super) fn write_file(
     to: &Path,
     write: impl FnOnce(&mut BufWriter<File>) -> Result<(), Failure>,
@@ -93,7 +93,7 @@ pub(super) fn write_file(
         Ok(rename_durably(part, to)?)
     })();
     if written.is_err() {
-        // The first error is the one to tell.
+        // Report the first error, not this one.
         let _ = fs::remove_file(part);
     }
     written

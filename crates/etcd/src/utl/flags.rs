@@ -1,10 +1,10 @@
-//! The command line.
+//! etcdutl's command line.
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-/// The version of etcd whose tool this is like.
+/// The upstream release whose etcdutl is reproduced.
 pub(super) const VERSION: &str = "3.5.30";
 pub(super) const API_VERSION: &str = "3.5";
 

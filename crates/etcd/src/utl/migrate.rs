@@ -1,4 +1,5 @@
-//! `etcdutl migrate`: upstream's etcd opens a directory only if the version that stands in it is not newer than itself.
+//! `etcdutl migrate`. Upstream's etcd opens a directory only if its storage version is not newer than the
+//! server.
 
 use std::path::Path;
 
@@ -6,7 +7,7 @@ use super::{BAD_ARGS, ERROR, Failure, data, open, upstream};
 use crate::bbolt::{Change, Contents, rewrite, schema};
 use crate::store::Config;
 
-/// Makes a data directory of upstream's fit for another version of it, `target`.
+/// Migrates an upstream data directory to the storage version `target`.
 pub(super) fn run(directory: &Path, target: &str, force: bool) -> Result<(), Failure> {
     let minor = minor(target)?;
     let database = upstream::database(directory);
@@ -53,7 +54,7 @@ pub(super) fn run(directory: &Path, target: &str, force: bool) -> Result<(), Fai
 /// The newest minor version of etcd 3 whose storage is known.
 const NEWEST: u64 = 6;
 
-/// Of a version X.Y.
+/// Parses the minor version from `X.Y`.
 fn minor(target: &str) -> Result<u64, Failure> {
     let bad = |text: String| Failure::new(BAD_ARGS, text);
     let (major, minor) = target

@@ -1,9 +1,9 @@
-//! `corten etcdutl`: upstream's tool for files of an etcd that does not run. Its commands, flags and formats are
-//! those of version 3.5, and `hashkv` and `migrate` are those of 3.6. `check`, about upstream's upgrade from 3.4, does not
-//! exist here.
+//! `corten etcdutl`, the counterpart of upstream's tool for the files of a stopped etcd. Its commands, flags
+//! and formats are those of version 3.5, plus `hashkv` and `migrate` from 3.6. `check`, which concerns
+//! upstream's upgrade from 3.4, is not supported.
 //!
-//! Start with [`run`]. What upstream's tool makes of a snapshot is a data directory of upstream's etcd; here it is
-//! one of `corten etcd`. [`upstream`] knows the former, so that its data can be taken over.
+//! Start with [`run`]. Upstream's tool restores a snapshot into an upstream data directory; this one restores
+//! it into a directory for `corten etcd`. It can also read an upstream data directory, to migrate its data.
 
 mod cluster;
 mod completion;
@@ -27,14 +27,14 @@ pub(crate) use cluster::url;
 pub use flags::Flags;
 use flags::{Command, Snapshot};
 
-/// Why a command was not done: what is printed, and the code that the program ends with.
+/// An error message and the program's exit code.
 #[derive(Debug)]
 struct Failure {
     text: String,
     code: u8,
 }
 
-/// Upstream's codes.
+/// Upstream's exit codes.
 const ERROR: u8 = 1;
 const BAD_FEATURE: u8 = 4;
 const BAD_ARGS: u8 = 128;
@@ -45,7 +45,7 @@ impl Failure {
     }
 }
 
-/// With its causes, which upstream prints in one line too.
+/// Includes the error's causes on one line, as upstream does.
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
         let mut text = error.to_string();
@@ -58,12 +58,12 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// Does one command, and prints its result. Blocks.
+/// Runs one command, and prints its result. Blocks.
 pub fn run(flags: Flags) -> ExitCode {
     code(flags).into()
 }
 
-/// As [`run`], with the exit code as a number; for `etcdctl`, which has some of these commands too.
+/// Like [`run`], but returns the exit code as a number. `etcdctl` has some of these commands too.
 pub(crate) fn code(flags: Flags) -> u8 {
     match command(flags) {
         Ok(()) => 0,
@@ -104,23 +104,23 @@ fn command(flags: Flags) -> Result<(), Failure> {
     }
 }
 
-/// Copies the newest state of a data directory; for the v2 client, which has this command too.
+/// Copies the newest state of a data directory, for the v2 client's `backup` command.
 ///
 /// # Errors
-/// What went wrong, in words.
+/// A message for the user.
 pub(crate) fn backup(directory: &Path, to: &Path) -> Result<(), String> {
     data::backup(directory, to).map_err(|failure| failure.text)
 }
 
 fn open(path: &Path) -> Result<std::sync::Arc<dyn crate::disk::File>, Failure> {
-    // Upstream's words, which begin with the system call that failed.
+    // Upstream's message starts with the system call that failed.
     let failed =
         |error: io::Error| Failure::new(ERROR, format!("stat {}: {}", path.display(), reason(&error)));
     fs::metadata(path).map_err(failed)?;
     read_only(path).map_err(failed)
 }
 
-/// As Go says it: in small letters, without the number.
+/// Formats an OS error as Go does: in lower case, without the errno.
 fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_lowercase()

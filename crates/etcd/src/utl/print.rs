@@ -1,4 +1,4 @@
-//! Results in upstream's formats.
+//! Prints etcdutl's results in upstream's formats.
 
 use serde::Serialize;
 
@@ -49,7 +49,7 @@ fn print<const N: usize>(
     Ok(())
 }
 
-/// One row under its names: names in the middle, values to the right.
+/// Formats a table of one row, with centred headers and right-aligned values.
 fn table<const N: usize>(names: [&str; N], row: &[String; N]) -> String {
     let widths: Vec<_> = names.iter().zip(row).map(|(name, value)| name.len().max(value.len())).collect();
     let line = |left, middle, right| {
@@ -73,7 +73,7 @@ fn table<const N: usize>(names: [&str; N], row: &[String; N]) -> String {
 mod tests {
     use super::*;
 
-    /// As upstream's tool has printed it.
+    /// Compares with the output of upstream's tool.
     #[test]
     fn tables() {
         let row = ["cca04e4d", "9", "20", "20 kB"].map(String::from);

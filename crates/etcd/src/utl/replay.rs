@@ -1,7 +1,7 @@
-//! Doing once more what upstream's etcd was asked for after its database was last written.
+//! Replays the requests in upstream etcd's WAL that its database lacks.
 //!
-//! Requests are decided here, not outcomes: one that etcd refused is refused again, for the same state. That holds as
-//! long as nothing but keys, leases and compactions is involved, so with users or alarms nothing is done.
+//! The WAL holds requests, not outcomes, so a request that etcd refused is refused again in the same state.
+//! That holds only for keys, leases and compactions, so the replay is refused if there are users or alarms.
 
 use std::path::Path;
 use std::pin::pin;
@@ -21,7 +21,7 @@ use crate::store::Config;
 use crate::txn::{Op, Txn};
 use crate::writer::Writer;
 
-/// What is in an entry of the log (upstream's `InternalRaftRequest`), as far as it changes the store.
+/// The fields of a WAL entry (upstream's `InternalRaftRequest`) that change the store.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Request {
     #[prost(message, optional, tag = "4")]
@@ -38,13 +38,13 @@ struct Request {
     lease_revoke: Option<LeaseRevokeRequest>,
 }
 
-/// Tags of what changes alarms, users and roles.
+/// Whether a request's tag denotes a change of alarms, users or roles.
 fn is_about_rules(tag: u64) -> bool {
-    // Among them are questions: who is let in, and what there is.
+    // The excluded tags are read-only: authentication, and the gets and lists.
     tag == 10 || (1000..1300).contains(&tag) && ![1012, 1013, 1102, 1106, 1107, 1202].contains(&tag)
 }
 
-/// The tags of a message; `None` when it is none.
+/// The field tags of a message, or `None` if it is malformed.
 fn tags(mut bytes: &[u8]) -> Option<Vec<u64>> {
     let mut tags = Vec::new();
     while !bytes.is_empty() {
@@ -60,7 +60,7 @@ fn tags(mut bytes: &[u8]) -> Option<Vec<u64>> {
     Some(tags)
 }
 
-/// Does `requests` in the new data directory `into`. `from` is named when that is not possible.
+/// Replays `requests` in the new data directory `into`. `from` is used only in error messages.
 pub(super) fn replay(requests: &[Vec<u8>], from: &Path, into: &Path) -> Result<i64, Failure> {
     let refused = |why: &str| {
         let text = format!(
@@ -88,7 +88,7 @@ pub(super) fn replay(requests: &[Vec<u8>], from: &Path, into: &Path) -> Result<i
         let request = change(Request::decode(request.as_slice())?).map_err(|status| refused(&status.text))?;
         let Some(request) = request else { continue };
         match wait(&mut writer, store.ask(request)) {
-            // etcd said the same.
+            // etcd returned the same result.
             Ok(_)
             | Err(
                 Error::LeaseNotFound
@@ -105,19 +105,20 @@ pub(super) fn replay(requests: &[Vec<u8>], from: &Path, into: &Path) -> Result<i
     Ok(revision)
 }
 
-/// Lets the store work until the answer is there.
+/// Steps the writer until the future completes.
 fn wait<T>(writer: &mut Writer, answer: impl Future<Output = T>) -> T {
     let mut answer = pin!(answer);
     loop {
         if let Some(answer) = answer.as_mut().now_or_never() {
             return answer;
         }
-        // Time stands still, so that no lease runs out.
+        // Time does not advance, so that no lease expires.
         writer.step(Duration::ZERO);
     }
 }
 
-/// What the store is asked for; nothing if that only asks. What etcd checks beforehand has been found right there.
+/// Converts a request for the store, or returns `None` if it is read-only. etcd validated it before logging
+/// it.
 fn change(request: Request) -> Result<Option<sequence::Request>, Status> {
     let one = |op: Op| sequence::Request::Txn(Txn { success: vec![op], ..Txn::default() });
     Ok(Some(if let Some(put) = request.put {

@@ -59,7 +59,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Failure> {
     let mut revision = contents.restore(&(Arc::new(RealDisk::new(&flags.data_dir)) as _), restore)?;
     if !later.is_empty() {
         revision = replay(&later, from, &flags.data_dir).inspect_err(|_| {
-            // As empty as before. What is said is why.
+            // Remove the partial result. The replay's error is the one to report.
             let _ = std::fs::remove_dir_all(&flags.data_dir);
         })?;
         eprintln!("the log of {} had {} requests that its database lacked", from.display(), later.len());
@@ -68,7 +68,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A member as a replicated store keeps it.
+/// Encodes a member as a setting of a replicated store.
 fn setting(member: &Member) -> (bytes::Bytes, bytes::Bytes) {
     let stored = etcdserverpb::Member {
         id: member.id,
@@ -106,8 +106,8 @@ mod tests {
         }
     }
 
-    /// etcd 3.5.30 was killed before it had written five of nine requests to its database, one of which it had refused.
-    /// The hash is what it said itself after it was started once more.
+    /// etcd 3.5.30 was killed before it had written five of nine requests to its database, one of which it
+    /// had refused. The hash is the one that it reported after a restart.
     #[test]
     fn nothing_is_lost_of_an_etcd_that_was_killed() {
         let temporary = tempfile::tempdir().expect("a directory");
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(store.hash_kv(0).expect("hashes").hash, 2_726_636_590);
     }
 
-    /// What was being written when the power went is left out; other damage is refused, and nothing is made.
+    /// A torn last write is skipped. Other damage is refused, and nothing is created.
     #[test]
     fn a_damaged_log() {
         let log = "member/wal/0000000000000000-0000000000000000.wal";

@@ -1,7 +1,7 @@
-//! A data directory of upstream's etcd: `member/snap/db` and the log beside it.
+//! Reads the WAL in an upstream etcd data directory, whose database is `member/snap/db`.
 //!
-//! The database is written now and then, the log at once: after a crash the log has changes that the database lacks.
-//! `replay` does them.
+//! etcd writes its WAL at once but its database only periodically, so after a crash the WAL has changes that
+//! the database lacks. `replay` applies them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,12 +12,12 @@ use prost::Message;
 
 use super::{ERROR, Failure};
 
-/// Where the database of a data directory is.
+/// The path of a data directory's database.
 pub(super) fn database(directory: &Path) -> PathBuf {
     directory.join("member/snap/db")
 }
 
-/// A record of the log (upstream's `walpb.Record`).
+/// A WAL record (upstream's `walpb.Record`).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Record {
     #[prost(int64, tag = "1")]
@@ -32,14 +32,14 @@ const ENTRY: i64 = 2;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
-/// Of a snapshot, up to where the log is in it (`walpb.Snapshot`).
+/// The index at which a snapshot was taken (`walpb.Snapshot`).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 struct Taken {
     #[prost(uint64, tag = "1")]
     index: u64,
 }
 
-/// Of a request (`InternalRaftRequest`), what versions before 3.6 do not know.
+/// The fields of a request (`InternalRaftRequest`) that versions before 3.6 may not support.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Request {
     #[prost(message, tag = "1300")]
@@ -57,7 +57,7 @@ struct ClusterVersion {
 /// An entry of Raft's log (`raftpb.Entry`).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Entry {
-    /// 0 is a request, others change who takes part.
+    /// 0 is a request. The other kinds are membership changes.
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(uint64, tag = "2")]
@@ -69,13 +69,13 @@ struct Entry {
 }
 
 impl Entry {
-    /// What was asked for; the other kinds change who takes part.
+    /// The entry's request, or `None` for a membership change.
     fn request(self) -> Option<Vec<u8>> {
         (self.kind == 0 && !self.data.is_empty()).then_some(self.data)
     }
 }
 
-/// The entries in the log of a directory, and up to which of them there is a snapshot.
+/// The entries in a directory's WAL, and the index of its last snapshot.
 fn entries(directory: &Path) -> Result<(BTreeMap<u64, Entry>, u64), Failure> {
     let log = directory.join("member/wal");
     let mut files: Vec<_> = match fs::read_dir(&log) {
@@ -92,13 +92,13 @@ fn entries(directory: &Path) -> Result<(BTreeMap<u64, Entry>, u64), Failure> {
                 taken = taken.max(Taken::decode(record.data.as_slice())?.index);
             } else if record.kind == ENTRY {
                 let entry = Entry::decode(record.data.as_slice())?;
-                // A later entry of the same index takes the place of those from there on.
+                // A later entry with the same index replaces all entries from that index on.
                 entries.split_off(&entry.index);
                 entries.insert(entry.index, entry);
             }
             Ok(())
         })?;
-        // Only what was being written when the power went may be torn.
+        // Only the last file may have a torn write.
         if !whole && at + 1 < files.len() {
             return Err(damaged(file));
         }
@@ -106,11 +106,11 @@ fn entries(directory: &Path) -> Result<(BTreeMap<u64, Entry>, u64), Failure> {
     Ok((entries, taken))
 }
 
-/// What the log has after the entry `applied`, in order: the data of requests. As after a start of upstream's etcd, all of
-/// it counts: whoever was told that something is done was told so after it was written here.
+/// The encoded requests in the WAL after the index `applied`, in order. All of them count, as when upstream's
+/// etcd restarts: a write is acknowledged only after it is in the WAL.
 ///
 /// # Errors
-/// The log is damaged, or begins too late.
+/// The WAL is damaged, or starts too late.
 pub(super) fn unapplied(directory: &Path, applied: u64) -> Result<Vec<Vec<u8>>, Failure> {
     let waiting = entries(directory)?.0.split_off(&(applied + 1));
     if let Some((first, _)) = waiting.first_key_value().filter(|(first, _)| **first != applied + 1) {
@@ -119,17 +119,17 @@ pub(super) fn unapplied(directory: &Path, applied: u64) -> Result<Vec<Vec<u8>>, 
         );
         return Err(Failure::new(ERROR, text));
     }
-    // Who takes part is set anew by a restore.
+    // A restore sets the membership anew, so membership changes are skipped.
     Ok(waiting.into_values().filter_map(Entry::request).collect())
 }
 
-/// The newest minor version of etcd 3 that the log needs after its last snapshot.
+/// The lowest minor version of etcd 3 that can read the WAL after its last snapshot.
 pub(super) fn needed(directory: &Path) -> Result<u64, Failure> {
     let (mut entries, taken) = entries(directory)?;
     let minor = |version: &str| version.split('.').nth(1).and_then(|minor| minor.parse().ok());
     let mut needed = 0;
     for request in entries.split_off(&(taken + 1)).into_values().filter_map(Entry::request) {
-        // What cannot be read so is older than these.
+        // An entry that does not decode predates these fields.
         let request = Request::decode(request.as_slice()).unwrap_or_default();
         let version = request.cluster_version.and_then(|set| minor(&set.version)).unwrap_or_default();
         needed = needed.max(version).max(if request.downgrade_test.is_some() { 6 } else { 0 });
@@ -145,7 +145,7 @@ fn damaged(file: &Path) -> Failure {
     Failure::new(ERROR, text)
 }
 
-/// Reads the records of one file. Whether it reached the end, and not where a crash tore it.
+/// Reads the records of one file. Returns true if it reached the end, and false at a torn write.
 fn read(
     path: &Path,
     mut each: impl FnMut(Record) -> Result<(), prost::DecodeError>,
@@ -160,7 +160,7 @@ fn read(
             read => read?,
         }
         left = left.saturating_sub(8);
-        // The length of the record; above it, how many bytes fill it up to a multiple of eight.
+        // The low bits are the record's length. The top byte holds the padding to a multiple of eight.
         let length = u64::from_le_bytes(length);
         let (len, padding) = (length & (u64::MAX >> 8), if length >> 63 == 1 { length >> 56 & 7 } else { 0 });
         if len == 0 {
@@ -189,7 +189,7 @@ fn read(
     }
 }
 
-/// Whether nothing was written after this: files are made with room for more.
+/// Whether the rest of the file is unwritten. WAL files are preallocated.
 fn is_empty(mut file: impl Read) -> Result<bool, Failure> {
     let mut piece = [0; 4096];
     loop {

@@ -1,4 +1,4 @@
-//! What is told of the cluster and of this member: `/v2/machines`, `/v2/stats`.
+//! The v2 endpoints that describe the cluster and this member: `/v2/machines` and `/v2/stats`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::request::Action;
 use super::{Body, V2, message, not_allowed, text, time};
 use crate::go;
 
-/// What is counted, in the order in which upstream tells it.
+/// The store statistics, in upstream's output order.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Count {
     GetSuccess,
@@ -49,7 +49,7 @@ const NAMES: [&str; 15] = [
 ];
 
 impl Count {
-    /// For success and for failure; waits are not counted.
+    /// An action's counters for success and for failure. Watches are not counted.
     pub(super) fn of(action: &Action) -> Option<(Count, Count)> {
         Some(match action {
             Action::Get { .. } => (Count::GetSuccess, Count::GetFail),
@@ -64,7 +64,7 @@ impl Count {
     }
 }
 
-/// Since this member was started.
+/// Statistics since this member started.
 #[derive(Default)]
 pub(super) struct Stats {
     counts: [AtomicU64; NAMES.len()],
@@ -82,7 +82,7 @@ impl Stats {
         self.watchers.fetch_add(more, Ordering::Relaxed);
     }
 
-    /// Written by hand, since the order of names is a part of what clients see.
+    /// Formatted manually, because clients see the order of the fields.
     fn json(&self) -> String {
         let counts =
             NAMES.iter().zip(&self.counts).map(|(name, count)| (*name, count.load(Ordering::Relaxed) as i64));
@@ -122,7 +122,8 @@ fn own(v2: &V2) -> String {
     let name = members.iter().find(|member| member.id == status.member_id).map(|member| member.name.clone());
     let state = if status.leader == status.member_id { "StateLeader" } else { "StateFollower" };
     let started = time::format(v2.shared.started);
-    // Since when it leads, and how much members send to each other, is not counted: it is known of one alone.
+    // The leader's uptime and the peer traffic are not tracked, so they are reported only for a single
+    // member.
     let (since, sent) = match members.len() {
         1 => {
             let nanos = u64::try_from((v2.shared.now)() - v2.shared.started).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! What goes wrong, in upstream's numbers and words (`server/etcdserver/api/v2error`).
+//! The v2 API's errors, with upstream's codes and messages (`server/etcdserver/api/v2error`).
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Code {
     }
 }
 
-/// As it goes over the wire.
+/// An error in its wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Error {
@@ -82,7 +82,7 @@ impl Error {
     }
 }
 
-/// A store that does not take the change.
+/// The store refused the change.
 impl From<crate::Error> for Error {
     fn from(error: crate::Error) -> Self {
         Error::new(Code::RaftInternal, error.to_string(), 0)

@@ -1,4 +1,4 @@
-//! What clients are told of nodes and of what has happened to them.
+//! The v2 API's wire format of nodes and events.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(super) enum Action {
     Expire,
 }
 
-/// A node as it was when it was looked at.
+/// A node as clients see it at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Shown {
@@ -26,10 +26,10 @@ pub(super) struct Shown {
     pub value: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dir: bool,
-    /// When it goes away.
+    /// When the node expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<String>,
-    /// The seconds until then, rounded up.
+    /// The seconds until it expires, rounded up.
     #[serde(skip_serializing_if = "is_zero")]
     pub ttl: i64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -44,7 +44,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-/// The answer to a request; and, if that changed something, what watchers are told.
+/// The response to a request. For a change, it is also the event that watchers get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Event {
@@ -53,13 +53,13 @@ pub(super) struct Event {
     pub node: Option<Shown>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prev_node: Option<Shown>,
-    /// Only the time to live was renewed: watchers are not told.
+    /// Only the TTL was renewed, so watchers are not notified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
 }
 
 impl Event {
-    /// A node has come to be.
+    /// Whether the event created a node.
     pub(super) fn is_creation(&self) -> bool {
         match self.action {
             Action::Create => true,
@@ -72,8 +72,8 @@ impl Event {
         self.node.as_ref().map_or(0, |node| node.modified_index)
     }
 
-    /// Whether somebody who watches `path` wants to know. `history`: it had happened before the watch began, and then
-    /// upstream also tells of hidden nodes.
+    /// Whether the event matches a watch of `path`. `history` means that it predates the watch, in which case
+    /// upstream also reports hidden nodes.
     pub(super) fn concerns(&self, path: &str, recursive: bool, history: bool) -> bool {
         let Some(node) = self.node.as_ref().filter(|_| !self.refresh) else { return false };
         if node.key == path {
@@ -82,13 +82,13 @@ impl Event {
         if let Some(below) = below(&node.key, path) {
             return recursive && (history || !below.split('/').any(|name| name.starts_with('_')));
         }
-        // With a directory goes everything in it.
+        // Deleting a directory deletes everything in it.
         let gone = matches!(self.action, Action::Delete | Action::Expire) && node.dir;
         gone && below(path, &node.key).is_some()
     }
 }
 
-/// What follows `directory` in the path of something in it.
+/// The part of `path` after `directory`, if it is inside it.
 pub(super) fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     path.strip_prefix(directory.trim_end_matches('/'))?.strip_prefix('/').filter(|rest| !rest.is_empty())
 }

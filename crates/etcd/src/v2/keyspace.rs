@@ -1,14 +1,14 @@
-//! The nodes, and what can be done with them: pure functions over the store's settings.
+//! The v2 keyspace and its operations, as pure functions over the store's settings.
 //!
-//! A node is a setting of its own, named by its path. A [`Keyspace`] works on a copy of the settings, which costs
-//! nothing, and notes what it changes; the store then takes that as one change, if nobody else was quicker.
+//! Each node is one setting, named by its path. A [`Keyspace`] works on a copy-on-write clone of the settings
+//! and records its changes. The store then applies them atomically, unless a concurrent change came first.
 //!
-//! | setting | what it holds |
+//! | setting | content |
 //! | --- | --- |
-//! | `v2/index` | the index of the last change: eight bytes, the highest first |
+//! | `v2/index` | the index of the last change: eight bytes, big-endian |
 //! | `v2/node/PATH` | a [`Node`] |
-//! | `v2/expiry/TIME/PATH` | nothing: nodes in the order in which they go away |
-//! | `v2/event/INDEX` | one of the last [`HISTORY`] changes, as JSON, for those who watch |
+//! | `v2/expiry/TIME/PATH` | empty; these names order the nodes by expiry |
+//! | `v2/event/INDEX` | one of the last [`HISTORY`] changes, as JSON, for watchers |
 
 use bytes::Bytes;
 use prost::Message;
@@ -23,9 +23,9 @@ const NODE: &str = "v2/node";
 const EXPIRY: &str = "v2/expiry/";
 const EVENT: &str = "v2/event/";
 
-/// So many changes are remembered; upstream's number.
+/// The number of events kept, as in upstream.
 const HISTORY: u64 = 1000;
-/// The first second of the year 2000: what expires before was not meant to.
+/// The start of the year 2000. An earlier expiry time counts as none.
 const FIRST_EXPIRY: i64 = 946_684_800_000_000_000;
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -53,18 +53,18 @@ pub(super) struct Keyspace {
     changes: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// What a write brings along, beside the path.
+/// The parameters of a write, other than the path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Write {
     pub dir: bool,
     pub value: String,
     /// Nanoseconds since 1970; 0 is never.
     pub expiration: i64,
-    /// Keep the value, and tell nobody.
+    /// Keep the value, and do not notify watchers.
     pub refresh: bool,
 }
 
-/// What a node must be like for a change to happen; empty and 0 are anything.
+/// The preconditions of a change. An empty value or index 0 matches anything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Expected {
     pub value: String,
@@ -91,7 +91,7 @@ impl Keyspace {
         Keyspace { settings, index: index.map_or(0, u64::from_be_bytes), now, before, changes: Vec::new() }
     }
 
-    /// What has to be written for everything done so far.
+    /// The settings change for all operations so far.
     pub(super) fn into_change(self) -> SettingsChange {
         SettingsChange { expect: vec![(Bytes::from_static(INDEX), self.before)], changes: self.changes }
     }
@@ -108,7 +108,7 @@ impl Keyspace {
         if path == "/" {
             return Some(Node { dir: true, ..Node::default() });
         }
-        // What cannot be read was not written here, and so is not there.
+        // A setting that does not decode was not written by this module, and counts as absent.
         Node::decode(self.settings.get(&name(path))?.clone()).ok()
     }
 
@@ -143,7 +143,7 @@ impl Keyspace {
         inside.filter_map(|name| Some(std::str::from_utf8(name).ok()?.strip_prefix(NODE)?.to_owned()))
     }
 
-    /// Looks a node up on the way from the root, so that the error names what stands in the way.
+    /// Looks a node up from the root down, so that an error names the component that failed.
     fn find(&self, path: &str) -> Result<Node, Error> {
         let mut node = Node { dir: true, ..Node::default() };
         let mut at = String::new();
@@ -165,7 +165,7 @@ impl Keyspace {
         if path == "/" { Err(self.error(Code::RootReadOnly, "/")) } else { Ok(()) }
     }
 
-    /// How a node is shown, without what is in it.
+    /// A node's wire form, without its children.
     fn show(&self, path: &str, node: &Node) -> Shown {
         let left = node.expiration - self.now;
         Shown {
@@ -189,7 +189,7 @@ impl Keyspace {
         let mut shown = Vec::new();
         let mut from = [NODE, directory.trim_end_matches('/'), "/"].concat();
         let prefix = from.clone();
-        // One name after the other; what lies in a directory is jumped over.
+        // Visit the direct children, skipping the contents of subdirectories.
         while let Some((name, value)) = self.settings.range(from.as_bytes(), None).next() {
             let Some(path) = std::str::from_utf8(name).ok().filter(|name| name.starts_with(&prefix)) else {
                 break;
@@ -222,7 +222,7 @@ impl Keyspace {
         Ok(Event { action: Action::Get, node: Some(shown), prev_node: None, refresh: false })
     }
 
-    /// Ends a change: remembers it under the next index.
+    /// Completes a change by recording its event under the next index.
     fn done(&mut self, event: Event) -> Answer {
         self.index += 1;
         self.change(Bytes::from_static(INDEX), Some(Bytes::copy_from_slice(&self.index.to_be_bytes())));
@@ -235,7 +235,7 @@ impl Keyspace {
         Ok(event)
     }
 
-    /// Makes a node, and the directories that lead to it.
+    /// Creates a node and its parent directories.
     fn make(&mut self, path: &str, write: &Write, action: Action, prev_node: Option<Shown>) -> Answer {
         let next = self.index + 1;
         let mut missing = Vec::new();
@@ -274,7 +274,7 @@ impl Keyspace {
         }
     }
 
-    /// Makes a node whose name is the next index, so that the names in a directory are in order.
+    /// Creates a node that is named by the next index, so that a directory's names sort in creation order.
     pub(super) fn create_in_order(&mut self, directory: &str, write: &Write) -> Answer {
         let path = format!("{}/{:020}", directory.trim_end_matches('/'), self.index + 1);
         self.create(&path, write)
@@ -298,7 +298,7 @@ impl Keyspace {
         self.make(path, &write, Action::Set, shown)
     }
 
-    /// Changes a node that is there. Of a directory, only the time to live.
+    /// Updates an existing node. For a directory, only the TTL can change.
     pub(super) fn update(&mut self, path: &str, write: &Write) -> Answer {
         self.writable(path)?;
         let old = self.find(path)?;
@@ -345,7 +345,7 @@ impl Keyspace {
         }
     }
 
-    /// `dir`: a directory may go, if it is empty; `recursive`: with what is in it.
+    /// `dir` allows deleting an empty directory, and `recursive` a directory with its contents.
     pub(super) fn delete(&mut self, path: &str, dir: bool, recursive: bool) -> Answer {
         self.writable(path)?;
         let node = self.find(path)?;
@@ -376,14 +376,14 @@ impl Keyspace {
         self.done(Event { action, node: Some(shown), prev_node, refresh: false })
     }
 
-    /// When the next node goes away.
+    /// When the next node expires.
     pub(super) fn next_expiry(&self) -> Option<i64> {
         let (name, _) = self.settings.range(EXPIRY.as_bytes(), None).next()?;
         let rest = std::str::from_utf8(name).ok()?.strip_prefix(EXPIRY)?;
         rest.split_once('/')?.0.parse().ok()
     }
 
-    /// Takes away what has run out. Gives back how many nodes that were.
+    /// Deletes the expired nodes, and returns their number.
     pub(super) fn expire(&mut self) -> Result<u64, Error> {
         let mut count = 0;
         while let Some(at) = self.next_expiry().filter(|at| *at <= self.now) {
@@ -401,8 +401,8 @@ impl Keyspace {
         Ok(count)
     }
 
-    /// The first change from `from` on that somebody who watches `path` wants to know. `began`: the index when the
-    /// watch began.
+    /// The first event at or after index `from` that matches a watch of `path`. `began` is the index when the
+    /// watch started.
     pub(super) fn event(
         &self,
         path: &str,
@@ -430,7 +430,7 @@ fn event_name(index: u64) -> Bytes {
     format!("{EVENT}{index:020}").into()
 }
 
-/// A path as upstream writes it: from the root, without empty names, `.` and `..`.
+/// Normalizes a path as upstream does: absolute, and without empty components, `.` and `..`.
 pub(super) fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

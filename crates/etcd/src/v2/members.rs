@@ -1,4 +1,4 @@
-//! `/v2/members`: who is in the cluster, and changing that.
+//! `/v2/members`: lists and changes the cluster's members.
 
 use http::{Method, Request, Response, StatusCode, header};
 use serde::Deserialize;
@@ -70,7 +70,7 @@ pub(super) async fn answer(v2: &V2, request: &Request<bytes::Bytes>, rest: &str)
     }
 }
 
-/// The URLs that a request brings, or what is wrong with it.
+/// Parses and validates the URLs in a request.
 fn urls(request: &Request<bytes::Bytes>) -> Result<Vec<String>, (StatusCode, String)> {
     let kind = request.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_lowercase();

@@ -1,12 +1,13 @@
-//! The v2 API, as etcd 3.4 offers it with `--enable-v2`: `/v2/keys`, `/v2/members`, `/v2/machines`, `/v2/stats`.
+//! The v2 API, as etcd 3.4 serves it with `--enable-v2`: `/v2/keys`, `/v2/members`, `/v2/machines` and
+//! `/v2/stats`.
 //!
-//! Start with [`V2::answer`]. Its keys have nothing to do with those of v3, as in upstream: they are nodes in
-//! directories, kept among the store's settings, so that they are logged, replicated and backed up with everything
-//! else, and no part of the store knows of them. `keyspace` is what can be done with nodes (pure), `request` reads
-//! what is asked, `members` and `about` tell of the cluster; `ctl` is the client, `ETCDCTL_API=2`.
+//! Start with [`V2::answer`]. As in upstream, its keys are separate from those of v3. They are nodes in
+//! directories, kept in the store's settings, so they are logged, replicated and backed up with everything
+//! else, although the store knows nothing about them. `keyspace` has the operations (pure), `request` parses
+//! requests, and `members` and `about` describe the cluster.
 //!
-//! It has no users of its own: who may reach the port may do everything. Where it differs from upstream's: nodes in a
-//! directory are always sorted, and `/v2/stats/leader` tells no figures of followers.
+//! There is no authentication: any client that can reach the port may do everything. Unlike in upstream, a
+//! directory's nodes are always sorted, and `/v2/stats/leader` has no follower statistics.
 
 mod about;
 pub mod ctl;
@@ -37,15 +38,15 @@ use request::{Action, Request};
 
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// A wait ends after so long, without an event; upstream's limit.
+/// A watch without events ends after this time, as in upstream.
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
-/// So often it is looked whether something has run out.
+/// The interval between checks for expired nodes.
 const EXPIRY: Duration = Duration::from_millis(500);
 
 /// The clock: nanoseconds since 1970.
 pub type Now = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// The API of one member; a clone is the same.
+/// One member's v2 API. Clones share it.
 #[derive(Clone)]
 pub struct V2 {
     shared: Arc<Shared>,
@@ -55,7 +56,7 @@ struct Shared {
     store: Store,
     now: Now,
     started: i64,
-    /// Changes of this member go one after the other, since each is planned on the one before.
+    /// Serializes this member's changes, because each is planned on the result of the previous one.
     turn: tokio::sync::Mutex<()>,
     stats: Stats,
 }
@@ -67,7 +68,7 @@ impl V2 {
         V2 { shared: Arc::new(Shared { store, now, started, turn, stats: Stats::default() }) }
     }
 
-    /// Takes away nodes that have run out, until `shutdown`. Run one beside each [`V2`]: only the leader's acts.
+    /// Deletes expired nodes, until `shutdown`. Run it for every [`V2`]; only the leader's acts.
     pub async fn run(&self, shutdown: CancellationToken) {
         let mut wait = Duration::ZERO;
         while shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
@@ -78,7 +79,7 @@ impl V2 {
                 Some(_) if status.leader == status.member_id => match self.expire().await {
                     Ok(()) => Duration::ZERO,
                     Err(error) => {
-                        tracing::warn!(error = error.cause, "taking away nodes that have run out");
+                        tracing::warn!(error = error.cause, "deleting expired v2 nodes failed");
                         EXPIRY
                     }
                 },
@@ -91,7 +92,7 @@ impl V2 {
         let _turn = self.shared.turn.lock().await;
         let mut keyspace = self.keyspace();
         let count = keyspace.expire()?;
-        // If somebody else was quicker, the next look tells.
+        // If a concurrent change wins, the next check retries.
         if count > 0 && self.shared.store.change_settings(keyspace.into_change()).await? {
             self.shared.stats.add(Count::Expire, count);
         }
@@ -103,7 +104,7 @@ impl V2 {
         Keyspace::new(view.settings.clone(), (self.shared.now)())
     }
 
-    /// As [`V2::answer`], for a request whose body is still to come.
+    /// Like [`V2::answer`], for a request whose body has not been read.
     pub async fn answer_to<B>(&self, request: http::Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes>,
@@ -113,13 +114,12 @@ impl V2 {
         let limit = self.shared.store.shared().config.max_txn_bytes;
         match Limited::new(body, limit).collect().await {
             Ok(body) => self.answer(http::Request::from_parts(parts, body.to_bytes())).await,
-            // Or the client has gone, and hears nothing.
+            // Or the client has disconnected, and will not see the error.
             Err(_) => failed(&crate::Error::TooLarge.into()),
         }
     }
 
-    /// Answers a request whose path begins with `/v2/`; its body has been read. The answer to a wait comes piece by
-    /// piece.
+    /// Serves a request under `/v2/` whose body has been read. The response to a watch is streamed.
     pub async fn answer(&self, request: http::Request<Bytes>) -> Response<Body> {
         let path = request.uri().path();
         let mut response = match path.strip_prefix("/v2/keys") {
@@ -170,7 +170,7 @@ impl V2 {
         if no_value && matches!(event.action, Did::Set | Did::CompareAndSwap | Did::Create | Did::Update) {
             (event.node, event.prev_node) = (None, None);
         }
-        // Whether only the time to live was renewed is for watchers.
+        // The refresh flag is only for watchers.
         event.refresh = false;
         let mut response = json(status, &event);
         self.indexes(&mut response, index);
@@ -202,7 +202,7 @@ impl V2 {
                 }
             }?;
             let index = keyspace.index;
-            // False: another member has changed something meanwhile.
+            // False means that another member made a concurrent change.
             if self.shared.store.change_settings(keyspace.into_change()).await? {
                 return Ok((event, index));
             }
@@ -244,7 +244,7 @@ impl V2 {
     }
 }
 
-/// One who waits, counted for as long as that lasts.
+/// Counts a watcher in the statistics until it is dropped.
 struct Counted(V2);
 
 impl Drop for Counted {
@@ -264,11 +264,11 @@ struct Watch {
 }
 
 impl Watch {
-    /// `None` when there will be no more, or when some were missed.
+    /// The next event, or `None` if the watch has ended or has missed events.
     async fn next(&mut self) -> Option<Event> {
         loop {
             let hub = &self.v2.shared.store.shared().hub;
-            // Before looking, so that nothing comes between.
+            // Register before checking, so that no commit is missed.
             let mut commit = std::pin::pin!(hub.next_commit());
             commit.as_mut().enable();
             let event = match self.first.take() {
@@ -301,7 +301,8 @@ fn is_form(headers: &HeaderMap) -> bool {
         .is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/x-www-form-urlencoded"))
 }
 
-/// As Go writes JSON: on a line of its own, with some characters escaped, which occur in texts only.
+/// Encodes JSON as Go does: with a trailing newline, and with some characters escaped, which occur only in
+/// strings.
 fn to_json(value: &impl serde::Serialize) -> Bytes {
     let mut text = serde_json::to_string(value).unwrap_or_default();
     for (plain, escaped) in [
@@ -336,7 +337,7 @@ fn text(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Respo
     response
 }
 
-/// What is wrong, where it is not about keys.
+/// An error response that is not about keys.
 fn message(status: StatusCode, what: &str) -> Response<Body> {
     text(status, "application/json", serde_json::json!({ "message": what }).to_string())
 }

@@ -1,4 +1,4 @@
-//! Reading a request for keys: what upstream takes, and what it says of the rest (`parseKeyRequest`).
+//! Parses a `/v2/keys` request, with upstream's rules and errors (`parseKeyRequest`).
 
 use std::collections::HashMap;
 
@@ -10,23 +10,23 @@ use super::keyspace::{Expected, Write, clean};
 /// Longer paths are refused, so that every one can be a key in a backup.
 const LONGEST: usize = 32_000;
 
-/// What is asked of one path.
+/// A request for one path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub path: String,
     pub action: Action,
-    /// Answer without the nodes.
+    /// Omit the nodes from the response.
     pub no_value: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// `quorum`: no member may know better.
+    /// `quorum` requests a linearizable read.
     Get {
         recursive: bool,
         quorum: bool,
     },
-    /// From an index on, 0: from now on. `stream`: not only the first change.
+    /// Watches from an index, or with 0 from now. `stream` continues after the first event.
     Wait {
         recursive: bool,
         stream: bool,
@@ -68,12 +68,12 @@ impl Form {
 
     fn number(&self, name: &str, code: Code) -> Result<u64, Error> {
         let Some(value) = self.0.get(name) else { return Ok(0) };
-        // Rust takes a sign.
+        // Rust's parser accepts a plus sign.
         let number = value.parse().ok().filter(|_| !value.starts_with('+'));
         number.ok_or_else(|| fault(code, format!("invalid value for \"{name}\"")))
     }
 
-    /// `None`: not given.
+    /// Returns `None` if the field is absent.
     fn flag(&self, name: &str) -> Result<Option<bool>, ()> {
         match self.0.get(name).map(String::as_str) {
             None => Ok(None),
@@ -91,7 +91,7 @@ impl Form {
     }
 }
 
-/// Takes back what URLs do to characters.
+/// Decodes URL escapes.
 pub(super) fn unescape(text: &str, form: bool) -> Result<String, Error> {
     let bytes = text.as_bytes();
     let mut plain = Vec::with_capacity(bytes.len());
@@ -136,7 +136,7 @@ pub(super) fn parse(
     let index = fields.number("prevIndex", Code::IndexNotANumber)?;
     let from = fields.number("waitIndex", Code::IndexNotANumber)?;
     let recursive = fields.is("recursive")?;
-    // Nodes always come in order.
+    // Nodes are always sorted.
     fields.is("sorted")?;
     let wait = fields.is("wait")?;
     let dir = fields.is("dir")?;

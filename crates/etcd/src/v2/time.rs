@@ -1,4 +1,4 @@
-//! Times as Go's JSON has them.
+//! Formats times as Go's JSON encoder does.
 
 /// Nanoseconds since 1970 in RFC 3339, with as many digits as are needed.
 pub(super) fn format(nanos: i64) -> String {
@@ -21,7 +21,7 @@ pub(super) fn format(nanos: i64) -> String {
 /// Year, month and day of a number of days since 1970, by way of years that begin in March, so that a leap day is the
 /// last of its year.
 fn date(days: i64) -> (i64, i64, i64) {
-    // Days since 1 March of the year 0, in turns of 400 years.
+    // Days since 1 March of the year 0, in cycles of 400 years.
     let days = days + 719_468;
     let (turn, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;

@@ -8,7 +8,7 @@ use super::Batch;
 use crate::kv::KeyRange;
 use crate::sync::Mutex;
 
-/// A group keeps at most so many batches for its watchers; one that is further behind reads the window.
+/// The maximum number of batches that a group keeps. A watcher that is further behind reads the window.
 const MAX_BATCHES: usize = 1024;
 
 pub(super) struct Group {
@@ -22,25 +22,26 @@ struct State {
     complete_from: i64,
     /// One per stream.
     places: Vec<Place>,
-    /// Places of streams that left.
+    /// The slots of streams that have left.
     free: Vec<usize>,
 }
 
 #[derive(Default)]
 struct Place {
-    /// While the stream waits.
+    /// Set while the stream waits.
     waker: Option<Waker>,
-    /// The revision of the batch that ended its last wait: it misses nothing before that, however long it has waited.
+    /// The revision of the batch that last woke the stream. It has missed nothing before that, however long
+    /// it waited.
     woken_by: i64,
 }
 
-/// What a group has for a watcher.
+/// The result of polling a group.
 pub(super) enum Ready {
-    /// Batches were given; everything before this revision is in them or was not in the range.
+    /// Batches were returned. They cover every event in the range before this revision.
     Batches(i64),
-    /// Nothing; the waker has been kept if one was given.
+    /// There are no events. The waker, if given, has been registered.
     Nothing,
-    /// The group does not reach back so far: read these revisions, both included, elsewhere.
+    /// The group does not reach back that far. Read these revisions, inclusive, from elsewhere.
     Behind { from: i64, to: i64 },
 }
 
@@ -56,7 +57,7 @@ impl Group {
         Group { range, state: Mutex::new(state) }
     }
 
-    /// A place for a stream.
+    /// Allocates a slot for a stream.
     pub(super) fn enter(&self) -> usize {
         let mut state = self.state.lock();
         state.free.pop().unwrap_or_else(|| {
@@ -65,7 +66,7 @@ impl Group {
         })
     }
 
-    /// True when nobody is left.
+    /// Frees a slot. Returns true if the group is now empty.
     pub(super) fn leave(&self, place: usize) -> bool {
         let mut state = self.state.lock();
         if let Some(left) = state.places.get_mut(place) {
@@ -91,7 +92,7 @@ impl Group {
         state.batches.push_back(batch);
     }
 
-    /// Lets go of batches that the window does not hold any more.
+    /// Drops the batches that have left the window.
     pub(super) fn forget_before(&self, revision: i64) {
         let mut state = self.state.lock();
         while let Some(first) = state.batches.front().map(|batch| batch.revision)
@@ -102,7 +103,7 @@ impl Group {
         }
     }
 
-    /// Has nothing through `revision` any more.
+    /// Drops everything through `revision`, after the state was replaced.
     pub(super) fn replace(&self, revision: i64, wake: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         state.batches.clear();
@@ -114,8 +115,8 @@ impl Group {
         wake.extend(self.state.lock().places.iter_mut().filter_map(|place| place.waker.take()));
     }
 
-    /// What there is from revision `next` on, up to `max` batches, put into `into`. `published` must have been
-    /// read before. With nothing there, the waker is kept at the stream's place.
+    /// Moves up to `max` batches from revision `next` on into `into`. `published` must have been read before
+    /// the call. If there are none, registers the waker in the stream's slot.
     pub(super) fn take(
         &self,
         next: i64,
@@ -130,7 +131,7 @@ impl Group {
             let from = place.map_or(next, |place| next.max(place.woken_by));
             return Ready::Behind { from, to: state.complete_from - 1 };
         }
-        // Most watchers miss no batch or one.
+        // Most watchers are at most one batch behind.
         let behind = state.batches.iter().rev().take(2).take_while(|batch| batch.revision >= next).count();
         let at = match behind {
             2 => state.batches.partition_point(|batch| batch.revision < next),

@@ -1,4 +1,4 @@
-//! Where durable batches come in and go to the groups that watch their keys.
+//! Dispatches durable batches to the groups that watch their keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use super::{Batch, Event};
 use crate::kv::{KeyRange, KeyValue};
 use crate::sync::Mutex;
 
-/// The groups are swept for batches outside the window each time this part of it has been dropped.
+/// The groups are swept for batches outside the window each time that 1/`SWEEP` of the window has been
+/// dropped.
 const SWEEP: usize = 4;
 
 pub(crate) struct Hub {
@@ -22,7 +23,7 @@ pub(crate) struct Hub {
     /// Everything through this revision has reached the groups.
     revision: AtomicI64,
     stopped: AtomicBool,
-    /// Rings at every commit, also when no key has changed.
+    /// Notified on every commit, even if no key changed.
     commits: Notify,
 }
 
@@ -49,14 +50,14 @@ impl State {
         self.window_from = batch.revision + 1;
     }
 
-    /// Has the groups let go of what has left the window.
+    /// Makes the groups drop the batches that have left the window.
     fn sweep(&mut self) {
         self.dropped = 0;
         self.groups.all().for_each(|group| group.forget_before(self.window_from));
     }
 }
 
-/// Groups by the shape of their range, so that the groups of a key are found without asking each.
+/// Groups indexed by the shape of their range, so that finding a key's groups needs no full scan.
 #[derive(Default)]
 struct Groups {
     keys: BTreeMap<Bytes, Arc<Group>>,
@@ -88,7 +89,8 @@ impl Hub {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// As [`Hub::revision`], once what is being published is through: no watcher has been given anything later.
+    /// Like [`Hub::revision`], but waits for a publication in progress, so that no watcher has seen a later
+    /// revision.
     pub(crate) fn settled(&self) -> i64 {
         let _state = self.state.lock();
         self.revision()
@@ -98,8 +100,8 @@ impl Hub {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Hands on what `show` makes visible; `revision` is the newest. Both under one lock: who has read a revision and
-    /// asks here finds its events.
+    /// Runs `show`, which publishes the view at `revision`, and dispatches its batches. Both happen under one
+    /// lock, so a caller that has read a revision finds its events here.
     pub(crate) fn publish<T>(&self, batches: Vec<Arc<Batch>>, revision: i64, show: impl FnOnce() -> T) -> T {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
@@ -122,8 +124,9 @@ impl Hub {
         shown
     }
 
-    /// Lets go of what the compaction before this one has taken; else a quiet store would hold the events of many
-    /// hours. What this one takes stays, for watchers that are just behind. The same revision again changes nothing.
+    /// Drops the events that the previous compaction covered; otherwise an idle store would hold hours of
+    /// events. Those that this one covers stay, for watchers that are slightly behind. Repeating a revision
+    /// has no effect.
     pub(crate) fn compacted(&self, revision: i64) {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.compacted, revision);
@@ -135,12 +138,12 @@ impl Hub {
         }
     }
 
-    /// Becomes ready when something has become visible after it was enabled, or when nothing will any more.
+    /// A future that, once enabled, completes on the next commit or when the store stops.
     pub(crate) fn next_commit(&self) -> Notified<'_> {
         self.commits.notified()
     }
 
-    /// As [`Hub::publish`], but everything through `revision` is there at once, and its events are to be read from the log.
+    /// Like [`Hub::publish`], for a state that jumps to `revision`. Its events must be read from the log.
     pub(crate) fn replace<T>(&self, revision: i64, show: impl FnOnce() -> T) -> T {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
@@ -156,7 +159,7 @@ impl Hub {
         shown
     }
 
-    /// No more events will come.
+    /// Signals that no more events will come.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
         let mut wake = Vec::new();
@@ -165,7 +168,7 @@ impl Hub {
         self.commits.notify_waiters();
     }
 
-    /// Joins the group of `range`: the place in it, the group, and the newest revision at that moment.
+    /// Joins the group of `range`. Returns the slot, the group, and the newest revision at that moment.
     pub(super) fn join(&self, range: &KeyRange) -> (usize, Arc<Group>, i64) {
         let mut state = self.state.lock();
         let revision = self.revision();
@@ -174,15 +177,15 @@ impl Hub {
     }
 
     pub(super) fn leave(&self, group: &Group, place: usize) {
-        // Locked first, so that nobody joins in between.
+        // Lock first, so that no stream joins in between.
         let mut state = self.state.lock();
         if group.leave(place) {
             state.groups.remove(&group.range);
         }
     }
 
-    /// The batches of `from..=to` within `range`, up to `max`, and the revision to go on from; `None` when
-    /// the window does not reach back to `from`.
+    /// Up to `max` batches of `from..=to` within `range`, and the revision to continue from. Returns `None`
+    /// if the window does not reach back to `from`.
     pub(crate) fn recent(
         &self,
         range: &KeyRange,
@@ -264,7 +267,7 @@ impl Groups {
             self.of_key(&event.kv.key).for_each(|group| group.push(Arc::clone(batch), wake));
             return;
         }
-        // In one pass: a revocation can end ten thousand keys of which each has its own watcher.
+        // Use one pass: a lease revocation can delete ten thousand keys that each have their own watcher.
         let mut parts: Vec<(&Arc<Group>, Vec<&Event>)> = Vec::new();
         let mut places = BTreeMap::new();
         for event in &batch.events {
@@ -341,7 +344,8 @@ mod tests {
         let (before, asking) = (store.revision(), store.shared().hub.state.lock());
         std::thread::scope(|threads| {
             threads.spawn(|| store.shared().show(next, Vec::new()));
-            // For a writer that does not wait to get through. The outcome is the same after any time.
+            // Give a writer that does not block the time to finish. The result does not depend on the
+            // duration.
             std::thread::sleep(Duration::from_millis(100));
             assert_eq!(store.revision(), before);
             drop(asking);
@@ -357,7 +361,7 @@ mod tests {
         assert!(futures::FutureExt::now_or_never(commit).is_some());
     }
 
-    /// Serves the store, and opens a stream of watches there.
+    /// Serves the store, and opens a watch stream to it.
     async fn watching(
         store: Store,
         requests: UnboundedReceiver<WatchRequest>,
@@ -388,7 +392,7 @@ mod tests {
         let mut next = || runtime.block_on(answers.message()).unwrap().unwrap();
         assert!(next().created);
 
-        // `publish`, halted between the groups and the revision.
+        // Simulates `publish`, paused between updating the groups and the revision.
         let (hub, revision) = (&store.shared().hub, store.published() + 1);
         let kv = Arc::new(KeyValue { key: "a".into(), mod_revision: revision, ..KeyValue::default() });
         let batch =
@@ -401,7 +405,8 @@ mod tests {
         ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let progress = std::thread::scope(|threads| {
             let progress = threads.spawn(next);
-            // For an answer that does not wait to get through. The outcome is the same after any time.
+            // Give a response that does not block the time to arrive. The result does not depend on the
+            // duration.
             std::thread::sleep(Duration::from_millis(100));
             hub.revision.store(revision, Ordering::Release);
             drop(state);

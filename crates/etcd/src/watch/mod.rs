@@ -1,9 +1,9 @@
-//! Watching: events in revision order, from now or from an older revision.
+//! Watches: events in revision order, from now or from an older revision.
 //!
-//! Start with [`WatchStream`]. Watchers of one range share a `Group`: an event is matched and stored once
-//! per group, whatever the number of watchers. The events themselves live in one window of the newest ones,
-//! limited in bytes; a watcher that falls out of it reads the log until it has caught up, and nobody waits
-//! for it.
+//! Start with [`WatchStream`]. Watchers of one range share a `Group`, so an event is matched and stored once
+//! per group, whatever the number of watchers. Recent events are kept in one window of limited size. A
+//! watcher that falls out of it reads the log until it has caught up, and blocks neither the writer nor other
+//! watchers.
 
 mod group;
 mod hub;
@@ -26,10 +26,10 @@ pub enum EventKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,
-    /// The new version; of a deletion only `key` and `mod_revision`.
+    /// The new version. A deletion has only `key` and `mod_revision`.
     pub kv: Arc<KeyValue>,
-    /// The version before. Always set where it is known at no cost; in a catch-up from the log only if
-    /// [`Watch::prev_kv`] asks for it. `None` also when it has been compacted.
+    /// The previous version. It is always set if it is in memory. When catching up from the log, it is set
+    /// only if [`Watch::prev_kv`] is. It is also `None` if it has been compacted.
     pub prev: Option<Arc<KeyValue>>,
 }
 
@@ -61,7 +61,7 @@ impl Batch {
         (!inside.is_empty()).then(|| self.part(inside))
     }
 
-    /// A batch of these of its events, which are in their order.
+    /// A batch with these of its events, which must be in order.
     fn part(self: &Arc<Self>, events: Vec<&Event>) -> Arc<Batch> {
         if events.len() == self.events.len() {
             return Arc::clone(self);
@@ -75,7 +75,7 @@ pub(crate) fn version(batches: &[Arc<Batch>], revision: i64, key: &[u8]) -> Opti
     batch(batches, revision)?.version(key)
 }
 
-/// The version that `kv` has taken the place of, if that has happened in `batches`, which are in order.
+/// The version that `kv` replaced, if that happened in `batches`, which must be in order.
 pub(crate) fn replaced<'a>(batches: &'a [Arc<Batch>], kv: &KeyValue) -> Option<&'a KeyValue> {
     batch(batches, kv.mod_revision)?.put(&kv.key)?.prev.as_deref()
 }
@@ -88,12 +88,12 @@ fn batch(batches: &[Arc<Batch>], revision: i64) -> Option<&Arc<Batch>> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch {
     pub keys: KeyRange,
-    /// The first revision of interest; 0: what comes after now. May lie in the future.
+    /// The first revision of interest, or 0 for the next one. It may be in the future.
     pub start_revision: i64,
-    /// Also read the version before each event where that costs reading.
+    /// Include each event's previous version, even if that needs a read from the log.
     pub prev_kv: bool,
-    /// Go on from a compacted revision if it is certain that nothing in `keys` has changed from there through the
-    /// compaction. etcd never does.
+    /// Resume from a compacted revision if it is certain that nothing in `keys` changed between it and the
+    /// compaction. etcd never does this.
     pub beyond_compaction: bool,
 }
 

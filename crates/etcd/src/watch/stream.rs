@@ -1,4 +1,4 @@
-//! One watcher.
+//! [`WatchStream`], the event stream of one watcher.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::store::Shared;
 use crate::transform::Transformer;
 
-/// So many batches are taken at once.
+/// The number of batches fetched at once.
 const TAKE: usize = 64;
 
 /// The events of a [`Watch`], revision by revision.
@@ -25,14 +25,14 @@ pub struct WatchStream {
     shared: Arc<Shared>,
     transformer: Option<Arc<dyn Transformer>>,
     group: Arc<Group>,
-    /// In the group.
+    /// The stream's slot in the group.
     place: usize,
     prev_kv: bool,
     beyond_compaction: bool,
     /// The next revision to look for, after those in `ready`.
     next: i64,
     ready: VecDeque<Arc<Batch>>,
-    /// It has read a stretch of what it has missed, and there is more.
+    /// The stream has read one chunk of missed events, and more remain.
     has_read: bool,
     ended: bool,
 }
@@ -60,42 +60,44 @@ impl WatchStream {
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// The next poll yields a batch without looking further.
+    /// Whether a batch is already buffered for the next poll.
     pub fn has_more(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Every event through this revision has been yielded. It moves on with the store also while nothing in
-    /// the range changes, so it is what a bookmark says.
+    /// The revision through which every event has been yielded. It advances with the store even while nothing
+    /// in the range changes, so bookmarks use it.
     pub fn progress(&mut self) -> i64 {
         if let Some(batch) = self.ready.front() {
             return batch.revision - 1;
         }
         let published = self.shared.hub.revision();
-        // Nothing is taken, only looked whether there is something.
+        // Only check for events, without taking any.
         if let Ready::Nothing = self.group.take(self.next, published, 0, &mut self.ready, None) {
             self.next = self.next.max(published + 1);
         }
         (self.next - 1).min(published)
     }
 
-    /// The next batch of what has been published by now; `None` when all of that has been yielded. For those who come
-    /// by now and then instead of waiting.
+    /// The next batch that has already been published, or `None` if all have been yielded. It is for callers
+    /// that poll instead of waiting.
     pub fn next_published(&mut self) -> Option<Result<Arc<Batch>, Error>> {
         let published = self.shared.hub.revision();
         loop {
             match self.next().now_or_never() {
                 Some(next) => return Some(next.unwrap_or(Err(Error::Stopped))),
-                // Catching up takes more than one look.
+                // Catching up takes more than one poll.
                 None if self.progress() < published => {}
                 None => return None,
             }
         }
     }
 
-    /// Fills `ready`; true when it is worth looking again at once, false when the waker will be woken.
+    /// Fills `ready`. Returns true if the caller should poll again at once, and false if the waker is
+    /// registered.
     fn fill(&mut self, cx: &Context<'_>) -> Result<bool, Error> {
-        // Read before the group is asked: what it does not have by then comes later and wakes.
+        // Read before polling the group: anything that the group lacks then arrives later, and wakes the
+        // stream.
         let stopped = self.shared.hub.stopped();
         let published = self.shared.hub.revision();
         let waker = Some((self.place, cx.waker()));
@@ -105,13 +107,14 @@ impl WatchStream {
                 Ok(true)
             }
             Ready::Nothing if stopped => Err(Error::Stopped),
-            // Stopped just now, perhaps before the waker was kept: look once more.
+            // The store has just stopped, possibly before the waker was registered, so poll once more.
             Ready::Nothing if self.shared.hub.stopped() => Ok(true),
             Ready::Nothing => {
                 self.next = self.next.max(published + 1);
                 Ok(false)
             }
-            // Others run between two stretches: who drops most events would go through all of the log without a pause.
+            // Yield between chunks. Otherwise a consumer that filters out most events would scan the whole
+            // log without a pause.
             Ready::Behind { .. } if self.has_read => {
                 self.has_read = false;
                 cx.waker().wake_by_ref();
@@ -131,9 +134,10 @@ impl WatchStream {
         }
     }
 
-    /// A later revision to go on from, if `from` cannot be read and nothing is missed on the way.
+    /// A later revision to resume from, if `from` is unreadable and skipping ahead misses no event.
     fn skip(&self, from: i64) -> Option<i64> {
-        // What reads otherwise now has changed without a revision, and nobody knows when.
+        // If the transformer now reads values differently, they have changed without a revision, at an
+        // unknown time.
         let reread = self.transformer.as_ref().is_some_and(|transformer| transformer.rereadings() > 0);
         if !self.beyond_compaction || reread {
             return None;

@@ -18,7 +18,7 @@ fn a_restored_store_is_the_same() {
     let hash = store.hash();
     let mut backup = store.backup();
     let mut parts: Vec<Bytes> = backup.by_ref().take(1).collect();
-    // What comes later is not in it.
+    // Later writes are not in the backup.
     put(&store, &mut writer, "/later", "").expect("put");
     parts.extend(backup);
     assert!(parts.len() > 3, "in several parts");
@@ -30,13 +30,13 @@ fn a_restored_store_is_the_same() {
     assert_eq!(restored.hash().hash, hash.hash);
     assert_eq!(restored.revision(), hash.revision);
     assert_eq!(restored.compact_revision(), hash.revision);
-    // The event of that revision is not in a backup, and is not passed over.
+    // A backup lacks that revision's event, and a watch must not silently skip it.
     let missed = restored.watch(Watch::new(KeyRange::all()).start_revision(hash.revision)).next_published();
     assert!(
         matches!(missed, Some(Err(Error::Compacted { compact_revision })) if compact_revision == hash.revision + 1)
     );
     assert_eq!(put(&restored, &mut writer, "/1", "new").expect("put"), hash.revision + 1);
-    // The last key that was written too, which no log of this store holds.
+    // Also overwrite the last key written, whose version is in no log of this store.
     put(&restored, &mut writer, "/199", "new").expect("put");
     let all = Range::new(KeyRange::all()).revision(hash.revision);
     let old = restored.range(&all).expect("the restored revision");

@@ -1,4 +1,4 @@
-//! Upstream's database files: what a store writes restores into the same store.
+//! Tests of upstream's database format: a store's snapshot restores into an identical store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn restore(contents: &Contents, restore: Restore) -> Result<SimDisk, Error> {
     Ok(disk)
 }
 
-/// Keys, every revision since the compaction, every event, leases: after any history.
+/// Compares keys, leases, and every revision and event since the compaction, after random histories.
 #[test]
 fn a_snapshot_restores_into_the_same_store() {
     for seed in 0..150 {
@@ -61,7 +61,7 @@ fn revisions_can_be_skipped() {
     let contents = contents(&snapshot(&store)).expect("sound");
     for skip in [i64::MAX, i64::MAX - 22, i64::MAX / 2] {
         let refused = restore(&contents, Restore { skip_revisions: Some(skip), ..Restore::default() });
-        assert!(refused.is_err_and(|error| error.to_string().contains("too few revisions")), "{skip}");
+        assert!(refused.is_err_and(|error| error.to_string().contains("revision is too high")), "{skip}");
     }
     let skipping = Restore { skip_revisions: Some(1000), ..Restore::default() };
     let disk = restore(&contents, skipping).expect("restores");
@@ -70,11 +70,10 @@ fn revisions_can_be_skipped() {
     let all = Range::new(KeyRange::all());
     assert_eq!(restored.range(&all).expect("reads").kvs, store.range(&all).expect("reads").kvs);
     assert_eq!(put(&restored, &mut writer, "/1", "").expect("put"), 1022);
-    // And once more, since upstream leaves such files too.
     writer.finish(Duration::ZERO);
 }
 
-/// Any damage is found or harmless; nothing panics, and no store is left half made.
+/// Any corruption is either detected or harmless. Nothing panics, and no partial store is left.
 #[test]
 fn damage_is_noticed() {
     let (store, mut writer) = Store::open(small(), Arc::new(SimDisk::new())).expect("opens");
@@ -110,7 +109,7 @@ fn damage_is_noticed() {
             }
         }
     }
-    // The rest is in values and in padding: for them there is the checksum of the whole file.
+    // The undetected cases are in values and padding, which the whole-file checksum covers.
     assert!(noticed > 500, "{noticed} noticed");
 }
 
@@ -121,7 +120,7 @@ fn a_failed_restore_leaves_nothing() {
     let bytes = snapshot(&store);
     let at = bytes.windows(5).position(|part| part == b"value").expect("its value");
     let mut damaged = bytes.clone();
-    // The length of the value, so that what was stored makes no sense.
+    // Corrupt the value's length, so that the stored record is malformed.
     damaged[at - 1] = 200;
     let disk = SimDisk::new();
     let contents = contents(&damaged).expect("the pages are sound");
@@ -131,9 +130,9 @@ fn a_failed_restore_leaves_nothing() {
     assert!(left.iter().all(|name| name == "LOCK"), "{left:?}");
 }
 
-/// A snapshot that etcd 3.5.30 has saved, with the numbers that its tools tell of it. It was made by: put a 1, put a 2,
-/// put b x, del b, put c y, put leased z on a lease, a transaction that puts t1 and t2 and deletes c, put a 3; compacted
-/// at 5; two users and a role.
+/// Reads a snapshot saved by etcd 3.5.30, and compares with the numbers that its tools report. Its history:
+/// put a 1, put a 2, put b x, del b, put c y, put leased z with a lease, a transaction that puts t1 and t2
+/// and deletes c, put a 3; compacted at 5; two users and a role.
 #[test]
 fn reads_what_upstream_has_written() {
     let bytes = include_bytes!("../data/snapshot-3.5.db");
@@ -173,7 +172,7 @@ fn reads_what_upstream_has_written() {
     assert_eq!(names, ["auth/role/r1", "auth/state", "auth/user/root", "auth/user/u"]);
 }
 
-/// Each member restores the same snapshot for itself, and they go on together with all of its history.
+/// Each member restores the same snapshot separately, and the cluster continues with all of its history.
 #[test]
 fn three_members_begin_with_one_snapshot() {
     use std::sync::mpsc;
@@ -198,7 +197,7 @@ fn three_members_begin_with_one_snapshot() {
             let start = Start::Bootstrap(members.clone());
             let cluster = etcd::raft::Config { start, seed: id, ..Default::default() };
             let out = out.clone();
-            let outbox = move |outgoing| out.send((id, outgoing)).expect("somebody takes it");
+            let outbox = move |outgoing| out.send((id, outgoing)).expect("the receiver is alive");
             Replica::open(config, cluster, Arc::new(disk), outbox).expect("opens")
         })
         .collect();
@@ -208,7 +207,7 @@ fn three_members_begin_with_one_snapshot() {
             now += Duration::from_millis(10);
             replicas.iter_mut().for_each(|(_, replica)| assert!(!replica.step(now).ended));
             for (from, outgoing) in posted.try_iter() {
-                assert!(outgoing.snapshot.is_none(), "nobody lacks anything");
+                assert!(outgoing.snapshot.is_none(), "no member needs a snapshot");
                 let (_, replica) = &replicas[outgoing.to as usize - 1];
                 assert!(replica.mailbox().deliver(from, &outgoing.message));
             }

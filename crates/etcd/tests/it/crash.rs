@@ -1,4 +1,4 @@
-//! The store against its model, on a sound disk and on one that loses power at any operation.
+//! Compares the store with its model, on a healthy disk and on one that loses power at any operation.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ fn check_seeds(seeds: std::ops::Range<u64>) {
     }
 }
 
-// Four, so that they run side by side.
+// Split into four tests so that they run in parallel.
 #[test]
 fn loses_nothing_0() {
     check_seeds(0..500);
@@ -105,7 +105,7 @@ fn behaves_as_the_model() {
     }
 }
 
-/// A sync that fails is not tried again, and nothing that it was for is ever acknowledged.
+/// A failed sync is not retried, and no write that it covered is ever acknowledged.
 #[test]
 fn a_failed_sync_is_final() {
     for seed in 0..300 {
@@ -114,7 +114,7 @@ fn a_failed_sync_is_final() {
         for _ in 0..10 {
             world.step().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         }
-        // More syncs have been made than these; count from none.
+        // The fault counts syncs from the disk's creation, so add those made so far.
         let disk = world.disk.clone();
         let syncs = disk.trace().iter().filter(|line| line.starts_with("sync ")).count() as u64;
         world.set_faults(Faults { fail_sync: Some(syncs + dice.below(10)), ..Faults::default() });

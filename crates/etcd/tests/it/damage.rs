@@ -1,4 +1,4 @@
-//! Damaged files: never a panic, never a wrong answer.
+//! Tests that corrupt files never cause a panic or a wrong result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,8 +53,8 @@ fn a_changed_byte_is_noticed() {
                 noticed += usize::from(!check(copy, hash, &format!("{name} at {offset}")));
             }
         }
-        // What is not noticed at start is padding, room after the end of the log, the record of the clean
-        // stop, and history, which is noticed when it is read.
+        // Corruption that startup does not detect is in padding, unused space after the log, the
+        // clean-shutdown record, or history, where it is detected on read.
         assert!(tried > 200 && noticed > tried / 3, "{noticed} of {tried} noticed");
     }
 }
@@ -71,7 +71,7 @@ fn a_missing_end_is_noticed_after_a_clean_stop() {
             let copy = disk.fork(0);
             copy.open(&name).and_then(|file| file.truncate(cut)).expect("cuts");
             let opened = Store::open(small(), Arc::new(copy));
-            // The end of the last segment may be missing because of a crash; then less is there, in order.
+            // A crash can truncate the last segment. The store then has a prefix of the writes.
             if let Ok((store, _writer)) = opened {
                 assert!(store.revision() <= hash.revision, "{name} cut to {cut}");
                 assert!(name.starts_with("log-"), "{name} cut to {cut} was not noticed");
@@ -80,7 +80,7 @@ fn a_missing_end_is_noticed_after_a_clean_stop() {
         let copy = disk.fork(0);
         copy.remove(&name).expect("removes");
         if let Ok((store, _writer)) = Store::open(small(), Arc::new(copy)) {
-            // Only the newest segment may be missing without a trace: a crash can leave it so.
+            // Only the newest segment may be missing undetected, because a crash can cause that.
             assert!(name.starts_with("log-") && store.revision() < hash.revision, "{name} is missing");
         }
     }

@@ -1,4 +1,4 @@
-//! Long values of which little changes. Crashes among them are in `crash`.
+//! Tests of delta encoding, with long values that change little. `crash` covers crashes among them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn config() -> Config {
     Config { segment_bytes: 16 << 10, snapshot_bytes: 1 << 30, window_bytes: 0, ..Config::default() }
 }
 
-/// That of the key `/a` at a revision.
+/// The value of `/a` at a revision.
 fn value(revision: i64) -> Vec<u8> {
     let mut dice = Random(1);
     let mut value: Vec<u8> = (0..4000).map(|_| dice.next() as u8).collect();
@@ -64,11 +64,11 @@ fn they_take_little_of_the_log() {
     assert!(segments(Config { delta_bytes: usize::MAX, ..config() }) > 100);
 }
 
-/// Else a start would take a hundred times as long.
+/// Deltas count at their full size. Otherwise startup would take a hundred times as long.
 #[test]
 fn a_snapshot_is_due_by_what_they_stand_for() {
     let (disk, config) = (SimDisk::new(), Config { snapshot_bytes: 100 << 10, ..config() });
-    // A start goes on counting.
+    // The count continues after a restart.
     for snapshots in [0, 1] {
         let (store, mut writer) = open(config.clone(), &disk);
         for _ in 0..20 {
@@ -83,7 +83,7 @@ fn a_snapshot_is_due_by_what_they_stand_for() {
 fn a_damaged_base_is_noticed() {
     let disk = SimDisk::new();
     let (store, mut writer) = open(Config { snapshot_bytes: 20 << 10, ..config() }, &disk);
-    // The base lies before the snapshot, and its last delta behind it.
+    // The base precedes the snapshot, and its last delta follows it.
     while files(&disk, "snap-").is_empty() {
         write(&store, &mut writer).expect("put");
     }
@@ -96,7 +96,7 @@ fn a_damaged_base_is_noticed() {
     assert!(matches!(opened, Err(OpenError::Damaged { .. })), "{opened:?}");
 }
 
-/// A write that was taken back ends its segment, and leaves its revision to the next.
+/// A write that was rolled back ends its segment, and the next write reuses its revision.
 #[test]
 fn what_was_refused_is_no_base() {
     for (seed, sparse) in (0..40).zip([true, false].into_iter().cycle()) {
@@ -116,7 +116,7 @@ fn what_was_refused_is_no_base() {
     }
 }
 
-/// A member writes none, but may have been a lone store.
+/// A member writes no deltas, but may have been a standalone store.
 #[test]
 fn the_first_member_of_a_cluster_reads_them() {
     let disk = SimDisk::new();

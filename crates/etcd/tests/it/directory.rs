@@ -1,4 +1,4 @@
-//! Real directories: two processes, other versions, other people's files.
+//! Tests with real directories: locking, other format versions, and foreign files.
 
 use std::fs;
 use std::path::Path;
@@ -101,7 +101,7 @@ fn refuses_what_is_not_its_own_and_changes_nothing() {
             made(path);
             fs::remove_file(path.join("meta")).expect("removes");
         },
-        "meta is damaged at byte 0: the file is missing, and there is a log",
+        "meta is damaged at byte 0: the file is missing, although a log exists",
     );
     check(
         &|path| {
@@ -151,7 +151,7 @@ fn settings_are_kept_and_change_only_as_expected() {
     assert_eq!(Store::open(small(), disk).expect("opens").0.settings(b""), expected, "from a backup");
 }
 
-/// So it needs no descriptor. Here it could not be opened because its name is gone.
+/// A sync must need no new file descriptor. Here the directory cannot be reopened, because its name is gone.
 #[test]
 fn the_directory_is_not_opened_for_each_sync() {
     use etcd::disk::Disk;

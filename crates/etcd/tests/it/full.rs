@@ -1,4 +1,4 @@
-//! A disk without room.
+//! Tests with a full disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
@@ -30,7 +30,7 @@ fn check(seed: u64, sparse: bool, crash: bool) {
             }
         };
         assert!(matches!(failed, Error::NoSpace), "seed {seed}: {failed:?}");
-        // As before, and readable, also what is only in the log.
+        // The store is unchanged and readable, including versions that are only in the log.
         assert_eq!(store.revision(), revision);
         for revision in (2..=revision).step_by(29) {
             store.range(&Range::prefix("/").revision(revision)).expect("an older revision");
@@ -61,7 +61,7 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
     }
 }
 
-/// A disk where room that was set aside is not there.
+/// Uses a disk on which preallocation reserves no space.
 #[test]
 fn a_write_that_finds_no_room_is_taken_back() {
     for seed in 0..20 {
@@ -115,13 +115,13 @@ fn a_store_opens_without_room_for_a_whole_segment() {
     }
 }
 
-/// Members that are stepped by hand. None may end.
+/// Members that are stepped manually. None of them may stop.
 struct Cluster {
     replicas: BTreeMap<u64, Replica>,
     outbox: mpsc::Sender<(u64, Outgoing)>,
     sent: mpsc::Receiver<(u64, Outgoing)>,
     now: Duration,
-    /// How many have been delivered.
+    /// The number of snapshots delivered.
     snapshots: usize,
 }
 
@@ -211,13 +211,13 @@ fn a_snapshot_is_taken_over_once_there_are_descriptors_again() {
     let new = cluster.open(&added, Start::Join, &disk);
     disk.set_faults(Faults { no_descriptors: true, ..Faults::default() });
     assert!(cluster.until(|cluster| cluster.snapshots > 0));
-    // It tries more than once.
+    // Run long enough for several attempts.
     (0..150).for_each(|_| cluster.step());
     assert!(new.get(b"/a").is_none());
     disk.set_faults(Faults::default());
     assert!(cluster.until(|_| new.get(b"/a").is_some()));
 
-    // What the tries have left in the log does no harm.
+    // What the failed attempts left in the log does no harm.
     cluster.replicas.remove(&added.id);
     disk.crash();
     let again = cluster.open(&added, Start::Join, &disk);

@@ -19,7 +19,7 @@ fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
-/// Everything that can be read.
+/// Formats all readable data.
 fn dump(store: &Store) -> String {
     let mut text = format!("{:?}\nleases {:?}\n", store.hash(), store.leases());
     for revision in store.compact_revision().max(1)..=store.revision() {
@@ -34,7 +34,7 @@ fn dump(store: &Store) -> String {
     text
 }
 
-/// Writes something of everything.
+/// Writes data of every kind.
 fn make(path: &Path, spare_files: usize) -> String {
     let (store, mut writer) =
         Store::open(Config { spare_files, ..small() }, Arc::new(RealDisk::new(path))).expect("opens");
@@ -72,9 +72,10 @@ fn make(path: &Path, spare_files: usize) -> String {
     text
 }
 
-/// The version of segments that is written.
+/// The current segment format version.
 const VERSION: u32 = 2;
-/// The directories of a version, and how many spare files their stores kept: the files of the second were filled up and written over.
+/// The directories of each version, and how many spare files their stores kept. The second has padded and
+/// recycled files.
 const DIRECTORIES: [(&str, usize); 2] = [("", 0), ("-spares", 10)];
 
 #[test]
@@ -104,7 +105,7 @@ fn opens(version: u32, (ending, spare_files): (&str, usize)) {
     assert_eq!(put(&store, &mut writer, "/new", "").expect("put"), revision + 1);
 }
 
-/// As long as the version is the same, what is written is what was written: another format needs another version.
+/// The bytes written must not change within a format version.
 #[test]
 fn writes_its_format() {
     DIRECTORIES.into_iter().for_each(writes);

@@ -1,4 +1,5 @@
-//! A store that mirrors a real etcd, where one is installed; `CORTEN_TEST_ETCD_PROGRAM` names another than Debian's.
+//! Tests of a mirror of a real etcd, if one is installed. `CORTEN_TEST_ETCD_PROGRAM` selects a binary other
+//! than Debian's.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use etcd::mirror::{Config, Mirror};
 use etcd::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 use etcd::*;
 
-/// An etcd of the test's own, on ports of its own.
+/// An etcd process for one test, on its own ports.
 pub struct Etcd {
     process: Child,
     program: PathBuf,
@@ -26,7 +27,7 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    /// `None` where there is no etcd, and none has to be.
+    /// Returns `None` if etcd is neither installed nor required.
     pub fn start() -> Option<Etcd> {
         let program = std::env::var("CORTEN_TEST_ETCD_PROGRAM").unwrap_or("/usr/bin/etcd".into());
         let program = PathBuf::from(program);
@@ -66,7 +67,7 @@ impl Etcd {
         Client::at(self.endpoint()).expect("a client")
     }
 
-    /// Another API server's view, as it were.
+    /// Opens a mirror, as another API server would.
     async fn mirror(&self, memory: usize) -> (Store, tokio::task::JoinHandle<()>) {
         let (store, mirror) = self.open(memory).await;
         (store, tokio::spawn(async { mirror.run().await.expect("a mirror that goes on") }))
@@ -113,7 +114,7 @@ async fn next(watch: &mut WatchStream) -> Result<std::sync::Arc<Batch>, Error> {
 async fn reads_writes_and_watches() {
     let Some(etcd) = Etcd::start() else { return };
     let client = etcd.client();
-    // What is there before, more than a page, and what belongs to others.
+    // Existing data: more than one page, and keys outside the prefix.
     for n in 0..1100 {
         put(&client, &format!("/registry/old/{n:04}"), "1").await;
     }
@@ -122,7 +123,7 @@ async fn reads_writes_and_watches() {
     assert_eq!(store.range(&Range::prefix("/registry/")).expect("read").count, 1100);
     assert_eq!(store.range(&Range::prefix("/")).expect("read").count, 1100);
 
-    // A write is visible when it is answered, as the very version that others see.
+    // A write is visible when it returns, as the same `Arc` that other readers get.
     let mut watch = store.watch(Watch::new(KeyRange::prefix("/registry/a")));
     let made = store.put(Put::new("/registry/a", "1")).await.expect("put");
     assert!(std::sync::Arc::ptr_eq(&made.kv, &store.get(b"/registry/a").expect("the key")));
@@ -141,13 +142,13 @@ async fn reads_writes_and_watches() {
     for expected in [made.revision, changed.revision, gone.revision] {
         assert_eq!(next(&mut watch).await.expect("an event").revision, expected);
     }
-    // The past can be read, and watched from.
+    // Older revisions can be read and watched.
     let then = store.range(&Range::key("/registry/a").revision(changed.revision)).expect("read");
     assert_eq!(then.kvs[0].value, "2");
     let mut late = store.watch(Watch::new(KeyRange::prefix("/registry/a")).start_revision(changed.revision));
     assert_eq!(next(&mut late).await.expect("an event").revision, changed.revision);
 
-    // What others write is there as soon as somebody asks for the newest, also when it is not ours.
+    // Other clients' writes are visible after a linearizable barrier, even those outside the prefix.
     for n in 0..50 {
         put(&client, "/registry/b", &n.to_string()).await;
         let revision = put(&client, "/other", "2").await;
@@ -160,7 +161,7 @@ async fn reads_writes_and_watches() {
     store.linearizable().await.expect("the newest");
     assert_eq!(value(&store, "/registry/b"), None);
 
-    // Keys go with their leases.
+    // Keys are deleted with their leases.
     let lease = store.lease_grant(0, 60).await.expect("a lease");
     store.put(Put::new("/registry/leased", "1").lease(lease.id)).await.expect("put");
     assert_eq!(store.lease_keep_alive(lease.id).await.expect("alive"), 60);
@@ -184,7 +185,7 @@ async fn goes_on_after_a_restart_of_etcd() {
     let mut watch = store.watch(Watch::new(KeyRange::prefix("/registry/")));
     store.put(Put::new("/registry/a", "1")).await.expect("put");
     etcd.restart(|| assert_eq!(value(&store, "/registry/a").as_deref(), Some("1")));
-    // A write that is sent into a connection that has just broken may fail; a question is asked again.
+    // A write on a connection that has just broken may fail, but a read is retried.
     store.linearizable().await.expect("etcd is there again");
     store.put(Put::new("/registry/a", "2")).await.expect("put");
     put(&etcd.client(), "/registry/a", "3").await;
@@ -234,7 +235,7 @@ async fn a_view_that_is_behind_is_compacted_too() {
     assert!(matches!(then, Err(Error::Compacted { .. })), "{then:?}");
 }
 
-/// What is superseded has a limit: the oldest is forgotten, and who asks for it is told.
+/// History is limited: the oldest versions are dropped, and reading them fails as compacted.
 #[tokio::test]
 async fn the_past_has_a_limit() {
     let Some(etcd) = Etcd::start() else { return };
@@ -249,7 +250,7 @@ async fn the_past_has_a_limit() {
     assert_eq!(store.range(&Range::key("/registry/a").revision(newest - 5)).expect("read").count, 1);
     let late = next(&mut store.watch(Watch::new(KeyRange::prefix("/registry/")).start_revision(first))).await;
     assert!(matches!(late, Err(Error::Compacted { .. })), "{late:?}");
-    // Who was there all the time gets everything, or is told that something is missing.
+    // A watcher that was open throughout gets every event, or an error that some are missing.
     let mut seen = first - 1;
     while seen < newest {
         match next(&mut slow).await {
@@ -265,7 +266,7 @@ async fn the_past_has_a_limit() {
     }
 }
 
-/// Stores values backwards, and reads only those that it has prepared for, which takes a while.
+/// Stores values reversed, and reads only those that it has prepared for, which takes a while.
 #[derive(Default)]
 struct Backwards(std::sync::Arc<std::sync::Mutex<Vec<bytes::Bytes>>>);
 

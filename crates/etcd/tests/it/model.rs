@@ -1,4 +1,4 @@
-//! What a store should do, said as simply as possible: the whole state is kept for every revision.
+//! A reference model of the store, as simple as possible: it keeps the whole state for every revision.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -162,7 +162,7 @@ impl Model {
         }
     }
 
-    /// The leases that have run out, first the one that ran out first.
+    /// The expired leases, in order of expiry.
     pub fn expired(&self, now: Duration) -> Vec<i64> {
         let mut expired: Vec<_> = self
             .leases
@@ -192,7 +192,7 @@ impl Model {
         Ok(response)
     }
 
-    /// Compares see what was before, whatever has been done.
+    /// Compares see the state before the whole transaction.
     fn run(&self, txn: &Txn, done: &mut Done) -> Result<TxnResponse, Error> {
         let succeeded = txn.compare.iter().all(|compare| self.compare(compare));
         let before = self.revision();
@@ -237,7 +237,7 @@ impl Model {
                     }
                     OpResponse::Delete(DeleteResponse { revision: revision(done), deleted })
                 }
-                // An older revision is answered as the store was before this transaction.
+                // A read at an older revision sees the store as it was before this transaction.
                 Op::Range(range) => {
                     let header = if range.revision > 0 { before } else { revision(done) };
                     OpResponse::Range(self.range(&done.state, range, header)?)

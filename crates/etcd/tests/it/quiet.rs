@@ -1,4 +1,4 @@
-//! Watches that go on from before a compaction, where it has taken nothing of theirs.
+//! Tests of watches that resume from a compacted revision when the compaction removed none of their events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn watch(prefix: &'static str, from: i64) -> Watch {
     Watch::new(KeyRange::prefix(prefix)).start_revision(from)
 }
 
-/// The revisions that a stream has by now; `None` if it is too late.
+/// The revisions that a stream has available, or `None` if its start is compacted.
 fn told(mut stream: WatchStream) -> Option<Vec<i64>> {
     let mut revisions = Vec::new();
     while let Some(next) = stream.next_published() {
@@ -51,7 +51,7 @@ fn changes(model: &Model, watch: &Watch) -> Vec<i64> {
     all.map(|batch| batch.revision).collect()
 }
 
-/// Gives back how many watches went on from before a compaction.
+/// Returns how many watches resumed from a compacted revision.
 fn check(seed: u64) -> usize {
     let mut world = World::new(seed);
     let mut open = VecDeque::new();
@@ -77,7 +77,7 @@ fn check(seed: u64) -> usize {
         let prefix = *world.random.pick(&PREFIXES);
         let asked = watch(prefix, from).beyond_compaction();
         let watcher = (world.store.watch(asked.clone()), asked);
-        // Some are read at once, and some when much has happened.
+        // Some are read at once, and some after many more changes.
         let due = if world.random.one_in(4) {
             open.push_back(watcher);
             if open.len() > 2 { open.pop_front() } else { None }
@@ -126,7 +126,7 @@ fn only_who_asks_for_it_goes_on_and_not_past_a_deletion() {
     }
 }
 
-/// Changes no value, and says that they have been read anew so often.
+/// Changes no value, but reports this count of rereadings.
 struct Reread(u64);
 
 impl Transformer for Reread {

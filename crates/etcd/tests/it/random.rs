@@ -1,4 +1,4 @@
-//! Seeded randomness (splitmix64), so that a failure is repeated by its seed.
+//! Seeded randomness (splitmix64), so that a failure can be reproduced from its seed.
 
 pub struct Random(pub u64);
 

@@ -1,4 +1,4 @@
-//! Files are written over instead of being removed and made again.
+//! Tests that files are recycled instead of being removed and recreated.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ fn overwrite(store: &Store, writer: &mut Writer) {
     }
 }
 
-/// Writes some segments full, and compacts.
+/// Fills some segments, and compacts.
 fn round(store: &Store, writer: &mut Writer) {
     overwrite(store, writer);
     finish(writer, ask(store, &Request::Compact(store.revision())));
@@ -36,7 +36,7 @@ fn the_directory_stops_growing_and_defragmenting_frees_it() {
     let count =
         |start: &str| disk.list().expect("names").iter().filter(|name| name.starts_with(start)).count();
     (0..30).for_each(|_| round(&store, &mut writer));
-    // If they were not taken again, as many would be there as may be.
+    // If spares were not reused, their number would reach the limit.
     assert!((1..small().spare_files).contains(&count("spare-")), "{:?}", disk.list());
     let (again, _writer) = Store::open(small(), Arc::new(disk.fork(0))).expect("opens");
     assert_eq!(again.hash(), store.hash());

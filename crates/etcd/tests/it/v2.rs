@@ -1,4 +1,4 @@
-//! The v2 API, asked what etcd 3.4.23 was asked, in the same order.
+//! Tests of the v2 API, which replay the requests recorded against etcd 3.4.23, in the same order.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::world::small;
 
-/// A store whose time is the runtime's.
+/// Starts a store on the runtime's clock.
 fn start(disk: Arc<dyn disk::Disk>) -> (V2, Store) {
     let member = Member { id: 0x1234_abcd, ..Member::default() };
     let (store, writer) = Store::open(Config { member, ..small() }, disk).expect("opens");
@@ -73,7 +73,7 @@ async fn answers_as_upstream() {
         }
         let answer = ask(&v2, line).await;
         match expected.strip_suffix("(waits)") {
-            // Its headers come at once, and after a minute there is still nothing more to tell.
+            // The headers arrive at once, and after a minute there is still no event.
             Some(expected) => {
                 assert_eq!(format!("{} {} ", answer.status().as_u16(), index(&answer)), expected, "{line}");
                 let waits = timeout(Duration::from_secs(60), answer.into_body().frame()).await;
@@ -88,7 +88,7 @@ async fn answers_as_upstream() {
     }
 }
 
-/// What is there outlives the process, and a member that was asked for much does not forget more than it must.
+/// Data survives a restart, and after many changes the member still has the full event history.
 #[tokio::test(start_paused = true)]
 async fn is_kept_and_remembers_a_thousand_changes() {
     let disk = SimDisk::new();
@@ -127,7 +127,7 @@ async fn is_kept_and_remembers_a_thousand_changes() {
     check(&start(restored).0).await;
 }
 
-/// Those who wait are told when it happens, in order, and only what they asked for.
+/// Watchers get their events promptly and in order, and only those that match.
 #[tokio::test(start_paused = true)]
 async fn waits() {
     let (v2, store) = start(Arc::new(SimDisk::new()));

@@ -1,4 +1,4 @@
-//! Watching: many watchers, slow ones, late ones.
+//! Tests of watches, with many, slow and late watchers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn open(window_bytes: usize) -> (Store, Writer) {
     Store::open(config, Arc::new(SimDisk::new())).expect("an empty disk opens")
 }
 
-/// Everything that is there now; reading the log may take several polls.
+/// Takes all available batches. Reading the log may take several polls.
 fn drain(stream: &mut WatchStream) -> Vec<Result<Arc<Batch>, Error>> {
     let (mut seen, mut idle) = (Vec::new(), 0);
     while idle < 100 {
@@ -107,7 +107,7 @@ fn a_slow_watcher_reads_the_log_and_misses_nothing() {
     assert_eq!(slow.progress(), 3001);
 }
 
-/// The events that a stream gives before it lets others run.
+/// The number of events that a stream returns before it yields to other tasks.
 fn without_a_pause(stream: &mut WatchStream, waker: &Waker) -> usize {
     let mut events = 0;
     while let Poll::Ready(Some(batch)) = Pin::new(&mut *stream).poll_next(&mut Context::from_waker(waker)) {
@@ -211,10 +211,10 @@ fn who_has_waited_through_a_compaction_is_not_too_late() {
     assert!(super::world::poll(&mut asked).is_none());
     while writer.step(Duration::ZERO).busy {}
     assert_eq!(store.compact_revision(), 8);
-    // It is out of the window as soon as it is in.
+    // This event is larger than the window, and leaves it at once.
     let revision = put(&store, &mut writer, "/a", "x".repeat(600)).expect("put");
     assert_eq!(revisions(&drain(&mut waiting)), [revision]);
-    // The next in its place has not waited.
+    // The next stream in the same slot has not been waiting.
     drop(waiting);
     let mut late = store.watch(Watch::new(KeyRange::key("/a")).start_revision(2));
     assert!(matches!(&drain(&mut late)[..], [Err(Error::Compacted { .. })]));
@@ -278,7 +278,7 @@ async fn runs_as_a_task_on_virtual_time() {
     let mut stream = store.watch(Watch::new(KeyRange::key("/a")));
     let left = store.lease_time_to_live(lease.id).await.expect("the lease");
     assert_eq!((left.granted_ttl, left.keys.as_slice()), (60, &["/a".into()][..]));
-    // Nothing else happens, so virtual time goes on until the lease runs out.
+    // Nothing else happens, so virtual time advances until the lease expires.
     let batch = stream.next().await.expect("an event").expect("no error");
     assert_eq!(batch.events[0].kind, EventKind::Delete);
     assert_eq!(store.wait_for(batch.revision).await.ok(), Some(()));

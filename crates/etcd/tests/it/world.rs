@@ -1,4 +1,4 @@
-//! A store on a simulated disk, its model, its watchers, and somebody who uses it at random.
+//! A randomized test harness: a store on a simulated disk, its model, its watchers, and a random workload.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -38,11 +38,11 @@ pub struct World {
 struct Watcher {
     stream: WatchStream,
     keys: KeyRange,
-    /// What it must see next begins here.
+    /// The next revision that the watcher must see.
     next: i64,
 }
 
-/// Small, so that a short run meets every corner.
+/// Small limits, so that a short run reaches every edge case.
 pub fn small() -> Config {
     Config {
         cluster_id: 7,
@@ -74,7 +74,7 @@ pub fn ask(store: &Store, request: &Request) -> Asked {
     })
 }
 
-/// Puts and steps the writer until that is answered.
+/// Puts a value, and steps the writer until the put returns.
 pub fn put(store: &Store, writer: &mut Writer, key: &str, value: impl Into<Bytes>) -> Result<i64, Error> {
     let (store, put) = (store.clone(), Put::new(key.to_owned(), value.into()));
     let mut asked: Pin<Box<dyn Future<Output = _>>> = Box::pin(async move { store.put(put).await });
@@ -215,8 +215,8 @@ impl World {
         }
     }
 
-    /// Asks for a few things at once, steps the writer, and compares the answers. Gives back what was
-    /// sequenced but not made durable, when the disk has failed.
+    /// Submits a few requests at once, steps the writer, and compares the replies with the model. If the disk
+    /// failed, returns the requests that were sequenced but not made durable.
     pub fn step(&mut self) -> Result<Option<Vec<Request>>, String> {
         if self.random.one_in(8) {
             self.now += Duration::from_secs(self.random.below(15));
@@ -237,7 +237,7 @@ impl World {
         let mut expected = Vec::new();
         for (request, (_, at_once)) in requests.iter().zip(&asked) {
             match at_once {
-                // Answered without being queued: it must be a read, or be refused for its form.
+                // It returned without being queued, so it must be a read or an invalid request.
                 Some(_) => expected.push(self.model.clone().apply(request, self.now)),
                 None => {
                     expected.push(next.apply(request, self.now));
@@ -276,7 +276,7 @@ impl World {
             return Ok(Some(sequenced));
         }
         if broken && self.store.revision() == visible {
-            // Nothing that shows was in this step; what was asked has perhaps been done.
+            // Nothing in this step became visible, and the requests' outcome is unknown.
             return Ok(Some(sequenced));
         }
         self.model = next;
@@ -285,7 +285,7 @@ impl World {
         if broken { Ok(Some(Vec::new())) } else { Ok(None) }
     }
 
-    /// Whether the store still takes requests; asks for something that does nothing.
+    /// Checks with a no-op request whether the store still accepts requests.
     fn probe(&self) -> Result<(), Error> {
         let mut asked = ask(&self.store, &Request::KeepAlive(i64::MAX));
         match poll(&mut asked) {
@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// What can be read now, at the newest and at an older revision.
+    /// Checks reads at the newest and at an older revision.
     pub fn check_view(&mut self) -> Result<(), String> {
         let (store, model) = (&self.store, &self.model);
         ensure!(
@@ -342,7 +342,7 @@ impl World {
         Ok(())
     }
 
-    /// Every revision that can still be read, and every event that can still be watched.
+    /// Checks every revision that can still be read, and every event that can still be watched.
     pub fn check_history(&mut self) -> Result<(), String> {
         for revision in self.model.compact_revision.max(1)..=self.model.revision() {
             let range = Range::new(KeyRange::all()).revision(revision);
@@ -378,7 +378,7 @@ impl World {
         }
     }
 
-    /// Lets watchers read (all of them, or some, so that others fall behind) and compares what they see.
+    /// Polls all watchers, or only some so that others fall behind, and compares their events with the model.
     pub fn check_watchers(&mut self, all: bool) -> Result<(), String> {
         let mut gone = Vec::new();
         for (at, watcher) in self.watchers.iter_mut().enumerate() {
@@ -418,7 +418,7 @@ impl World {
                         break;
                     }
                     Poll::Ready(other) => return Err(format!("a watcher saw {other:?}")),
-                    // Twice, for one that only lets others run.
+                    // Poll twice more, in case the stream only yielded.
                     Poll::Pending if idle < 2 => idle += 1,
                     Poll::Pending => {
                         watcher.expect(&self.model, self.model.revision())?;
@@ -440,9 +440,9 @@ impl World {
         Ok(())
     }
 
-    /// Opens the store again after its disk lost power. `pending` may have become durable up to any point.
+    /// Reopens the store after a power loss. Any prefix of `pending` may have become durable.
     pub fn reopen(&mut self, pending: &[Request]) -> Result<(), String> {
-        // Everything that could hold the old store.
+        // Drop everything that could keep the old store alive.
         self.watchers.clear();
         self.writer = None;
         let (store, writer) = Store::open(small(), Arc::new(self.disk.clone()))
@@ -468,7 +468,7 @@ impl World {
         self.check_history()
     }
 
-    /// The leases have the times to live that they were granted.
+    /// Whether the leases have the TTLs that they were granted.
     fn same_leases(&mut self) -> bool {
         let Some(writer) = self.writer.as_mut() else { return false };
         self.model.leases.iter().all(|(id, (ttl, _))| {
@@ -487,7 +487,7 @@ impl World {
 }
 
 impl Watcher {
-    /// Nothing was left out through `revision`.
+    /// Checks that no event through `revision` was missed.
     fn expect(&mut self, model: &Model, revision: i64) -> Result<(), String> {
         while self.next <= revision {
             ensure!(

@@ -1,4 +1,4 @@
-//! JSON Web Tokens, signed and checked with the algorithms that etcd's `--auth-token=jwt` takes, but for ES512.
+//! JSON Web Tokens, with the algorithms of etcd's `--auth-token=jwt` except ES512.
 
 use std::collections::HashMap;
 use std::fs;
@@ -31,9 +31,9 @@ pub struct Jwt {
 enum Key {
     Shared(hmac::Key),
     Pair {
-        /// Absent: tokens are only checked.
+        /// If `None`, tokens can only be verified.
         private: Option<Arc<dyn SigningKey>>,
-        /// What ring takes: the bits of the public key without their frame.
+        /// The raw public key, without its SPKI wrapper, as ring expects it.
         public: Vec<u8>,
     },
 }
@@ -45,7 +45,8 @@ struct Method {
 
 enum Algorithm {
     Shared(hmac::Algorithm),
-    /// How it is signed, how it is checked, and, where two numbers are the signature, the bytes of one.
+    /// The signing scheme, the verification algorithm, and, for ECDSA, the size of each of the signature's
+    /// two integers.
     Pair(SignatureScheme, &'static dyn signature::VerificationAlgorithm, Option<usize>),
 }
 
@@ -180,14 +181,14 @@ impl Key {
         let given = match public {
             Some(pem) => {
                 let key = SubjectPublicKeyInfoDer::from_pem_slice(&pem)
-                    .map_err(|_| BadTokens::Key("pub-key holds no public key in PEM"))?;
+                    .map_err(|_| BadTokens::Key("pub-key contains no PEM public key"))?;
                 Some(bits(&key)?)
             }
             None => None,
         };
         match (own, given) {
             (Some(own), Some(given)) if own != given => {
-                Err(BadTokens::Key("pub-key is not that of priv-key"))
+                Err(BadTokens::Key("pub-key does not match priv-key"))
             }
             (Some(public), _) | (None, Some(public)) => Ok(Key::Pair { private, public }),
             (None, None) => Err(BadTokens::Key("priv-key and pub-key are missing")),
@@ -197,23 +198,23 @@ impl Key {
 
 fn signing_key(pem: &[u8], scheme: SignatureScheme) -> Result<Arc<dyn SigningKey>, BadTokens> {
     let key = PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| BadTokens::Key("priv-key holds no private key in PEM"))?;
+        .map_err(|_| BadTokens::Key("priv-key contains no PEM private key"))?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key)
-        .map_err(|_| BadTokens::Key("priv-key is of no supported kind"))?;
+        .map_err(|_| BadTokens::Key("priv-key has an unsupported key type"))?;
     match key.choose_scheme(&[scheme]) {
         Some(_) => Ok(key),
-        None => Err(BadTokens::Key("priv-key does not fit the signing method")),
+        None => Err(BadTokens::Key("priv-key does not match the signing method")),
     }
 }
 
-/// The public key itself, without what says of which kind it is.
+/// Extracts the raw public key from a SubjectPublicKeyInfo.
 fn bits(key: &SubjectPublicKeyInfoDer<'_>) -> Result<Vec<u8>, BadTokens> {
     let (_, info) = SubjectPublicKeyInfo::from_der(key.as_ref())
-        .map_err(|_| BadTokens::Key("the public key is damaged"))?;
+        .map_err(|_| BadTokens::Key("the public key is malformed"))?;
     Ok(info.subject_public_key.data.to_vec())
 }
 
-/// Of a signature in DER, a sequence of two integers, the two numbers side by side, `length` bytes each.
+/// Converts a DER signature, a sequence of two integers, to their concatenation at `length` bytes each.
 fn two_numbers(der: &[u8], length: usize) -> Option<Vec<u8>> {
     // Shorter than 128 bytes, so lengths are one byte.
     let mut rest = der.strip_prefix(&[0x30]).and_then(|der| der.get(1..))?;

@@ -1,5 +1,5 @@
-//! Changing users and roles. Decides only: what comes out is a change of settings that counts as long as the rules are
-//! those that it was decided on.
+//! Plans changes of users and roles. The result is a settings change that applies only if the rules are
+//! unchanged since planning.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,7 +11,7 @@ use crate::server::errors;
 use crate::server::grpc::Status;
 use crate::settings::{AUTH, ROLES, SECRET, SettingsChange, USERS};
 
-/// What somebody wants changed. Passwords are hashed already.
+/// A requested change. Passwords are already hashed.
 pub enum Command {
     Enable { secret: [u8; 32] },
     Disable,
@@ -26,7 +26,7 @@ pub enum Command {
     RevokePermission { role: String, key: Bytes, range_end: Bytes },
 }
 
-/// A change in the making.
+/// A change under construction.
 struct Draft<'a> {
     rules: &'a Rules,
     changes: Vec<(Bytes, Option<Bytes>)>,
@@ -45,7 +45,8 @@ impl Draft<'_> {
         self.set(ROLES, name, Some(role.encode_to_vec().into()));
     }
 
-    /// With the next revision, by which clients notice that their permissions may have changed.
+    /// Completes the change. `next` increments the auth revision, by which clients notice that their
+    /// permissions may have changed.
     fn finish(mut self, enabled: bool, next: bool) -> SettingsChange {
         let auth_revision = self.rules.revision + u64::from(next);
         let state = AuthStatusResponse { header: None, enabled, auth_revision };
@@ -54,12 +55,12 @@ impl Draft<'_> {
     }
 }
 
-/// `None`: everything is as wanted already.
+/// Returns `None` if there is nothing to change.
 pub fn plan(rules: &Rules, command: &Command) -> Result<Option<SettingsChange>, Status> {
     let mut draft = Draft { rules, changes: Vec::new() };
     let user = |name: &str| rules.users.get(name).ok_or(errors::USER_NOT_FOUND);
     let role = |name: &str| rules.roles.get(name).ok_or(errors::ROLE_NOT_FOUND);
-    // Nobody could let root in again.
+    // Otherwise root's access could never be restored.
     let protected = |name: &str| {
         if rules.enabled && name == ROOT { Err(errors::INVALID_AUTH_MANAGEMENT) } else { Ok(()) }
     };
@@ -183,7 +184,7 @@ mod tests {
     use crate::mvcc::tree::Tree;
     use crate::proto::authpb::permission::Type;
 
-    /// Does what is planned.
+    /// Plans a command and applies it.
     fn apply(settings: &mut Tree<Bytes>, command: Command) -> Result<bool, Status> {
         let Some(change) = plan(&Rules::new(settings), &command)? else { return Ok(false) };
         for (key, value) in change.changes {
@@ -252,7 +253,7 @@ mod tests {
         }
         let rules = Rules::new(&settings);
         assert!(rules.enabled && rules.roles.is_empty() && rules.users["ann"].roles.is_empty());
-        // One more for each change, but for being switched on; the first is 1.
+        // The revision starts at 1, and each change except enabling increments it.
         assert_eq!(rules.revision, 1 + 7);
     }
 }

@@ -1,10 +1,11 @@
-//! Who may do what: users, roles and their ranges of keys, as etcd has them.
+//! etcd's authentication and authorization: users, roles, and permissions on key ranges.
 //!
-//! They are settings of the store. [`Rules`] is what one state of them says, made ready for questions; `manage` changes
-//! them; `tokens` and `jwt` are how clients prove who they are after `password` has.
+//! They are stored in the store's settings. [`Rules`] is one state of them, indexed for permission checks,
+//! and `manage` changes them. `password` verifies a login, and `tokens` and `jwt` authenticate the later
+//! requests.
 //!
-//! **Invariant.** What was permitted under one state of the rules is done only while they are still in that state
-//! (`Request::Permitted`).
+//! **Invariant.** A request that was authorized under one state of the rules is executed only while that
+//! state is current (`Request::Permitted`).
 
 mod jwt;
 mod manage;

@@ -1,14 +1,15 @@
-//! Passwords as they are stored: by bcrypt and in etcd's form of it, so that users keep theirs when a snapshot of either
-//! etcd restores into the other.
+//! Password hashing with bcrypt, in etcd's format, so that passwords survive a restore between the two
+//! implementations.
 
 use bcrypt::Version;
 
-/// bcrypt looks at no more of a password.
+/// The maximum password length that bcrypt uses.
 const LONGEST: usize = 72;
-/// etcd's default, which it also takes instead of one that bcrypt does not know.
+/// etcd's default cost, which it also uses in place of an invalid one.
 const COST: u32 = 10;
 
-/// `cost` is that of etcd's `--bcrypt-cost`, 4 to 31: one more doubles the work. `None`: the password is too long.
+/// `cost` is etcd's `--bcrypt-cost`, from 4 to 31; each step doubles the work. Returns `None` if the password
+/// is too long.
 pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Option<String> {
     if password.len() > LONGEST {
         return None;
@@ -41,7 +42,7 @@ mod tests {
         assert!(hash(&"x".repeat(72), 4, [7; 16]).is_some() && hash(&"x".repeat(73), 4, [7; 16]).is_none());
     }
 
-    /// As etcd 3.5 has stored it.
+    /// Verifies a hash stored by etcd 3.5.
     #[test]
     fn etcds_match() {
         for (password, stored) in [

@@ -1,4 +1,4 @@
-//! What the settings say about users and alarms at one moment.
+//! A snapshot of the users, roles and alarms in the store's settings.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use crate::settings::{ALARMS, AUTH, ROLES, USERS};
 
 pub const ROOT: &str = "root";
 
-/// A client, as far as it has proved who it is.
+/// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Who {
     pub user: String,
-    /// The revision of the rules that it knows; older ones are refused, and it proves itself again.
+    /// The auth revision of its token. An outdated one is refused, and the client authenticates again.
     pub revision: u64,
 }
 
-/// See the module.
+/// One state of the users, roles and alarms.
 #[derive(Default)]
 pub struct Rules {
     settings: Tree<Bytes>,
-    /// [`AUTH`] as it is stored.
+    /// The stored value of [`AUTH`].
     pub state: Option<Bytes>,
     pub enabled: bool,
     pub revision: u64,
@@ -37,7 +37,7 @@ pub struct Rules {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// What a user's roles add up to.
+/// The combined permissions of a user's roles.
 #[derive(Default)]
 struct Grants {
     read: Ranges,
@@ -63,7 +63,7 @@ impl Rules {
         &self.settings
     }
 
-    /// These are the settings that the rules were made of.
+    /// Whether the rules were built from these settings.
     pub(crate) fn are_of(&self, settings: &Tree<Bytes>) -> bool {
         self.settings.is(settings)
     }
@@ -76,7 +76,7 @@ impl Rules {
         self.users.get(user).map(|user| user.roles.iter().any(|role| role == ROOT))
     }
 
-    /// Only users with the role `root` may go on.
+    /// Requires the role `root`.
     pub fn admin(&self, who: Option<&Who>) -> Result<(), Status> {
         if !self.enabled {
             return Ok(());
@@ -110,7 +110,7 @@ impl Rules {
     }
 }
 
-/// The settings under a prefix, by what follows it.
+/// Decodes the settings under a prefix, keyed by the rest of their names.
 fn named<M: prost::Message + Default>(
     settings: &Tree<Bytes>,
     prefix: &'static [u8],
@@ -137,7 +137,7 @@ impl Grants {
     }
 }
 
-/// What etcd means by a key and the end of a range: none is that key alone, and a zero byte is no end.
+/// Converts etcd's key and range end. An empty end means the key alone, and a zero byte means no upper bound.
 pub fn range(key: &Bytes, range_end: &Bytes) -> KeyRange {
     match range_end.as_ref() {
         [] => KeyRange::key(key.clone()),
@@ -146,7 +146,7 @@ pub fn range(key: &Bytes, range_end: &Bytes) -> KeyRange {
     }
 }
 
-/// Ranges of keys in order; what touches is one.
+/// Sorted key ranges, with adjacent and overlapping ones merged.
 #[derive(Debug, Default)]
 struct Ranges(Vec<KeyRange>);
 

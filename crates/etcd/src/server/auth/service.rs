@@ -1,4 +1,4 @@
-//! The calls of etcd's `Auth` service.
+//! etcd's `Auth` service.
 
 use std::sync::Arc;
 
@@ -14,11 +14,12 @@ use crate::server::grpc::Status;
 use crate::server::{Caller, Server, errors};
 use crate::settings::{SECRET, SettingsChange};
 
-/// Who changes users and roles at the same moment as many others is asked to try again.
+/// The number of attempts at a change that conflicts with concurrent ones. After that the client must retry.
 const TRIES: usize = 16;
 
 impl Server {
-    /// Who calls; `None` when nobody has to say, or says nothing.
+    /// Authenticates the caller. Returns `None` if authentication is off, or if the caller has no
+    /// credentials.
     pub(in crate::server) fn who(&self, caller: &Caller, rules: &Rules) -> Result<Option<Who>, Status> {
         if !rules.enabled {
             return Ok(None);
@@ -32,12 +33,12 @@ impl Server {
             let who = self.tokens().check(&token, rules, self.world());
             return who.map(Some).ok_or(errors::INVALID_AUTH_TOKEN);
         }
-        // A gateway shows its own certificate, whoever asks it.
+        // A gRPC gateway presents its own certificate on behalf of any client, so that name does not count.
         let name = caller.common_name.as_ref().filter(|_| !caller.headers.contains_key("grpcgateway-accept"));
         Ok(name.map(|name| Who { user: name.to_string(), revision: rules.revision }))
     }
 
-    /// Only administrators may go on.
+    /// Requires the caller to be an administrator.
     pub(in crate::server) fn admin(&self, caller: &Caller) -> Result<(), Status> {
         let rules = self.rules();
         rules.admin(self.who(caller, &rules)?.as_ref())
@@ -66,7 +67,8 @@ impl Server {
         hash.ok_or(errors::STOPPED)?.ok_or(errors::PASSWORD_TOO_LONG)
     }
 
-    /// The rules, with a secret for signing tokens: users who came with a snapshot came without one.
+    /// The rules, after ensuring that they have a token signing secret. A restored snapshot has users but no
+    /// secret.
     async fn signing_rules(&self) -> Result<Arc<Rules>, Status> {
         let rules = self.linearizable_rules().await?;
         if !rules.enabled || rules.secret().is_some() {
@@ -75,7 +77,7 @@ impl Server {
         let mut secret = [0; 32];
         (self.world().random)(&mut secret);
         let secret = Some(Bytes::copy_from_slice(&secret));
-        // If another member is quicker, its secret counts.
+        // If another member wins the race, its secret is used.
         let change =
             SettingsChange { expect: vec![(SECRET.into(), None)], changes: vec![(SECRET.into(), secret)] };
         self.store().change_settings(change).await?;
@@ -125,11 +127,11 @@ impl Server {
         let (given, stored) = (request.password, user.password.clone());
         let matches = self.world().wait(move || password::matches(&given, &stored));
         if without || matches.await != Some(true) {
-            tracing::info!(user = request.name, "a wrong password was given");
+            tracing::info!(user = request.name, "authentication failed: wrong password");
             return Err(errors::AUTH_FAILED);
         }
-        // The rules are those that the password was checked under: if it has changed since, the token counts for
-        // nothing.
+        // Use the rules under which the password was verified, so that the token is invalid if the password
+        // has changed since.
         let token = self.tokens().make(&request.name, &rules, self.world()).ok_or(errors::AUTH_FAILED)?;
         Ok(AuthenticateResponse { header: self.header(), token })
     }
@@ -139,7 +141,7 @@ impl Server {
         caller: &Caller,
         request: AuthUserAddRequest,
     ) -> Result<AuthUserAddResponse, Status> {
-        // Before a password costs time.
+        // Authorize before the expensive password hash.
         self.admin(caller)?;
         let without = request.options.is_some_and(|options| options.no_password);
         let password = if without { None } else { Some(self.hash_password(request.password).await?) };
@@ -154,7 +156,7 @@ impl Server {
     ) -> Result<AuthUserGetResponse, Status> {
         let rules = self.linearizable_rules().await?;
         let who = self.who(caller, &rules)?;
-        // Everybody may know about himself.
+        // Users may read their own record.
         if who.as_ref().is_none_or(|who| who.user != request.name) {
             rules.admin(who.as_ref())?;
         }
@@ -187,7 +189,7 @@ impl Server {
         request: AuthUserChangePasswordRequest,
     ) -> Result<AuthUserChangePasswordResponse, Status> {
         self.admin(caller)?;
-        // An empty one is no password: with it nobody gets in.
+        // An empty password means none: the user cannot log in with it.
         let password = if request.password.is_empty() {
             String::new()
         } else {
@@ -231,7 +233,7 @@ impl Server {
     ) -> Result<AuthRoleGetResponse, Status> {
         let rules = self.linearizable_rules().await?;
         let who = self.who(caller, &rules)?;
-        // Everybody may know about his own roles.
+        // Users may read their own roles.
         let user = who.as_ref().and_then(|who| rules.users.get(&who.user));
         if user.is_none_or(|user| !user.roles.contains(&request.role)) {
             rules.admin(who.as_ref())?;

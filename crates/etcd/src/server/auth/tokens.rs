@@ -1,7 +1,8 @@
-//! What a client shows after it has proved itself with a password.
+//! Auth tokens, which a client presents after logging in with a password.
 //!
-//! etcd's simple tokens are random and known to every member through the replicated log. Here they are signed with a
-//! secret that all members have, so that nothing has to be told; as there, one that is used lives on.
+//! etcd's simple tokens are random, and reach every member through the replicated log. Here they are signed
+//! with a secret that all members share, so they need no replication. As in etcd, using a token extends its
+//! life.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,18 +17,18 @@ use crate::server::World;
 use crate::settings::SECRET;
 use crate::sync::Mutex;
 
-/// Why `--auth-token` is not accepted.
+/// An invalid `--auth-token`.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTokens {
-    #[error("{0:?} is no option of an auth token")]
+    #[error("invalid auth token option {0:?}")]
     Option(String),
     #[error("{0:?} is given twice")]
     Twice(String),
-    #[error("{0:?} is no kind of auth token: there are simple and jwt")]
+    #[error("unknown auth token type {0:?}: use simple or jwt")]
     Kind(String),
-    #[error("{0:?} is no duration")]
+    #[error("invalid duration {0:?}")]
     Duration(String),
-    #[error("{0:?} is no signing method that is supported")]
+    #[error("unsupported signing method {0:?}")]
     Method(String),
     #[error("reading {path}")]
     File {
@@ -35,19 +36,19 @@ pub enum BadTokens {
         #[source]
         source: std::io::Error,
     },
-    #[error("the key for signing tokens: {0}")]
+    #[error("invalid token signing key: {0}")]
     Key(&'static str),
 }
 
-/// How tokens are made and checked.
+/// The provider that issues and verifies tokens.
 pub enum Tokens {
     Simple(Simple),
     Jwt(Jwt),
 }
 
 impl Tokens {
-    /// Reads etcd's `--auth-token`: `simple`, or `jwt` with options, and the files that they name. `ttl` is for simple
-    /// tokens; zero is etcd's five minutes.
+    /// Parses etcd's `--auth-token` (`simple`, or `jwt` with options), and reads the files that it names.
+    /// `ttl` applies to simple tokens; zero means etcd's default of five minutes.
     ///
     /// # Errors
     /// See [`BadTokens`].
@@ -72,7 +73,7 @@ impl Tokens {
         }
     }
 
-    /// A token for a user; `None` when this member can only check them.
+    /// Issues a token for a user. Returns `None` if this member can only verify tokens.
     pub fn make(&self, user: &str, rules: &Rules, world: &World) -> Option<String> {
         match self {
             Tokens::Simple(simple) => {
@@ -95,9 +96,9 @@ impl Tokens {
 }
 
 pub struct Simple {
-    /// In seconds, after the last use.
+    /// The lifetime in seconds, from the last use.
     ttl: u64,
-    /// Until when tokens live that have been used here.
+    /// The expiry times of the tokens that have been used on this member.
     used: Mutex<HashMap<String, u64>>,
 }
 
@@ -116,7 +117,7 @@ impl Simple {
         if let Some(until) = used.get_mut(token) {
             *until = now + self.ttl;
         } else {
-            // Rarely, since clients keep their tokens.
+            // This is rare, because clients reuse their tokens.
             used.retain(|_, until| *until > now);
             used.insert(token.to_owned(), now + self.ttl);
         }
@@ -125,7 +126,8 @@ impl Simple {
 }
 
 impl Rules {
-    /// Differs for each user and password, so that a token ends with either.
+    /// The key is derived from the password hash, so deleting the user or changing the password revokes its
+    /// tokens.
     fn signing_key(&self, user: &str) -> Option<hmac::Key> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, self.secret()?);
         let password = &self.users.get(user)?.password;

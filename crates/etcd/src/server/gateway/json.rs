@@ -1,8 +1,9 @@
-//! JSON as proto3 has it, to protobuf and from it. What a message holds is said by [`MESSAGES`], which `build.rs` makes
-//! of the interface files.
+//! Converts between proto3 JSON and protobuf, driven by the [`MESSAGES`] table that `build.rs` generates from
+//! the `.proto` files.
 //!
-//! Names may be given as in the interface files or in camel case, and are given back as in the files, as etcd's gateway
-//! does. Numbers of 64 bits are texts, and may be given as numbers. What is not known is passed over.
+//! As in etcd's gateway, input may use the original field names or camel case, and output uses the original
+//! names. 64-bit integers are written as strings, and are also accepted as numbers. Unknown fields are
+//! ignored.
 
 use std::fmt;
 
@@ -13,7 +14,7 @@ use bytes::{Buf as _, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Its fields, in the order of their tags.
+/// A message's fields, in tag order.
 pub struct Message(&'static [Field]);
 
 struct Field {
@@ -22,7 +23,7 @@ struct Field {
     tag: u32,
     kind: Kind,
     repeated: bool,
-    /// No other field of the message that is one may be given beside it.
+    /// The field is part of a `oneof`, and excludes the message's other such fields.
     one_of: bool,
 }
 
@@ -33,15 +34,15 @@ enum Kind {
     Uint32,
     String,
     Bytes,
-    /// Names of the values from 0 on.
+    /// The names of the values, starting at 0.
     Enum(&'static [&'static str]),
-    /// A place in [`MESSAGES`].
+    /// An index into [`MESSAGES`].
     Message(usize),
 }
 
 include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 
-/// As lenient as upstream: with padding or without.
+/// Padding is optional, as in upstream.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -49,7 +50,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// Of the wire format: a number, or so many bytes.
+/// Protobuf wire types: varint and length-delimited.
 const NUMBER: u64 = 0;
 const LENGTH: u64 = 2;
 
@@ -57,10 +58,10 @@ fn fields(message: usize) -> &'static [Field] {
     MESSAGES.get(message).map_or(&[], |message| message.0)
 }
 
-/// The message that a text says, which is an object.
+/// Converts a JSON object to an encoded message.
 ///
 /// # Errors
-/// What is wrong with it, without its values, which may be secrets.
+/// The JSON is invalid. The error omits values, which may be secrets.
 pub fn read(message: usize, text: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     let mut reader = serde_json::Deserializer::from_slice(text);
     let mut into = Vec::new();
@@ -69,7 +70,8 @@ pub fn read(message: usize, text: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     Ok(into)
 }
 
-/// Reads an object and appends the message. Nothing else of it is held: what is not known may be large.
+/// Reads an object and appends the encoded message. Nothing else is buffered, because unknown fields may be
+/// large.
 struct Object<'a> {
     message: usize,
     into: &'a mut Vec<u8>,
@@ -110,10 +112,10 @@ impl<'de> Visitor<'de> for Object<'_> {
     }
 }
 
-/// Reads what is given for a field, and appends it. False when it is null.
+/// Reads a field's value, and appends its encoding. Yields false for null.
 struct Given<'a> {
     field: &'static Field,
-    /// One of a list.
+    /// The value is an item of a list.
     item: bool,
     into: &'a mut Vec<u8>,
 }
@@ -191,7 +193,7 @@ impl<'de> Visitor<'de> for Given<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
-        // Larger ones are not exact, and those who mean them write texts.
+        // Larger floats are not exact. Clients send such numbers as strings.
         match value.fract() == 0.0 && value.abs() < 1e15 {
             true => self.number(value as i128),
             false => Err(self.invalid()),
@@ -238,8 +240,8 @@ impl<'de> Visitor<'de> for Given<'_> {
     }
 }
 
-/// Appends a message as an object. `None` when the bytes are not that message with its fields in order: then they are
-/// none of ours.
+/// Appends a message as a JSON object. Returns `None` unless the bytes are that message with its fields in
+/// tag order, as this server encodes it.
 pub fn write(message: usize, mut bytes: Bytes, out: &mut String) -> Option<()> {
     out.push('{');
     let (mut open, mut last) = (false, 0);
@@ -309,13 +311,13 @@ mod tests {
         METHODS.iter().find(|(name, ..)| *name == path).expect("a method").1
     }
 
-    /// What is read is what prost reads, and is written as it was.
+    /// JSON converts to what prost decodes, and back to the same JSON.
     #[test]
     fn there_and_back() {
         let check = |path: &str, given: Value, expect: Value| {
             let (message, mut text) = (message(path), String::new());
             let bytes = read(message, given.to_string().as_bytes()).expect("is read");
-            // In order, as prost writes it.
+            // In tag order, as prost encodes it.
             let bytes = match path {
                 "/etcdserverpb.KV/Txn" => TxnRequest::decode(&*bytes).expect("decodes").encode_to_vec(),
                 _ => RangeRequest::decode(&*bytes).expect("decodes").encode_to_vec(),

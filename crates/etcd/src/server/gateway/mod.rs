@@ -1,7 +1,7 @@
-//! etcd's calls with JSON over HTTP: `POST /v3/kv/range` and the like, as its gateway answers them.
+//! The JSON gateway, the counterpart of etcd's gRPC gateway: `POST /v3/kv/range` and so on.
 //!
-//! A request takes the way of every call; only its messages are read and written as JSON (`json`), and its errors are
-//! bodies. Answers of a stream are objects, each in a line.
+//! A request takes the same path as a gRPC call, except that its messages are JSON (`json`) and its errors
+//! are response bodies. A streamed response has one object per line.
 
 mod json;
 
@@ -18,7 +18,7 @@ use super::call::{Place, place};
 use super::grpc::{self, Answers, Body, Code, Messages, Status};
 use super::{Caller, Server};
 
-/// Where each call is. `/v3beta/…` is the same, as up to version 3.5.
+/// The path of each method. `/v3beta/…` is an alias, as in etcd up to 3.5.
 const PATHS: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
@@ -73,19 +73,20 @@ const PATHS: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
-/// What follows the gateway's prefix, if the path is for it.
+/// The path without the gateway's prefix, if it has that prefix.
 fn own(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-/// A call, and the messages of its request and its answer.
+/// The method for a path, with its request and response message types.
 fn method(path: &str) -> Option<(Place, usize, usize)> {
     let (_, call) = PATHS.iter().find(|(known, _)| *known == path)?;
     let (_, request, answer) = json::METHODS.iter().find(|(known, ..)| known == call)?;
     Some((place(call)?, *request, *answer))
 }
 
-/// What a call may see of the headers: whose certificate it was does not count, so that no web page can use it.
+/// The gRPC metadata for a gateway call. The client certificate's name is ignored, so that a web page cannot
+/// use it.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let kept = headers.iter().filter_map(|(name, value)| {
         let kept = match name.as_str().strip_prefix("grpc-metadata-") {
@@ -97,7 +98,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     kept.collect()
 }
 
-/// As gRPC's gateway translates the codes.
+/// Maps a gRPC code to an HTTP status, as grpc-gateway does.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -128,7 +129,7 @@ fn refusal(status: &Status) -> Response<Body> {
     response(http_status(status.code), Body::Whole(Some(body.to_string().into())))
 }
 
-/// Messages of a call as text, each between two others.
+/// Formats response messages as JSON, each between `before` and `after`.
 fn text(message: usize, answers: &Bytes, before: &str, after: &str) -> Result<Bytes, Status> {
     let mut text = String::new();
     for answer in grpc::messages(answers) {
@@ -140,7 +141,7 @@ fn text(message: usize, answers: &Bytes, before: &str, after: &str) -> Result<By
     Ok(text.into())
 }
 
-/// A line for each answer, and one for the error that ends them.
+/// Formats a stream as one line per response, and one for a final error.
 fn lines(message: usize, answers: Answers) -> Answers {
     let line = move |answer: Result<Bytes, Status>| {
         let line = answer.and_then(|answer| text(message, &answer, r#"{"result":"#, "}\n"));
@@ -165,7 +166,7 @@ impl Server {
     pub(super) async fn through_gateway(self, parts: request::Parts, body: Incoming) -> Response<Body> {
         let origin = parts.headers.get(ORIGIN).filter(|origin| self.is_welcome(origin)).cloned();
         let mut response = match parts.method {
-            // What a browser asks before it lets a web page make the call.
+            // A CORS preflight request.
             Method::OPTIONS => Response::new(Body::Whole(None)),
             _ => self.answer_json(parts, body).await,
         };
@@ -205,11 +206,11 @@ impl Server {
     }
 }
 
-/// Finds the objects in a body, however that comes in pieces.
+/// Splits a body into JSON objects, however it is chunked.
 pub struct Json {
-    /// What each object says.
+    /// The message type of each object.
     message: usize,
-    /// So much has been looked at.
+    /// The number of bytes scanned.
     at: usize,
     depth: usize,
     in_text: bool,
@@ -221,7 +222,7 @@ impl Json {
         Json { message, at: 0, depth: 0, in_text: false, escaped: false }
     }
 
-    /// The first object in `buffer` as protobuf, once all of it is there or nothing more will come.
+    /// Takes the first object from `buffer` as protobuf, once it is complete or the body has ended.
     pub fn take(&mut self, buffer: &mut BytesMut, ended: bool) -> Result<Option<Bytes>, Status> {
         let end = match self.end(buffer) {
             Some(end) => end,
@@ -234,7 +235,7 @@ impl Json {
         Ok(Some(message.map_err(invalid)?.into()))
     }
 
-    /// Looks at each byte once.
+    /// Finds the end of the object, scanning each byte once.
     fn end(&mut self, buffer: &[u8]) -> Option<usize> {
         while let Some(byte) = buffer.get(self.at) {
             self.at += 1;
@@ -261,7 +262,7 @@ mod tests {
     use super::super::call::CALLS;
     use super::*;
 
-    /// Every call but gRPC's own has a path, and every path leads to a call.
+    /// Every method except gRPC's own has a path, and every path maps to a method.
     #[test]
     fn paths() {
         for (path, call) in PATHS {

@@ -1,4 +1,4 @@
-//! How long the disk takes to make changes durable.
+//! Disk metrics: the latency of WAL syncs.
 
 use std::io;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use super::Counter;
 use crate::disk::{Disk, File};
 use exposition::Samples;
 
-/// The upper ends of the first buckets, in milliseconds: each is twice the one before.
+/// The number of histogram buckets. Their upper bounds, in milliseconds, double from one to the next.
 const BUCKETS: usize = 14;
 
-/// Of the log: its syncs by how long they took, and the bytes written to it.
+/// A histogram of the WAL's sync latency, and a count of the bytes written.
 #[derive(Default)]
 pub struct Syncs {
     /// One more than there are finite bounds.
     counts: [Counter; BUCKETS + 1],
-    /// Microseconds.
+    /// In microseconds.
     sum: AtomicU64,
     bytes: Counter,
 }
@@ -32,12 +32,12 @@ impl Syncs {
     }
 
     pub(super) fn show(&self, page: &mut String) {
-        Samples::gauge(page, "etcd_disk_wal_write_bytes_total", "Written to the log.")
+        Samples::gauge(page, "etcd_disk_wal_write_bytes_total", "Total bytes written to the WAL.")
             .sample(&[], self.bytes.get());
-        // Here the log is the database: what is durable in one is in the other.
+        // The log is also the database here, so both histograms are the same.
         for (name, help) in [
-            ("etcd_disk_wal_fsync_duration_seconds", "How long the log took to become durable."),
-            ("etcd_disk_backend_commit_duration_seconds", "The same: changes are committed by that."),
+            ("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL syncs."),
+            ("etcd_disk_backend_commit_duration_seconds", "Latency of commits, which are the WAL syncs."),
         ] {
             let bounds = (0..BUCKETS).map(|at| f64::from(1u32 << at) / 1e3).chain([f64::INFINITY]);
             let sum = self.sum.load(Ordering::Relaxed) as f64 / 1e6;
@@ -50,7 +50,7 @@ impl Syncs {
     }
 }
 
-/// A disk of which the log's files are timed.
+/// A disk that times the operations on log files.
 pub struct TimedDisk {
     disk: Arc<dyn Disk>,
     syncs: Arc<Syncs>,

@@ -1,5 +1,5 @@
-//! What is counted, under the names and labels of etcd's `/metrics`. What has no meaning here (its database, its
-//! garbage collector) is not there.
+//! The server's metrics, with the names and labels of etcd's `/metrics`. Those that do not apply here, such
+//! as bbolt's and the Go runtime's, are omitted.
 
 mod disk;
 
@@ -16,7 +16,7 @@ use super::{CLUSTER_VERSION, Server, VERSION};
 use crate::sync::Mutex;
 use exposition::Samples;
 
-/// Clients may call their version anything; so many names are told apart.
+/// The maximum number of distinct client versions tracked. Clients can send any string.
 const VERSIONS: usize = 32;
 
 #[derive(Default)]
@@ -55,11 +55,11 @@ pub struct Metrics {
     pub healthy: Counter,
     pub unhealthy: Counter,
     pub leader_changes: Counter,
-    /// By the endpoint and the name of the check.
+    /// Keyed by endpoint and check name.
     checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
 }
 
-/// How the last one went, and how many went well and badly.
+/// A check's last result, and its counts of successes and failures.
 type Checked = (bool, [u64; 2]);
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ struct PerCall {
     started: Counter,
     received: Counter,
     sent: Counter,
-    /// By their codes.
+    /// Completed calls, by gRPC code.
     handled: [Counter; 17],
 }
 
@@ -101,7 +101,7 @@ impl Metrics {
         self.call(call, |call| call.started.add(1));
     }
 
-    /// A message has come.
+    /// Records a received message.
     pub fn received(&self, call: usize, bytes: usize) {
         self.received.add(bytes as u64);
         self.call(call, |call| call.received.add(1));
@@ -124,7 +124,7 @@ impl Metrics {
         }
     }
 
-    /// The version that a client says it speaks.
+    /// Records the API version that a client declares.
     pub fn client(&self, version: &str, stream: bool) {
         let mut versions = self.versions.lock();
         let known = versions.len() < VERSIONS || versions.contains_key(version);
@@ -146,7 +146,7 @@ impl Metrics {
 }
 
 impl Server {
-    /// The page for Prometheus.
+    /// Renders `/metrics` in the Prometheus text format.
     pub(super) fn metrics_page(&self) -> String {
         let mut page = String::new();
         self.cluster_metrics(&mut page);
@@ -162,31 +162,31 @@ impl Server {
     fn cluster_metrics(&self, page: &mut String) {
         let (metrics, status) = (self.metrics(), self.store().status());
         let id = format!("{:x}", status.member_id);
-        Samples::gauge(page, "etcd_cluster_version", "The version that all members have in common.")
+        Samples::gauge(page, "etcd_cluster_version", "The cluster version.")
             .sample(&[("cluster_version", "3.6")], 1);
-        Samples::gauge(page, "etcd_server_version", "The version of this member's interface.")
+        Samples::gauge(page, "etcd_server_version", "The etcd version whose API this member serves.")
             .sample(&[("server_version", VERSION)], 1);
-        Samples::gauge(page, "etcd_server_id", "The member's id in hexadecimal.")
+        Samples::gauge(page, "etcd_server_id", "The member ID in hexadecimal.")
             .sample(&[("server_id", &id)], 1);
         let leads = status.leader == status.member_id;
         for (name, help, value) in [
-            ("etcd_server_has_leader", "Whether the member knows a leader.", u64::from(status.leader != 0)),
-            ("etcd_server_is_leader", "Whether the member leads.", leads.into()),
-            ("etcd_server_is_learner", "Whether the member has no vote.", status.is_learner.into()),
-            ("etcd_server_proposals_committed_total", "The last entry of the log.", status.raft_index),
+            ("etcd_server_has_leader", "Whether this member has a leader.", u64::from(status.leader != 0)),
+            ("etcd_server_is_leader", "Whether this member is the leader.", leads.into()),
+            ("etcd_server_is_learner", "Whether this member is a learner.", status.is_learner.into()),
+            ("etcd_server_proposals_committed_total", "The index of the last log entry.", status.raft_index),
             (
                 "etcd_server_proposals_applied_total",
-                "The last entry that can be read.",
+                "The index of the last applied log entry.",
                 status.raft_applied_index,
             ),
             (
                 "etcd_server_proposals_pending",
-                "Changes that wait for their turn.",
+                "The number of queued proposals.",
                 self.store().waiting() as u64,
             ),
             (
                 "etcd_server_quota_backend_bytes",
-                "What the store may hold.",
+                "The storage quota in bytes.",
                 self.config().quota_bytes.unwrap_or_default(),
             ),
         ] {
@@ -195,26 +195,25 @@ impl Server {
         for (name, help, counter) in [
             (
                 "etcd_server_leader_changes_seen_total",
-                "How often another member led.",
+                "The number of leader changes seen.",
                 &metrics.leader_changes,
             ),
-            (
-                "etcd_server_health_success",
-                "Questions for /health that were answered well.",
-                &metrics.healthy,
-            ),
-            ("etcd_server_health_failures", "Questions for /health that were not.", &metrics.unhealthy),
+            ("etcd_server_health_success", "The number of successful /health checks.", &metrics.healthy),
+            ("etcd_server_health_failures", "The number of failed /health checks.", &metrics.unhealthy),
         ] {
             Samples::counter(page, name, help).sample(&[], counter.get());
         }
         let checks = metrics.checks.lock().clone();
         let mut family =
-            Samples::gauge(page, "etcd_server_healthcheck", "How each check went the last time.");
+            Samples::gauge(page, "etcd_server_healthcheck", "The last result of each health check.");
         for ((endpoint, name), (last, _)) in &checks {
             family.sample(&[("name", name), ("type", endpoint)], u64::from(*last));
         }
-        let mut family =
-            Samples::counter(page, "etcd_server_healthchecks_total", "How often each check went so.");
+        let mut family = Samples::counter(
+            page,
+            "etcd_server_healthchecks_total",
+            "The number of health checks, by result.",
+        );
         for ((endpoint, name), (_, counts)) in &checks {
             for (status, count) in
                 ["error", "success"].into_iter().zip(counts).filter(|(_, count)| **count > 0)
@@ -229,37 +228,41 @@ impl Server {
         let (metrics, view) = (self.metrics(), self.store().view());
         let compacted = if view.compact_revision == 0 { -1 } else { view.compact_revision };
         for (name, help, value) in [
-            ("etcd_mvcc_db_total_size_in_bytes", "What the store holds.", view.bytes as i64),
+            ("etcd_mvcc_db_total_size_in_bytes", "The size of the store in bytes.", view.bytes as i64),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "The same: nothing else is counted.",
+                "The size of the store in use, in bytes. It equals the total size.",
                 view.bytes as i64,
             ),
             ("etcd_debugging_mvcc_keys_total", "Keys.", view.keys.len() as i64),
-            ("etcd_debugging_mvcc_current_revision", "The newest revision.", view.revision),
+            ("etcd_debugging_mvcc_current_revision", "The current revision.", view.revision),
             ("etcd_debugging_mvcc_compact_revision", "The oldest revision that can be read.", compacted),
-            ("etcd_debugging_auth_revision", "Of users and roles.", self.rules().revision as i64),
+            (
+                "etcd_debugging_auth_revision",
+                "The revision of users and roles.",
+                self.rules().revision as i64,
+            ),
             ("etcd_debugging_mvcc_watcher_total", "Watches.", metrics.watchers.get() as i64),
             (
                 "etcd_debugging_mvcc_watch_stream_total",
-                "Streams of watches.",
+                "The number of watch streams.",
                 metrics.watch_streams.get() as i64,
             ),
         ] {
             Samples::gauge(page, name, help).sample(&[], value);
         }
         for (name, help, counter) in [
-            ("etcd_mvcc_put_total", "Puts that clients have asked for by themselves.", &metrics.put),
+            ("etcd_mvcc_put_total", "Put requests, not counting those in transactions.", &metrics.put),
             (
                 "etcd_mvcc_delete_total",
-                "Deletions that clients have asked for by themselves.",
+                "Delete requests, not counting those in transactions.",
                 &metrics.delete,
             ),
             ("etcd_mvcc_txn_total", "Transactions.", &metrics.txn),
             ("etcd_mvcc_range_total", "Ranges read.", &metrics.range),
             ("etcd_debugging_mvcc_events_total", "Events sent to watches.", &metrics.events),
             ("etcd_debugging_lease_granted_total", "Leases granted.", &metrics.lease_granted),
-            ("etcd_debugging_lease_renewed_total", "Leases kept alive.", &metrics.lease_renewed),
+            ("etcd_debugging_lease_renewed_total", "Lease renewals.", &metrics.lease_renewed),
             ("etcd_debugging_lease_revoked_total", "Leases revoked.", &metrics.lease_revoked),
         ] {
             Samples::counter(page, name, help).sample(&[], counter.get());
@@ -269,13 +272,17 @@ impl Server {
     fn call_metrics(&self, page: &mut String) {
         let metrics = self.metrics();
         for (name, help, counter) in [
-            ("etcd_network_client_grpc_received_bytes_total", "Received from clients.", &metrics.received),
-            ("etcd_network_client_grpc_sent_bytes_total", "Sent to clients.", &metrics.sent),
+            (
+                "etcd_network_client_grpc_received_bytes_total",
+                "Total bytes received from gRPC clients.",
+                &metrics.received,
+            ),
+            ("etcd_network_client_grpc_sent_bytes_total", "Total bytes sent to gRPC clients.", &metrics.sent),
         ] {
             Samples::counter(page, name, help).sample(&[], counter.get());
         }
         let name = "etcd_server_client_requests_total";
-        let mut family = Samples::counter(page, name, "Calls by the version that the client speaks.");
+        let mut family = Samples::counter(page, name, "Client requests, by the client's API version.");
         for (version, counts) in &*metrics.versions.lock() {
             for (kind, count) in ["unary", "stream"].into_iter().zip(counts).filter(|(_, count)| **count > 0)
             {
@@ -283,7 +290,11 @@ impl Server {
             }
         }
         for (name, help, count) in [
-            ("grpc_server_started_total", "Calls begun.", (|call| &call.started) as fn(&PerCall) -> &Counter),
+            (
+                "grpc_server_started_total",
+                "Started RPCs.",
+                (|call| &call.started) as fn(&PerCall) -> &Counter,
+            ),
             ("grpc_server_msg_received_total", "Messages received.", |call| &call.received),
             ("grpc_server_msg_sent_total", "Messages sent.", |call| &call.sent),
         ] {
@@ -293,10 +304,10 @@ impl Server {
             }
         }
         let name = "grpc_server_handled_total";
-        let mut family = Samples::counter(page, name, "Calls ended, by how.");
+        let mut family = Samples::counter(page, name, "Completed RPCs, by status code.");
         for (about, call) in CALLS.iter().zip(&metrics.calls) {
             for (code, handled) in call.handled.iter().enumerate() {
-                // Go has two of them otherwise.
+                // Go spells two of the codes differently.
                 let code = format!("{:?}", Code::from(code as i32));
                 let code = code.replace("Ok", "OK").replace("Cancelled", "Canceled");
                 let [method, service, kind] = about.labels();
@@ -306,5 +317,5 @@ impl Server {
     }
 }
 
-/// `CLUSTER_VERSION` is this and a patch level, which labels leave out.
+/// `CLUSTER_VERSION` includes a patch level, which labels omit.
 const _: () = assert!(CLUSTER_VERSION.len() == "3.6.0".len());

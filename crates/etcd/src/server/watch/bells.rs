@@ -1,4 +1,4 @@
-//! Which of many watches has something to say, so that nobody asks the others.
+//! Tracks which of a stream's watches are ready, so that the others are not polled.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub struct Bells(Arc<Board>);
 
 #[derive(Default)]
 struct Board {
-    /// Ids, first the one that has rung first.
+    /// The IDs of the woken watches, in wake order.
     rung: Mutex<VecDeque<i64>>,
     task: AtomicWaker,
 }
@@ -35,7 +35,7 @@ impl Wake for Bell {
 }
 
 impl Bells {
-    /// A bell for a watch. It has rung already.
+    /// Creates a waker for a watch, which starts out as woken.
     pub fn bell(&self, id: i64) -> Waker {
         let waker = Waker::from(Arc::new(Bell { id, board: Arc::clone(&self.0) }));
         waker.wake_by_ref();
@@ -46,17 +46,17 @@ impl Bells {
         !self.0.rung.lock().is_empty()
     }
 
-    /// How many have rung by now.
+    /// The number of woken watches.
     pub fn count(&self) -> usize {
         self.0.rung.lock().len()
     }
 
-    /// The next one of those that have rung by now.
+    /// Takes the next woken watch, if there is one.
     pub fn rung(&self) -> Option<i64> {
         self.0.rung.lock().pop_front()
     }
 
-    /// The next one that rings, or has rung. Cancel safe.
+    /// Waits for the next woken watch. Cancel safe.
     pub async fn next(&self) -> i64 {
         std::future::poll_fn(|cx| {
             self.0.task.register(cx.waker());

@@ -1,7 +1,8 @@
-//! etcd's `Watch`: any number of watches on one stream.
+//! etcd's `Watch` service: any number of watches on one stream.
 //!
-//! A stream is one task, which the connection polls when the client can take more; a client that does not read keeps
-//! nothing here, since its watches read the log once they fall behind. `bells` says which watch has something.
+//! A stream is one task, which the connection polls when the client can receive more. A client that does not
+//! read holds no memory here, because watches that fall behind read from the log. `wakers` tracks which
+//! watches are ready.
 
 mod bells;
 mod watcher;
@@ -22,12 +23,12 @@ use crate::proto::etcdserverpb::*;
 use bells::Bells;
 use watcher::{Last, Watcher};
 
-/// The id in answers that are about no watch, or about all.
+/// The watch ID in responses that concern no watch, or all of them.
 const NO_WATCH: i64 = -1;
-/// The shortest time between two words on where a watch stands; etcd's `minWatchProgressInterval`.
+/// The minimum interval between progress notifications: etcd's `minWatchProgressInterval`.
 const MIN_PROGRESS: Duration = Duration::from_millis(100);
-/// So many bytes, or a little more, go out together: a frame of HTTP/2 for each event of each watch costs more than the
-/// event.
+/// Responses are batched to about this many bytes, because an HTTP/2 frame per event and watch costs more
+/// than the event.
 const TOGETHER: usize = 64 << 10;
 
 /// A stream of watches.
@@ -35,17 +36,17 @@ struct Watches {
     server: Server,
     caller: Caller,
     messages: Messages,
-    /// The client has ended its side; its watches go on.
+    /// The client has closed its side. Its watches continue.
     asked_all: bool,
     watchers: BTreeMap<i64, Watcher>,
     bells: Bells,
     next_id: i64,
-    /// To be sent, each with its prefix.
+    /// The encoded responses to send, each with its prefix.
     answers: Vec<u8>,
     last: Last,
-    /// How the stream ends, once the answers have gone.
+    /// The status that ends the stream, after the buffered responses.
     ended: Option<Status>,
-    /// The client wants to know where all its watches stand.
+    /// The client has requested a progress notification for all its watches.
     progress_wanted: bool,
     progress: tokio::time::Interval,
     leaderless: Option<tokio::sync::watch::Receiver<bool>>,
@@ -92,9 +93,9 @@ impl Server {
 }
 
 impl Watches {
-    /// The next answers.
+    /// The next batch of responses.
     async fn next(&mut self) -> Result<Bytes, Status> {
-        // A stream that always has events never waits for news, and must hear its client all the same.
+        // A stream that always has events never waits, but must still read its client's requests.
         if !self.asked_all && self.ended.is_none() && self.bells.rings() {
             let asked = self.messages.next::<WatchRequest>(self.server.metrics()).now_or_never();
             match asked.transpose()? {
@@ -104,7 +105,7 @@ impl Watches {
             }
         }
         loop {
-            // Each once: a watch that catches up rings again at once.
+            // Poll each watch once: one that is catching up wakes again at once.
             let mut turns = self.bells.count();
             while turns > 0
                 && self.answers.len() < TOGETHER
@@ -114,7 +115,7 @@ impl Watches {
                 turns -= 1;
                 self.take(id);
             }
-            // Whoever waits keeps nothing.
+            // An idle stream caches nothing.
             self.last = Last::default();
             if self.progress_wanted && !self.bells.rings() {
                 self.tell_progress();
@@ -162,7 +163,7 @@ impl Watches {
         self.tell(revision, response, &[]);
     }
 
-    /// An answer with events.
+    /// Queues a response with events.
     fn tell(&mut self, revision: i64, response: WatchResponse, events: &[Bytes]) {
         let header = self.server.header_at(revision);
         if !events.is_empty() && self.answers.is_empty() && self.bells.rings() {
@@ -193,11 +194,12 @@ impl Watches {
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => self.progress_wanted = true,
-            None => tracing::debug!("a watch request that says nothing"),
+            None => tracing::debug!("ignoring an empty watch request"),
         }
     }
 
-    /// The new watch's id, or why there is none. The client is told that it is made at `revision`.
+    /// Creates a watch, and returns its ID or the reason for refusing it. `revision` is the one reported to
+    /// the client.
     fn create(&mut self, request: WatchCreateRequest, revision: i64) -> Result<i64, String> {
         if request.start_revision < 0 {
             return Err(errors::COMPACTED.text.into());
@@ -206,7 +208,7 @@ impl Watches {
         let watch = watcher::watch(&request, revision);
         let permitted =
             self.server.who(&self.caller, &rules).and_then(|who| rules.may_read(who.as_ref(), &watch.keys));
-        // With the code, as Go prints errors of gRPC.
+        // Include the code, as Go prints gRPC errors.
         permitted.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code, status.text))?;
         if watch.keys.end().is_some_and(|end| end <= watch.keys.start.as_ref()) {
             return Err("mvcc: watcher range is empty".into());
@@ -236,7 +238,7 @@ impl Watches {
         removed
     }
 
-    /// Takes what a watch has.
+    /// Queues a watch's pending events.
     fn take(&mut self, id: i64) {
         // It may have been cancelled meanwhile.
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
@@ -260,15 +262,15 @@ impl Watches {
                 self.remove(id);
                 let gone =
                     WatchResponse { watch_id: id, canceled: true, compact_revision, ..Default::default() };
-                // At no revision, as etcd has it.
+                // The header has no revision, as in etcd.
                 self.say(0, gone);
             }
             Err(error) => self.ended = Some(error.into()),
         }
     }
 
-    /// Says at which revision all watches stand, once they have told everything. Where there are none, or one that
-    /// begins later, nothing is said.
+    /// Sends a progress notification for all watches, once they have sent all their events. Sends nothing if
+    /// there are no watches, or if one starts at a future revision.
     fn tell_progress(&mut self) {
         let revision = self.server.store().shared().hub.settled();
         let begun = self.watchers.values().all(|watcher| watcher.begins_by(revision));

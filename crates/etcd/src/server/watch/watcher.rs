@@ -16,14 +16,14 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb;
 use crate::watch::{Event, EventKind, Watch, WatchStream};
 
-/// So many events, or a few more, go into one answer.
+/// The approximate maximum number of events per response.
 const EVENTS: usize = 1000;
-/// The same, for their bytes.
+/// The approximate maximum bytes of events per response.
 const BYTES: usize = 1 << 20;
-/// The field of an answer that has its events; the last one.
+/// The field number of a response's events, which is its last field.
 const FIELD: u32 = 11;
 
-/// The event that was written last. Watches of one stream often have the same range, and each wants the same then.
+/// Caches the last encoded event. A stream's watches often have the same range, and so get the same events.
 #[derive(Default)]
 pub struct Last {
     of: Option<Arc<KeyValue>>,
@@ -32,7 +32,7 @@ pub struct Last {
 }
 
 impl Last {
-    /// An event as a field of an answer.
+    /// Encodes an event as a field of a response.
     fn write(&mut self, event: &Event, prev_kv: bool) -> Bytes {
         let same = self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, &event.kv));
         if !same || self.prev_kv != prev_kv {
@@ -56,7 +56,7 @@ impl Last {
 
 pub struct Watcher {
     stream: WatchStream,
-    /// How the stream has ended, to be told after the events before that.
+    /// The error that ended the watch, to be reported after the events before it.
     ended: Option<Error>,
     waker: Waker,
     start_revision: i64,
@@ -65,12 +65,12 @@ pub struct Watcher {
     deletes: bool,
     fragment: bool,
     progress_notify: bool,
-    /// Since the last tick there were events, which say as much as a word on progress.
+    /// Events were sent since the last tick, which makes a progress notification redundant.
     told: bool,
 }
 
-/// What a request asks to watch. No key is the first, and no revision the one after `now`, whatever is committed
-/// before the watch is there.
+/// Converts a create request. An empty key means the smallest key. No start revision means the one after
+/// `now`, even if more are committed before the watch is registered.
 pub fn watch(request: &WatchCreateRequest, now: i64) -> Watch {
     let key = if request.key.is_empty() { &Bytes::from_static(b"\0") } else { &request.key };
     let keys = range(key, &request.range_end);
@@ -95,7 +95,8 @@ impl Watcher {
         }
     }
 
-    /// The next events, written, and the revision that they reach to, or nothing; then the bell rings when there is more.
+    /// The next encoded events and the revision that they reach. If there are none, the watch is woken when
+    /// there are more.
     pub fn take(&mut self, last: &mut Last) -> Result<Option<(i64, Vec<Bytes>)>, Error> {
         if let Some(error) = self.ended.take() {
             return Err(error);
@@ -133,8 +134,8 @@ impl Watcher {
         (!events.is_empty()).then_some((revision, events))
     }
 
-    /// The events in as many answers as the client wants them: one, or, if it takes fragments, some that are shorter
-    /// than `limit` unless they have one event.
+    /// Splits events into responses: a single one, or, if the client accepts fragments, several that are each
+    /// below `limit` or have one event.
     pub fn parts(&self, events: Vec<Bytes>, limit: usize) -> Vec<Vec<Bytes>> {
         if !self.fragment {
             return vec![events];
@@ -158,12 +159,12 @@ impl Watcher {
         self.start_revision <= revision
     }
 
-    /// Everything through `revision` has been told, and the watch has begun by then.
+    /// Whether the watch has started by `revision`, and has sent all events through it.
     pub fn stands_at(&mut self, revision: i64) -> bool {
         self.begins_by(revision) && self.stream.progress() >= revision
     }
 
-    /// Asked at each tick.
+    /// Whether a periodic progress notification is due. Called on each tick.
     pub fn wants_progress(&mut self) -> bool {
         self.progress_notify && !std::mem::take(&mut self.told)
     }

@@ -1,4 +1,4 @@
-//! The command line as etcdctl's v2 side reads it: flags with one dash or two, also behind the arguments, up to `--`.
+//! Parses the v2 etcdctl's command line: flags with one or two dashes, also after the arguments, up to `--`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) const fn value(names: &'static [&'static str]) -> Flag {
     Flag { names, takes_value: true }
 }
 
-/// What was given, by the first name of each flag.
+/// The parsed arguments, and the flags by their first names.
 #[derive(Debug, Default)]
 pub(super) struct Args {
     pub plain: Vec<String>,
@@ -27,8 +27,8 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// Reads `args`. `first_only`: up to the first that is not a flag, which begins a command; what is left over from
-    /// there on comes back.
+    /// Parses `args`. With `first_only`, stops at the first positional argument, which starts a command, and
+    /// returns the rest.
     pub(super) fn read(
         args: &[String],
         known: &[Flag],
@@ -80,7 +80,7 @@ impl Args {
         }
     }
 
-    /// As Go writes one: `1m30s`, `500ms`.
+    /// A flag's value as a Go duration, such as `1m30s` or `500ms`.
     pub(super) fn duration(&self, name: &str, default: Duration) -> Result<Duration, String> {
         let text = self.text(name);
         if text.is_empty() {

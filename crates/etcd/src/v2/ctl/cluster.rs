@@ -1,4 +1,4 @@
-//! The commands for the cluster and its members.
+//! The v2 etcdctl's commands `cluster-health` and `member`.
 
 use ::http::{Method, Uri};
 use serde::Deserialize;
@@ -34,7 +34,7 @@ async fn ask<T: serde::de::DeserializeOwned>(
     if !answer.status.is_success() {
         return Err(answer.failure());
     }
-    // An answer without a body says that it is done.
+    // An empty response means success.
     let body = if answer.body.is_empty() { b"null" } else { answer.body.as_ref() };
     serde_json::from_slice(body).map_err(|error| bad(error.to_string()))
 }
@@ -46,13 +46,13 @@ async fn members(context: &Context) -> Result<Vec<Member>, Failure> {
         .map(|all| all.members)
 }
 
-/// Goes on with the addresses that the members tell.
+/// Replaces the endpoints with the members' published client URLs.
 pub(super) async fn sync(context: &mut Context) -> Result<(), Failure> {
     let asked = context
         .within(async { Ok(context.client.ask(Method::GET, "/v2/members", JSON, String::new()).await) });
     let answer =
         asked.await?.map_err(|unavailable| Failure { code: BAD_CONNECTION, ..unavailable.into() })?;
-    // A server that does not tell is asked for keys where it was found.
+    // If the server does not list its members, keep the given endpoints.
     let Ok(all) = serde_json::from_slice::<Members>(&answer.body) else { return Ok(()) };
     let urls = all.members.iter().flat_map(|member| &member.client_urls);
     let endpoints: Vec<Uri> = urls.filter_map(|url| url.parse().ok()).collect();
@@ -138,7 +138,7 @@ pub(super) async fn member(context: &Context, args: &[String]) -> Result<u8, Fai
     })
 }
 
-/// These commands tell what is wrong without "Error:", and always end with 1.
+/// These commands print errors without "Error:", and always exit with 1 on failure.
 async fn change_or_list(context: &Context, args: &Args) -> Result<u8, Failure> {
     let args: Vec<_> = args.plain.iter().map(String::as_str).collect();
     let wrong = |text: &str| Err(bad(text));

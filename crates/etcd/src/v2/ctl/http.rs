@@ -1,4 +1,4 @@
-//! A small HTTP client: one connection for each request, tried at one endpoint after the other.
+//! A small HTTP client. It opens one connection per request, and tries the endpoints in order.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::v2::error;
 pub(super) struct Client {
     pub endpoints: Vec<Uri>,
     tls: Option<TlsConnector>,
-    /// Until an answer begins.
+    /// The timeout for the response headers.
     pub timeout: Duration,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Answer {
     pub index: u64,
 }
 
-/// Why no endpoint has answered: one reason for each.
+/// No endpoint responded. Holds each endpoint's error.
 pub(super) struct Unavailable(pub Vec<String>);
 
 impl From<Unavailable> for Failure {
@@ -59,7 +59,7 @@ impl Client {
         Ok(Client { endpoints, tls, timeout })
     }
 
-    /// Asks one endpoint after the other until one answers.
+    /// Sends a request to each endpoint in turn, until one responds.
     pub(super) async fn ask(
         &self,
         method: Method,
@@ -129,21 +129,21 @@ async fn send(
         let body = response.into_body().collect().await?.to_bytes();
         Ok(Answer { status, body, index: index.unwrap_or(0) })
     };
-    // The connection works only while somebody drives it.
+    // The connection makes progress only while it is polled.
     let mut connection = std::pin::pin!(connection);
     let mut talk = std::pin::pin!(talk);
     tokio::select! {
         biased;
         answer = &mut talk => answer,
         ended = &mut connection => match ended {
-            // Everything has been read, and what is left is to be given out.
+            // The connection has read everything, so the buffered response can be consumed.
             Ok(()) => talk.await,
             Err(error) => Err(error),
         },
     }
 }
 
-/// As Go says it.
+/// Formats an OS error as Go does.
 fn reason(error: &std::io::Error) -> String {
     error.to_string().split(" (os error").next().unwrap_or_default().to_lowercase()
 }
@@ -156,7 +156,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
         found.map_err(|error| fail(format!("reading {path}: {error}")))
     };
     if ca.is_empty() {
-        return Err(fail("--ca-file says whom to believe: it is needed for https".into()));
+        return Err(fail("--ca-file is required for https endpoints".into()));
     }
     let verifier = tls::believing(certificates(ca)?);
     let provider = Arc::new(tls::provider());
@@ -177,7 +177,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
 }
 
 impl Answer {
-    /// What the server has said is wrong, in the client's words.
+    /// The server's error, formatted as upstream's client prints it.
     pub(super) fn failure(&self) -> Failure {
         let text = match serde_json::from_slice::<error::Error>(&self.body) {
             Ok(error) => {

@@ -1,4 +1,4 @@
-//! The commands for keys.
+//! The v2 etcdctl's commands for keys.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -18,7 +18,7 @@ const FORM: &str = "application/x-www-form-urlencoded";
 pub(super) enum Kind {
     Get,
     Ls,
-    /// Sets a value; the field that says whether the key must be there.
+    /// Sets a value, with the form fields that say whether the key must exist.
     Set(&'static [(&'static str, &'static str)]),
     /// As `Set`, for directories.
     SetDirectory(&'static [(&'static str, &'static str)]),
@@ -79,7 +79,7 @@ impl Fields {
         self.0.push((name, value.to_string()));
     }
 
-    /// Unless it is empty or 0, which is the same as not given.
+    /// Sets a field unless its value is empty or 0, which means unset.
     fn set_given(&mut self, name: &'static str, value: impl ToString) {
         let value = value.to_string();
         if !value.is_empty() && value != "0" {
@@ -100,7 +100,7 @@ impl Fields {
 const ESCAPED_IN_VALUES: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const ESCAPED_IN_PATHS: AsciiSet = ESCAPED_IN_VALUES.remove(b'/');
 
-/// Asks for one key, and gives back the answer with the index of the keyspace.
+/// Sends a request for one key, and returns the response with the keyspace's index.
 async fn ask(context: &Context, method: Method, key: &str, fields: &Fields) -> Result<(Event, u64), Failure> {
     let path = format!("/v2/keys/{}", utf8_percent_encode(key.trim_start_matches('/'), &ESCAPED_IN_PATHS));
     let posts = method == Method::PUT || method == Method::POST;
@@ -192,12 +192,12 @@ pub(super) async fn run(context: &Context, command: &Command, args: &Args) -> Re
     Ok(0)
 }
 
-/// Waits for one change after the other. After an error that passes, it goes on where it was.
+/// Waits for changes one at a time, and resumes after transient errors.
 struct Watch<'a> {
     context: &'a Context,
     key: &'a str,
     recursive: bool,
-    /// 0: from now on.
+    /// The next index to wait for, or 0 for the next change.
     next: u64,
 }
 
@@ -215,7 +215,7 @@ impl<'a> Watch<'a> {
         fields.set_given("waitIndex", self.next);
         loop {
             match ask(self.context, Method::GET, self.key, &fields).await {
-                // The server ends a wait after some minutes without an event.
+                // The server ends a watch after some minutes without an event.
                 Err(failure) if failure.text.starts_with("EOF") => {}
                 Err(failure) => return Err(failure),
                 Ok((event, index)) => {
@@ -269,7 +269,7 @@ async fn exec_watch(context: &Context, args: &Args) -> Result<u8, Failure> {
             .env("ETCD_WATCH_KEY", &node.key)
             .env("ETCD_WATCH_VALUE", print::value(node))
             .spawn();
-        // It runs beside the next wait, and is reaped when it ends.
+        // The command runs concurrently with the next wait, and is reaped when it exits.
         started.map_err(|error| bad(format!("starting {program}: {error}")))?;
         tokio::time::sleep(Duration::ZERO).await;
     }

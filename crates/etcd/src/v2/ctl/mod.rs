@@ -16,14 +16,14 @@ use std::time::Duration;
 use args::{Args, Flag, switch, value};
 use http::Client;
 
-/// Why a command was not done, and the code that the program ends with.
+/// An error message and the program's exit code.
 #[derive(Debug)]
 struct Failure {
     text: String,
     code: u8,
 }
 
-/// Upstream's codes.
+/// Upstream's exit codes.
 const BAD_ARGS: u8 = 1;
 const BAD_CONNECTION: u8 = 2;
 const SERVER_ERROR: u8 = 4;
@@ -63,17 +63,17 @@ const COMMANDS: &str = "\
    exec-watch      watch a key for changes and exec an executable
    member          member add, remove and list subcommands";
 
-/// What every command gets.
+/// The state that all commands share.
 struct Context {
     client: Client,
-    /// How answers are printed.
+    /// The output format.
     format: String,
-    /// For everything that a command asks, but for watches.
+    /// The total timeout for a command's requests, except watches.
     total: Duration,
 }
 
 impl Context {
-    /// Gives up after the total time.
+    /// Applies the total timeout.
     async fn within<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         if self.total.is_zero() {
             return work.await;
@@ -102,7 +102,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Gives back the code that the program ends with.
+/// Runs the command, and returns the exit code.
 async fn command(args: &[String]) -> Result<u8, Failure> {
     let (global, rest) = Args::read(args, GLOBAL, true).map_err(bad)?;
     if global.is("version") {

@@ -1,11 +1,11 @@
-//! Answers in etcdctl's formats.
+//! Prints responses in the v2 etcdctl's formats.
 
 use serde::Serialize;
 
 use super::super::event::{Action, Event, Shown};
 use super::super::to_json;
 
-/// A node as the client writes it in JSON, which is not how the server does.
+/// A node in the client's JSON format, which differs from the server's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Node<'a> {
@@ -49,7 +49,7 @@ pub(super) fn value(shown: &Shown) -> &str {
     shown.value.as_deref().unwrap_or_default()
 }
 
-/// `index`: that of the keyspace.
+/// `index` is the keyspace's index.
 pub(super) fn event(event: &Event, index: u64, format: &str) -> String {
     let empty = Shown::default();
     let node = event.node.as_ref().unwrap_or(&empty);
@@ -82,7 +82,7 @@ pub(super) fn event(event: &Event, index: u64, format: &str) -> String {
     }
 }
 
-/// The names in a directory, one a line. `slash`: mark directories.
+/// Lists a directory, one name per line. `slash` appends a slash to directories.
 pub(super) fn list(node: &Shown, slash: bool) -> String {
     let mut text = if node.dir { String::new() } else { format!("{}\n", node.key) };
     add(&mut text, &node.nodes, slash);

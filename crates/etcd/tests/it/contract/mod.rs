@@ -1,5 +1,5 @@
-//! What an API server and etcd's clients may rely on, whatever the store is: the same is asked of the embedded one, of
-//! three members, and of Debian's etcd.
+//! The contract that an API server and etcd's clients can rely on. The same tests run against the embedded
+//! store, a three-member cluster, and Debian's etcd.
 
 #![allow(clippy::disallowed_methods, reason = "these stores have real time, and threads of their own")]
 
@@ -18,7 +18,7 @@ use pb::request_op::Request;
 use stores::World;
 use tonic::Status;
 
-/// It ends hanging tests, and measures nothing.
+/// Only ends tests that hang. It is not a performance limit.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 macro_rules! cases {
@@ -112,7 +112,7 @@ async fn versions(world: &World) {
     refused(later, "etcdserver: mvcc: required revision is a future revision");
 }
 
-/// A list in pieces is one state, whatever is written meanwhile.
+/// A paginated list is consistent despite concurrent writes.
 async fn pages(world: &World) {
     let client = &world.clients[0];
     for n in 0..100 {
@@ -174,7 +174,7 @@ async fn comparisons(world: &World) {
     }
 }
 
-/// Many write the same key if it is as they know it: nobody's turn is lost, or done twice.
+/// Many clients compare-and-swap one key. No update is lost or applied twice.
 async fn counting(world: &World) {
     const TURNS: usize = 20;
     let one = |turns: usize| async move {
@@ -212,7 +212,7 @@ async fn transactions(world: &World) {
     let answer = read(client, below("t/")).await.expect("reads");
     let at: Vec<i64> = answer.kvs.iter().map(|kv| kv.mod_revision).collect();
     assert_eq!(at, [revision; 3]);
-    // All of it, or nothing.
+    // A transaction is atomic.
     let twice = pb::TxnRequest {
         success: vec![put_op("t/d", "1"), put_op("t/a", "4"), put_op("t/a", "5")],
         ..Default::default()
@@ -224,7 +224,7 @@ async fn transactions(world: &World) {
     assert_eq!(read(client, below("t/")).await.expect("reads").kvs, answer.kvs);
 }
 
-/// Watchers see every event once, in order, whole revisions, from the past on into what happens now.
+/// Watchers see every event once, in order and in whole revisions, from history through to live events.
 async fn events(world: &World) {
     let first = put(&world.clients[0], "e/0", "0").await.expect("puts");
     let mut watch = world.store.watch(Watch::new(KeyRange::prefix(key("e/"))).start_revision(first));
@@ -258,7 +258,7 @@ async fn events(world: &World) {
     }
 }
 
-/// What one member has acknowledged, every other one tells whoever asks afterwards.
+/// A write that one member has acknowledged is visible to later reads on every member.
 async fn newest_everywhere(world: &World) {
     for n in 0..60 {
         let at = n % world.clients.len();
@@ -286,7 +286,7 @@ async fn leases(world: &World) {
     let mut watch = store.watch(Watch::new(KeyRange::prefix(key("l/"))));
     let left = store.lease_time_to_live(long).await.expect("alive");
     assert_eq!((left.granted_ttl, left.keys), (600, vec![key("l/a")]));
-    // Both go at once, and not before their time.
+    // Both keys expire together, and not early.
     let gone = tokio::time::timeout(PATIENCE, watch.next()).await.expect("in time").expect("an event");
     let gone = gone.expect("a watch that goes on");
     assert!(begun.elapsed() >= Duration::from_secs(SECONDS as u64));

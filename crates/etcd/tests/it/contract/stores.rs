@@ -1,4 +1,4 @@
-//! The kinds of stores that an API server can have, each new and empty.
+//! Fixtures for each kind of store that an API server can use, new and empty.
 
 use std::any::Any;
 use std::path::Path;
@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::it::mirror::Etcd;
 
-/// One store with everybody's ways to it.
+/// One store, with all the ways to access it.
 pub struct World {
-    /// As an API server has it.
+    /// The handle that an API server would use.
     pub store: Store,
     /// A client of each member.
     pub clients: Vec<Client>,
@@ -37,7 +37,7 @@ fn clients(urls: &[String]) -> Vec<Client> {
     urls.iter().map(|url| Client::at(url).expect("a client")).collect()
 }
 
-/// Answers etcd's clients.
+/// Serves the store to etcd clients.
 fn serve(store: &Store, listener: TcpListener, shutdown: &CancellationToken) {
     let world = server::World {
         seconds: Arc::new(|| SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())),
@@ -65,7 +65,7 @@ pub async fn embedded() -> World {
     World { store, clients, _ends_with_it: vec![Box::new(shutdown.drop_guard()), Box::new(directory)] }
 }
 
-/// Three members of ours.
+/// A cluster of three Corten members.
 pub async fn members() -> World {
     let (directory, shutdown) = (tempfile::tempdir().expect("a directory"), CancellationToken::new());
     let peers = [bind().await, bind().await, bind().await];
@@ -103,7 +103,7 @@ fn run(
     let raft = etcd::raft::Config { start, seed: member.id, ..etcd::raft::Config::default() };
     let (outbox, outgoing) = tokio::sync::mpsc::unbounded_channel();
     let (store, replica) = Replica::open(config, raft, Arc::new(RealDisk::new(data)), move |message| {
-        // Nobody listens any more at the end.
+        // The receiver is gone at the end of the test.
         let _ = outbox.send(message);
     })
     .expect("an empty one");
@@ -115,7 +115,7 @@ fn run(
     store
 }
 
-/// Debian's etcd; `None` where there is none.
+/// Debian's etcd, or `None` if it is not installed.
 pub async fn debian() -> Option<World> {
     let etcd = Etcd::start()?;
     let urls = vec![etcd.endpoint()];
@@ -123,7 +123,7 @@ pub async fn debian() -> Option<World> {
     Some(World { store, clients: clients(&urls), _ends_with_it: vec![Box::new(etcd)] })
 }
 
-/// What an API server makes of an etcd elsewhere.
+/// The store that an API server uses for an external etcd.
 async fn mirror(endpoints: Vec<String>) -> Store {
     let client = client::Config { endpoints, ..client::Config::default() };
     let (prefix, remote_prefix) = ("/registry".to_owned(), "/registry".to_owned());

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::*;
 
-/// Guesses at passwords cost little here.
+/// Uses a low bcrypt cost, to keep the tests fast.
 fn config() -> Config {
     Config { bcrypt_cost: 4, ..Config::default() }
 }
@@ -74,7 +74,7 @@ async fn what_users_may_do() {
     let txn = pb::TxnRequest { failure: vec![within], ..Default::default() };
     assert_eq!(fault(ann.kv.txn(txn).await), denied(), "whichever branch is taken");
 
-    // A lease with somebody else's keys is his.
+    // A lease with another user's keys is protected by their permissions.
     root.lease.lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 100 }).await.expect("grants");
     root.kv.put(pb::PutRequest { lease: 5, ..put("b") }).await.expect("puts");
     assert_eq!(fault(ann.kv.put(pb::PutRequest { lease: 5, ..put("a/w") }).await), denied());
@@ -187,7 +187,7 @@ async fn signing_in() {
     for (name, password) in [("ann", "wrong"), ("ann", ""), ("nobody", "secret"), ("card", "")] {
         assert_eq!(fault(served.client.auth.authenticate(sign(name, password)).await), failed(), "{name}");
     }
-    // A new password ends what the old one has begun.
+    // A new password revokes the tokens of the old one.
     let mut ann = sign_in(&mut served, "ann").await;
     let change = pb::AuthUserChangePasswordRequest {
         name: "ann".into(),
@@ -202,7 +202,7 @@ async fn signing_in() {
     let status = root.auth.auth_status(pb::AuthStatusRequest {}).await.expect("tells").into_inner();
     assert!(status.enabled && status.auth_revision > 1);
     root.auth.auth_disable(pb::AuthDisableRequest {}).await.expect("disables");
-    served.client.kv.range(read).await.expect("everybody may read");
+    served.client.kv.range(read).await.expect("reads need no authentication");
     let not_enabled = refused(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
     assert_eq!(fault(served.client.auth.authenticate(sign("ann", "new")).await), not_enabled);
 }
@@ -228,7 +228,7 @@ async fn users_of_etcds_snapshots_keep_their_passwords() {
     assert_eq!(fault(root.auth.user_add(long).await), too_long);
 }
 
-/// As the API server's user is given what it needs, and no more.
+/// The API server's user gets only the permissions that it needs.
 #[tokio::test]
 async fn a_mirror_needs_its_own_keys_only() {
     let mut served = guarded().await;
@@ -253,7 +253,7 @@ async fn a_mirror_needs_its_own_keys_only() {
 
     let made = store.put(Put::new("/registry/new", "1")).await.expect("puts");
     root.put("/registry/old", "2").await;
-    // Nothing of our own happens after this, and still the view has to come so far.
+    // No key under the prefix changes after this, but the view must still reach this revision.
     let elsewhere = root.put("b", "1").await;
     let limit = Duration::from_secs(20);
     let newest = tokio::time::timeout(limit, store.linearizable()).await.expect("in time");

@@ -1,4 +1,4 @@
-//! Calls as JSON, and the services that wait, through them.
+//! Tests of the JSON gateway, and of the `Lock` and `Election` services through it.
 
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -9,7 +9,8 @@ use super::*;
 
 type Answer = BufReader<TcpStream>;
 
-/// Sends a request; the answer begins with its head. HTTP/1.0, so that the body comes as it is.
+/// Sends a request, and returns the response starting with its headers. It uses HTTP/1.0, so the body is not
+/// chunked.
 async fn send(address: SocketAddr, head: &str, body: &str) -> Answer {
     let mut stream = TcpStream::connect(address).await.expect("connects");
     let request = format!("{head} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
@@ -29,7 +30,7 @@ async fn status(answer: &mut Answer) -> u16 {
     first[9..12].parse().expect("a status")
 }
 
-/// An object without its header, which names ids.
+/// Parses an object and removes its header, which has varying IDs.
 fn plain(text: &str) -> Value {
     let mut value: Value = serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let inner = if value.get("result").is_some() { &mut value["result"] } else { &mut value };
@@ -45,7 +46,7 @@ async fn post(served: &Served, path: &str, body: &Value) -> (u16, Value) {
     (status, plain(&text))
 }
 
-/// The texts are those of etcd 3.5.30, whose gateway leaves `error` out, and that of older ones has it.
+/// The expected texts are from etcd 3.5.30. Its gateway omits `error`, which older ones include.
 #[tokio::test]
 async fn calls_as_json() {
     let served = Served::new(Config::default()).await;
@@ -154,7 +155,7 @@ async fn streams_as_lines() {
     assert_eq!(line(&mut kept).await, "");
 }
 
-/// Who waits for a lock gets it in turn, and who goes away does not keep the others waiting.
+/// Waiters get a lock in order, and one that disconnects does not block the others.
 #[tokio::test]
 async fn locks() {
     let served = Served::new(Config::default()).await;

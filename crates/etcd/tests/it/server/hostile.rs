@@ -1,4 +1,4 @@
-//! What no client of ours would send: a clear error, and everybody else goes on.
+//! Tests that malformed requests get a clear error, and do not affect other clients.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use etcd::server::Config;
@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::*;
 
-/// A call with this body, whatever it is; gives back how it ends.
+/// Sends a call with an arbitrary body, and returns its status.
 async fn call(address: SocketAddr, path: &str, body: Vec<u8>) -> (i32, String) {
     let stream = tokio::net::TcpStream::connect(address).await.expect("connects");
     let http2 = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
@@ -52,7 +52,7 @@ async fn messages_that_make_no_sense() {
         (put, framed(0, u32::MAX, b""), Code::ResourceExhausted, "larger than max (4294967295 vs. 2097152)"),
         (put, framed(1, 1, b"x"), Code::Internal, "compressed flag"),
         (put, framed(0, 3, &[0x0a, 0xff, 0x01]), Code::Internal, "error unmarshalling request"),
-        // Bytes that say they are as many as there are numbers.
+        // A bytes field whose declared length is the maximum integer.
         (
             put,
             framed(0, 11, &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]),
@@ -74,7 +74,7 @@ async fn messages_that_make_no_sense() {
     assert_eq!(served.client.put("a", "2").await, 3);
 }
 
-/// As protobuf writes it.
+/// Encodes a protobuf varint.
 fn length(mut length: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while length >= 0x80 {
@@ -104,7 +104,7 @@ async fn more_than_is_allowed() {
     let many = pb::TxnRequest { success: (0..10_000).map(op).collect(), ..Default::default() };
     let too_many = refused(Code::InvalidArgument, "etcdserver: too many operations in txn request");
     assert_eq!(fault(served.client.kv.txn(many).await), too_many);
-    // Numbers at their ends.
+    // Numbers at their limits.
     let key = || pb::RangeRequest { key: bytes("a"), ..Default::default() };
     assert_eq!(
         fault(served.client.kv.range(pb::RangeRequest { revision: i64::MAX, ..key() }).await).0,

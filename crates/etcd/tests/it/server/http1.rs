@@ -97,7 +97,7 @@ async fn a_full_disk_is_not_healthy() {
     let put = |byte: u8| served.store.put(etcd::Put::new("a", vec![byte; 2 << 20]));
     disk.set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
     let mut refused = false;
-    // What was set aside for the segment is used up first.
+    // The segment's preallocated space is used up first.
     for byte in 0..20 {
         refused = refused || matches!(put(byte).await, Err(etcd::Error::NoSpace));
     }

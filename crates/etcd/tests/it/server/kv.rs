@@ -185,7 +185,7 @@ fn value_is(key: &str, value: &str) -> pb::Compare {
     }
 }
 
-/// What a transaction has done, in short: `+` and `-` are the branches taken.
+/// Summarizes a transaction's response. `+` and `-` are the branches taken.
 fn tell(answer: &pb::TxnResponse) -> String {
     let parts =
         answer.responses.iter().map(|response| match response.response.as_ref().expect("a response") {
@@ -213,7 +213,7 @@ async fn transactions() {
         (txn(vec![], vec![], vec![]), "+", 2),
         (txn(vec![value_is("a", "1")], vec![put("a", "2"), get("a")], vec![]), "+put 2", 3),
         (txn(vec![value_is("a", "1")], vec![put("a", "3")], vec![get("a")]), "-2", 3),
-        // Inner compares see what was before the whole.
+        // Nested compares see the state before the whole transaction.
         (
             txn(
                 vec![],
@@ -242,7 +242,7 @@ async fn transactions() {
             "+(-(+1)) deleted 2",
             5,
         ),
-        // A value that is not there equals nothing.
+        // A compare on the value of a missing key is false.
         (txn(vec![value_is("a", "")], vec![], vec![get("a")]), "-none", 5),
     ] {
         let answer = served.client.kv.txn(request.clone()).await.expect("is done").into_inner();

@@ -13,7 +13,7 @@ async fn leases() {
     assert_eq!((granted.id, granted.ttl), (77, 100));
     let short = lease.lease_grant(grant(0, 0)).await.expect("grants").into_inner();
     assert_eq!(short.ttl, 2);
-    // The test's randomness is always the same.
+    // The test's random source is constant, so this ID collides with the last.
     let other = lease.lease_grant(grant(0, 100)).await.expect("grants").into_inner();
     assert_ne!(other.id, short.id);
     lease.lease_revoke(pb::LeaseRevokeRequest { id: other.id }).await.expect("revokes");

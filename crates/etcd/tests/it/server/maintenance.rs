@@ -50,13 +50,13 @@ async fn the_quota() {
     let alarms = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
     let raised = served.client.maintenance.alarm(alarms).await.expect("tells").into_inner().alarms;
     assert_eq!(raised.iter().map(|alarm| alarm.alarm()).collect::<Vec<_>>(), [pb::AlarmType::Nospace]);
-    // Also what would fit is refused, but not what takes away.
+    // Even writes that would fit are refused, but deletions are not.
     let small = pb::PutRequest { key: bytes("b"), ..Default::default() };
     assert_eq!(fault(served.client.kv.put(small.clone()).await), full);
     let delete = pb::DeleteRangeRequest { key: bytes("b"), ..Default::default() };
     served.client.kv.delete_range(delete).await.expect("deletes");
 
-    // Once the old versions are forgotten there is room, and nobody has to say so.
+    // Compaction frees space, and the alarm clears automatically.
     let compact = pb::CompactionRequest { revision: served.store.revision(), physical: true };
     served.client.kv.compact(compact).await.expect("compacts");
     while served.client.kv.put(small.clone()).await.is_err() {
@@ -66,7 +66,7 @@ async fn the_quota() {
     assert_eq!(alarms, []);
 }
 
-/// What upstream's tools restore; that they do is shown where they are.
+/// Snapshots have upstream's format. Tests that have upstream's tools check that those restore them.
 #[tokio::test]
 async fn snapshots() {
     let mut served = Served::new(Config::default()).await;

@@ -1,4 +1,4 @@
-//! The server as its clients see it: over a real connection, with stubs made from the same interface files.
+//! Tests of the server over a real connection, with stubs generated from the same `.proto` files.
 
 mod auth;
 mod gateway;
@@ -32,7 +32,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-/// A server with a store of its own, and a client. Ends when dropped.
+/// A server with its own store, and a client. It stops when dropped.
 pub struct Served {
     pub address: SocketAddr,
     pub store: Store,
@@ -48,7 +48,7 @@ impl Served {
         Served::over(SimDisk::seeded(1), config).await
     }
 
-    /// With what the disk holds.
+    /// Starts a server on an existing disk.
     #[allow(clippy::disallowed_methods, reason = "a test is its own binary and makes its threads")]
     pub async fn over(disk: SimDisk, config: Config) -> Served {
         let limits = etcd::Config { cluster_id: 7, max_txn_bytes: 64 << 20, ..etcd::Config::default() };
@@ -93,7 +93,7 @@ pub struct Client {
 
 type Way = InterceptedService<Channel, Token>;
 
-/// Shows a token, if there is one.
+/// An interceptor that adds the token, if there is one.
 #[derive(Clone)]
 pub struct Token(String);
 
@@ -132,7 +132,7 @@ pub fn bytes(text: &str) -> bytes::Bytes {
     text.to_owned().into()
 }
 
-/// How a call has failed.
+/// The code and message of a failed call.
 pub fn fault<T: std::fmt::Debug>(answer: Result<Response<T>, Status>) -> (Code, String) {
     let status = answer.expect_err("is refused");
     (status.code(), status.message().to_owned())

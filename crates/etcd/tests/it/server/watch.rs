@@ -6,7 +6,7 @@ use tonic::Streaming;
 
 use super::*;
 
-/// Both ends of a stream.
+/// Both directions of a watch stream.
 struct Watching {
     requests: UnboundedSender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
@@ -27,7 +27,7 @@ impl Watching {
         self.answers.message().await.expect("no error").expect("an answer")
     }
 
-    /// Begins a watch and gives back the answer to that.
+    /// Creates a watch, and returns the response.
     async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.ask(RequestUnion::CreateRequest(request));
         let answer = self.next().await;
@@ -136,7 +136,7 @@ async fn progress() {
 #[tokio::test]
 async fn fragments() {
     let served = Served::new(Config { max_request_bytes: 1 << 20, ..Config::default() }).await;
-    // Three of them are one revision, which is longer than an answer is to be.
+    // Three of these form one revision, which exceeds the size limit of a response.
     let value = "x".repeat(900 << 10);
     let success = (0..3).map(|n| etcd::Op::put(format!("a{n}"), value.clone())).collect();
     served.store.txn(etcd::Txn { success, ..Default::default() }).await.expect("puts");
@@ -162,7 +162,7 @@ async fn a_watch_that_catches_up_can_be_cancelled() {
     let mut client = served.client.clone();
     let delete = pb::DeleteRangeRequest { key: bytes("a"), ..Default::default() };
     client.kv.delete_range(delete).await.expect("deletes");
-    // One that always has something to say, and one that has nothing until the end.
+    // One watch that always has events, and one that has none until the end.
     for filters in [vec![], vec![i32::from(FilterType::Noput)]] {
         let mut watching = Watching::new(&mut client).await;
         let create = pb::WatchCreateRequest { start_revision: 2, filters, ..prefix("a") };
