@@ -25,6 +25,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("api", "apimachinery tree"),
     ("kinds", "api apiextensions apimachinery cel tree"),
     ("etcd", "exposition go-compat http-plumbing linux tls"),
+    ("etcd-cli", "etcd go-compat tls"),
     ("client", "api apimachinery http-plumbing linux tls tree"),
     ("component-base", "api client"),
     ("cri", "linux"),

@@ -1,51 +1,18 @@
-//! How Go writes and reads text, where it shows in upstream's settings and output.
+//! Go's duration syntax, as etcd's flags and responses use it.
 
 use std::time::Duration;
 
-pub(crate) use go_compat::{format_std_duration as duration, quote_bytes as quote, unquote};
+pub(crate) use go_compat::format_std_duration as duration;
 
 /// Go's `time.ParseDuration`, except that a negative duration is an error.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+///
+/// # Errors
+/// Go's message for the invalid duration.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let nanos = go_compat::parse_duration(text).map_err(|error| error.to_string())?;
     let nanos =
         u64::try_from(nanos).map_err(|_| format!("time: invalid duration {}", go_compat::quote(text)))?;
     Ok(Duration::from_nanos(nanos))
-}
-
-/// A size in bytes as `endpoint status` and `snapshot status` show it.
-pub(crate) fn size(bytes: i64) -> String {
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64;
-    let mut units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"].into_iter();
-    let mut unit = units.next().unwrap_or_default();
-    while value >= 1000.0
-        && let Some(next) = units.next()
-    {
-        value /= 1000.0;
-        unit = next;
-    }
-    let value = (value * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
-}
-
-/// An integer in the words of `strconv` when it is none.
-pub(crate) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
-    i64::from_str_radix(text, radix).map_err(|error| number_error("ParseInt", text, &error))
-}
-
-pub(crate) fn parse_uint(text: &str, radix: u32) -> Result<u64, String> {
-    u64::from_str_radix(text, radix).map_err(|error| number_error("ParseUint", text, &error))
-}
-
-fn number_error(function: &str, text: &str, error: &std::num::ParseIntError) -> String {
-    use std::num::IntErrorKind::{NegOverflow, PosOverflow};
-    let what = match error.kind() {
-        PosOverflow | NegOverflow => "value out of range",
-        _ => "invalid syntax",
-    };
-    format!("strconv.{function}: parsing {}: {what}", quote(text.as_bytes()))
 }
 
 #[cfg(test)]
@@ -73,15 +40,5 @@ mod tests {
         }
         assert_eq!(parse_duration("5").unwrap_err(), r#"time: missing unit in duration "5""#);
         assert_eq!(parse_duration("5x").unwrap_err(), r#"time: unknown unit "x" in duration "5x""#);
-    }
-
-    #[test]
-    fn sizes() {
-        for (bytes, text) in [(9, "9 B"), (20480, "20 kB"), (1_100_000, "1.1 MB"), (82_854_982, "83 MB")] {
-            assert_eq!(size(bytes), text);
-        }
-        let sizes = [0, 9, 10, 999, 1000, 9949, 20_480, 38_305_792, 1_234_567_890, i64::MAX];
-        let texts = ["0 B", "9 B", "10 B", "999 B", "1.0 kB", "9.9 kB", "20 kB", "38 MB", "1.2 GB", "9.2 EB"];
-        assert_eq!(sizes.map(size), texts);
     }
 }

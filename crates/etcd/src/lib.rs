@@ -14,15 +14,14 @@
 //! The crate knows nothing of Kubernetes: keys and values are bytes. [`raft`] replicates a store, [`server`]
 //! serves it, and [`mirror`] provides one over an external etcd. A handle can have a [`Transformer`], which
 //! is how encryption at rest works. The store reads no clock, starts no threads and draws no random numbers:
-//! the caller supplies all three.
+//! the caller supplies all three. `etcdctl` and `etcdutl` are in the crate `etcd-cli`.
 
 mod backup;
 pub mod bbolt;
 pub mod client;
-pub mod ctl;
 pub mod disk;
 mod error;
-mod go;
+pub mod go;
 mod hash;
 mod kv;
 mod lease;
@@ -33,7 +32,8 @@ mod mvcc;
 pub mod proto;
 mod queue;
 pub mod raft;
-mod recipes;
+pub mod recipes;
+mod replay;
 pub mod server;
 pub mod settings;
 mod snapshot;
@@ -42,7 +42,6 @@ mod sync;
 mod transform;
 mod txn;
 mod upkeep;
-pub mod utl;
 pub mod v2;
 mod watch;
 mod writer;
@@ -52,7 +51,8 @@ pub use error::{Error, OpenError};
 pub use kv::{Derived, KeyRange, KeyValue};
 pub use lease::{LeaseGrantResponse, LeaseTimeToLiveResponse, MAX_TTL};
 pub use log::aside::{DAMAGED, put_aside};
-pub use member::{Member, MemberChange, Status};
+pub use member::{Member, MemberChange, Status, validate_member_url};
+pub use replay::{ReplayError, replay_upstream_requests};
 pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};
 pub use transform::Transformer;

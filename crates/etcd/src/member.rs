@@ -119,3 +119,24 @@ pub enum MemberChange {
     /// Promotes a learner to a voter.
     Promote(u64),
 }
+
+/// Validates a member URL by upstream's rules, and returns it trimmed.
+///
+/// # Errors
+/// Upstream's message for the invalid URL.
+pub fn validate_member_url(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let rest =
+        ["http://", "https://", "unix://", "unixs://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let Some(rest) = rest else {
+        return Err(format!("URL scheme must be http, https, unix, or unixs: {text}"));
+    };
+    let (host, path) = rest.split_once('/').map_or((rest, None), |(host, path)| (host, Some(path)));
+    if host.rsplit_once(':').is_none_or(|(_, port)| port.contains(']')) {
+        return Err(format!("URL address does not have the form \"host:port\": {text}"));
+    }
+    match path {
+        Some(_) => Err(format!("URL must not contain a path: {text}")),
+        None => Ok(text.to_owned()),
+    }
+}

@@ -19,7 +19,7 @@ pub(crate) fn prefix(name: &Bytes) -> Bytes {
 
 /// A contender's key in the queue.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub struct Place {
     pub key: Bytes,
     /// The revision at which it was put.
     pub created: i64,
@@ -86,7 +86,7 @@ fn created(key: &Bytes, revision: i64) -> Compare {
 }
 
 /// The request for the oldest key under `name`.
-pub(crate) fn leader(name: &Bytes) -> RangeRequest {
+pub fn leader(name: &Bytes) -> RangeRequest {
     let key = prefix(name);
     RangeRequest {
         // The range has an end, because the prefix ends with a slash.

@@ -3,7 +3,7 @@
 //!
 //! Start with [`Snapshot`], which writes a store's contents as upstream would, and [`Contents`], which reads
 //! such a file and converts it into a data directory. `page`, `file` and `write` implement the file format,
-//! and `schema` etcd's buckets. [`status`], [`hash_kv`], [`checksum`] and [`rewrite`] are for `etcdutl`. The
+//! and `schema` etcd's buckets. [`status`], [`hash_kv`], [`checksum`] and [`defragment`] are for `etcdutl`. The
 //! store does not depend on this module.
 //!
 //! **Invariants.** Neither direction holds more than a few pages beyond what the store itself keeps in
@@ -24,7 +24,7 @@ mod write;
 use std::io;
 
 pub use contents::{Contents, Meta, Restore};
-pub(crate) use rewrite::{Change, rewrite};
+pub use rewrite::{defragment, set_storage_version};
 pub use snapshot::Snapshot;
 pub use status::{Checksum, HashKv, Status, checksum, hash_kv, status};
 

@@ -3,26 +3,44 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use super::Error;
 use super::contents::plain;
 use super::file::Database;
 use super::write::{self, Buckets};
+use super::{Error, schema};
 use crate::disk::File;
 
+/// Writes a copy of a database without its free pages.
+///
+/// # Errors
+/// The database is damaged, or `out` cannot be written.
+pub fn defragment(file: Arc<dyn File>, out: &mut dyn Write) -> Result<(), Error> {
+    rewrite(file, None, out).map(drop)
+}
+
+/// Writes a copy of a database with this storage version, or without one.
+///
+/// # Errors
+/// As [`defragment`].
+pub fn set_storage_version(
+    file: Arc<dyn File>,
+    version: Option<&str>,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let change =
+        Change { bucket: schema::META, key: schema::STORAGE_VERSION, value: version.map(str::as_bytes) };
+    rewrite(file, Some(&change), out).map(drop)
+}
+
 /// An entry to set, or to delete if it has no value.
-pub(crate) struct Change<'a> {
-    pub bucket: &'static str,
-    pub key: &'static str,
-    pub value: Option<&'a [u8]>,
+struct Change<'a> {
+    bucket: &'static str,
+    key: &'static str,
+    value: Option<&'a [u8]>,
 }
 
 /// Writes the same entries, except for one `change`, packed as densely as possible. Returns the number of
 /// bytes written.
-pub(crate) fn rewrite(
-    file: Arc<dyn File>,
-    change: Option<&Change<'_>>,
-    out: &mut dyn Write,
-) -> Result<u64, Error> {
+fn rewrite(file: Arc<dyn File>, change: Option<&Change<'_>>, out: &mut dyn Write) -> Result<u64, Error> {
     let database = Database::open(file)?;
     let fill = |buckets: &mut Buckets<'_>| {
         let mut seen = database.seen();
@@ -56,7 +74,7 @@ pub(crate) fn rewrite(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bbolt::{Contents, schema};
+    use crate::bbolt::Contents;
     use crate::disk::{Disk, SimDisk};
 
     fn file(bytes: &[u8]) -> Arc<dyn File> {

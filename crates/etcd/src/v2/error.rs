@@ -59,7 +59,7 @@ impl Code {
 /// An error in its wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Error {
+pub struct Error {
     pub error_code: u16,
     pub message: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]

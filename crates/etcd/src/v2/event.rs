@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Action {
+pub enum Action {
     Get,
     Create,
     Set,
@@ -18,7 +18,7 @@ pub(super) enum Action {
 /// A node as clients see it at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Shown {
+pub struct Shown {
     /// Empty for the root.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
@@ -47,7 +47,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 /// The response to a request. For a change, it is also the event that watchers get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Event {
+pub struct Event {
     pub action: Action,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Shown>,
@@ -68,7 +68,8 @@ impl Event {
         }
     }
 
-    pub(super) fn index(&self) -> u64 {
+    /// The keyspace index of the change.
+    pub fn index(&self) -> u64 {
         self.node.as_ref().map_or(0, |node| node.modified_index)
     }
 

@@ -83,5 +83,5 @@ fn urls(request: &Request<bytes::Bytes>) -> Result<Vec<String>, (StatusCode, Str
     if wanted.peer_urls.is_empty() {
         return Err(bad("no valid URLs given".into()));
     }
-    wanted.peer_urls.iter().map(|url| crate::utl::url(url)).collect::<Result<_, _>>().map_err(bad)
+    wanted.peer_urls.iter().map(|url| crate::validate_member_url(url)).collect::<Result<_, _>>().map_err(bad)
 }

@@ -10,9 +10,8 @@
 //! directory's nodes are always sorted, and `/v2/stats/leader` has no follower statistics.
 
 mod about;
-pub mod ctl;
-mod error;
-mod event;
+pub mod error;
+pub mod event;
 mod keyspace;
 mod members;
 mod request;
@@ -303,7 +302,7 @@ fn is_form(headers: &HeaderMap) -> bool {
 
 /// Encodes JSON as Go does: with a trailing newline, and with some characters escaped, which occur only in
 /// strings.
-fn to_json(value: &impl serde::Serialize) -> Bytes {
+pub fn to_json(value: &impl serde::Serialize) -> Bytes {
     let mut text = serde_json::to_string(value).unwrap_or_default();
     for (plain, escaped) in [
         ("<", "\\u003c"),

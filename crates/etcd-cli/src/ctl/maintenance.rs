@@ -1,0 +1,203 @@
+//! `etcdctl alarm`, `compaction`, `defrag`, `downgrade`, `snapshot` and `version`.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Parser as _;
+use etcd::client::Client;
+use etcd::proto::etcdserverpb::alarm_request::AlarmAction;
+use etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use etcd::proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, CompactionRequest, DefragmentRequest, DowngradeRequest,
+    SnapshotRequest,
+};
+use sha2::{Digest as _, Sha256};
+
+use super::output::line;
+use super::{API_VERSION, Call, Exit, VERSION, endpoint, output, session};
+use crate::go;
+use crate::utl;
+
+async fn alarms(
+    call: &Call,
+    client: &Client,
+    action: AlarmAction,
+    of: AlarmMember,
+) -> Result<AlarmResponse, Exit> {
+    let request = AlarmRequest { action: action.into(), member_id: of.member_id, alarm: of.alarm };
+    Ok(call.within(client, client.maintenance().alarm(request)).await?)
+}
+
+fn show_alarms(call: &Call, answer: &AlarmResponse) -> Result<(), Exit> {
+    call.show(answer, |out| {
+        for alarm in &answer.alarms {
+            let kind = alarm.alarm().as_str_name();
+            line(out, &format!("memberID:{} alarm:{kind} ", alarm.member_id));
+        }
+    })
+}
+
+pub(super) async fn alarm_list(call: &Call) -> Result<(), Exit> {
+    call.exactly::<0>("alarm list command accepts no arguments")?;
+    let client = call.client().await?;
+    show_alarms(call, &alarms(call, &client, AlarmAction::Get, AlarmMember::default()).await?)
+}
+
+pub(super) async fn alarm_disarm(call: &Call) -> Result<(), Exit> {
+    call.exactly::<0>("alarm disarm command accepts no arguments")?;
+    let client = call.client().await?;
+    let mut active = alarms(call, &client, AlarmAction::Get, AlarmMember::default()).await?;
+    let mut disarmed = Vec::new();
+    for alarm in std::mem::take(&mut active.alarms) {
+        let answer = alarms(call, &client, AlarmAction::Deactivate, alarm).await?;
+        active.header = answer.header;
+        disarmed.extend(answer.alarms);
+    }
+    show_alarms(call, &AlarmResponse { alarms: disarmed, ..active })
+}
+
+pub(super) async fn compaction(call: &Call) -> Result<(), Exit> {
+    call.exactly::<1>("compaction command needs 1 argument")?;
+    let revision = go::parse_int(&call.word(0), 10).map_err(|what| Exit::new(Exit::ERROR, what))?;
+    let client = call.client().await?;
+    let request = CompactionRequest { revision, physical: call.flags.bool("physical") };
+    call.within(&client, client.kv().compact(request)).await?;
+    output::print(format!("compacted revision {revision}\n"));
+    Ok(())
+}
+
+pub(super) async fn defrag(call: &Call) -> Result<(), Exit> {
+    let mut failures = 0;
+    for endpoint in endpoint::all(call).await? {
+        let client = call.client_at(vec![endpoint.clone()]).await?;
+        match call.within(&client, client.maintenance().defragment(DefragmentRequest {})).await {
+            Ok(_) => output::print(format!("Finished defragmenting etcd member[{endpoint}]\n")),
+            Err(status) => {
+                let error = session::text(&status);
+                output::warn(&format!("Failed to defragment etcd member[{endpoint}] ({error})"));
+                failures += 1;
+            }
+        }
+    }
+    if failures == 0 { Ok(()) } else { Err(Exit::new(Exit::ERROR, "")) }
+}
+
+pub(super) async fn downgrade(call: &Call) -> Result<(), Exit> {
+    let (action, name) = match call.path.last().map(|command| command.name) {
+        Some("validate") => (DowngradeAction::Validate, "validate"),
+        Some("enable") => (DowngradeAction::Enable, "enable"),
+        _ => (DowngradeAction::Cancel, "cancel"),
+    };
+    if action != DowngradeAction::Cancel {
+        match call.arguments.as_slice() {
+            [] => return Err(Exit::arguments("TARGET_VERSION not provided")),
+            [version] if version.is_empty() => return Err(Exit::arguments("target version not provided")),
+            [_] => {}
+            _ => return Err(Exit::arguments("too many arguments")),
+        }
+    }
+    let client = call.client().await?;
+    let request = DowngradeRequest { action: action.into(), version: call.word(0) };
+    let answer = call.within(&client, client.maintenance().downgrade(request)).await?;
+    call.say(&answer, &format!("Downgrade {name} success, cluster version {}", answer.version))
+}
+
+pub(super) async fn version(_: &Call) -> Result<(), Exit> {
+    output::print(format!("etcdctl version: {VERSION}\nAPI version: {API_VERSION}\n"));
+    Ok(())
+}
+
+/// `snapshot status` and `snapshot restore`, which have moved to `etcdutl`.
+pub(super) async fn snapshot_moved(call: &Call) -> Result<(), Exit> {
+    let Some(command) = call.path.last() else { return Ok(()) };
+    let name = command.name;
+    output::warn(&format!("Deprecated: Use `etcdutl snapshot {name}` instead.\n"));
+    let mut words = ["etcdutl", "--write-out", call.flags.text("write-out"), "snapshot", name]
+        .map(str::to_owned)
+        .to_vec();
+    words.extend(call.flags.given(command.flags));
+    words.extend((0..call.arguments.len()).map(|at| call.word(at)));
+    let flags = utl::Flags::try_parse_from(words).map_err(|error| Exit::arguments(error.to_string()))?;
+    match utl::code(flags) {
+        0 => Ok(()),
+        code => Err(Exit::new(code, "")),
+    }
+}
+
+pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
+    use std::os::unix::ffi::OsStrExt as _;
+    let [path] = call.exactly("snapshot save expects one argument")?;
+    let path = Path::new(std::ffi::OsStr::from_bytes(path));
+    let endpoints = call.flags.list("endpoints");
+    if endpoints.len() != 1 {
+        let list = endpoints.join(" ");
+        return Err(Exit::new(
+            Exit::INTERRUPTED,
+            format!("snapshot must be requested to one selected node, not multiple [{list}]"),
+        ));
+    }
+    let client = call.client().await?;
+    let saved = save(&client, path);
+    // A large store takes long, so the default timeout does not apply.
+    let done = match call.flags.is_set("command-timeout") {
+        true => match tokio::time::timeout(call.timeout(), saved).await {
+            Ok(done) => done,
+            Err(_) => Err("context deadline exceeded".into()),
+        },
+        false => saved.await,
+    };
+    done.map_err(|error| Exit::new(Exit::INTERRUPTED, error))?;
+    output::print(format!("Snapshot saved at {}\n", path.display()));
+    Ok(())
+}
+
+/// Saves a member's snapshot to `path`. It is written to a temporary file first, so `path` is never
+/// incomplete.
+///
+/// # Errors
+/// A message for the user.
+pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
+    let mut part = path.as_os_str().to_owned();
+    part.push(".part");
+    let part = PathBuf::from(part);
+    let done = async {
+        let failed = |error: std::io::Error| format!("could not open {} ({error})", part.display());
+        let mut file = etcd::disk::create_anew(&part).map_err(failed)?;
+        receive(client, &mut file).await?;
+        file.sync_all().map_err(|error| format!("writing {}: {error}", part.display()))?;
+        etcd::disk::rename_durably(&part, path)
+            .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))
+    };
+    let done = done.await;
+    if done.is_err() {
+        // The partial file is useless, and may not exist.
+        let _ = std::fs::remove_file(&part);
+    }
+    done
+}
+
+/// Receives the database, and verifies the SHA-256 that follows it.
+async fn receive(client: &Client, file: &mut File) -> Result<(), String> {
+    const SUM: usize = 32;
+    let text = |status| session::text(&status);
+    let mut stream = client.maintenance().snapshot(SnapshotRequest {}).await.map_err(text)?.into_inner();
+    let mut hasher = Sha256::new();
+    let mut tail: Vec<u8> = Vec::new();
+    let mut size: usize = 0;
+    while let Some(part) = stream.message().await.map_err(text)? {
+        file.write_all(&part.blob).map_err(|error| format!("writing the snapshot: {error}"))?;
+        size += part.blob.len();
+        tail.extend(part.blob);
+        let settled = tail.len().saturating_sub(SUM);
+        hasher.update(tail.drain(..settled).as_slice());
+    }
+    // The checksum follows pages whose size is a multiple of 512 bytes.
+    if size % 512 != SUM {
+        return Err(format!("sha256 checksum not found [bytes: {size}]"));
+    }
+    match hasher.finalize().as_slice() == tail {
+        true => Ok(()),
+        false => Err("the snapshot does not match its checksum".into()),
+    }
+}
