@@ -56,7 +56,7 @@ async fn serve(address: &str) {
     let world = World {
         seconds: Arc::new(|| 0),
         random: Arc::new(|bytes| bytes.fill(0)),
-        aside: Arc::new(|work| drop(std::thread::spawn(work))),
+        spawn_blocking: Arc::new(|work| drop(std::thread::spawn(work))),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).expect("simple tokens");
     let server = Server::new(store, Config { quota_bytes: None, ..Config::default() }, tokens, world);
@@ -66,18 +66,18 @@ async fn serve(address: &str) {
 }
 
 /// The server's process, which is stopped when the measurements end.
-struct Served(Child);
+struct ServerProcess(Child);
 
-impl Drop for Served {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-impl Served {
+impl ServerProcess {
     /// CPU time in seconds.
-    fn processor(&self) -> f64 {
+    fn cpu_seconds(&self) -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0.id())).unwrap_or_default();
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
@@ -91,7 +91,7 @@ async fn measure() {
     let mut child = command.env(LISTEN, "127.0.0.1:0").stdout(Stdio::piped()).spawn().expect("starts");
     let mut line = String::new();
     BufReader::new(child.stdout.take().expect("its output")).read_line(&mut line).expect("an address");
-    let served = Served(child);
+    let served = ServerProcess(child);
     let address: SocketAddr = line.trim().parse().expect("an address");
     let value = Bytes::from(vec![b'v'; 1024]);
     for (what, clients, total) in
@@ -103,7 +103,7 @@ async fn measure() {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
             ways.push(KvClient::new(endpoint.connect().await.expect("connects")));
         }
-        let (begin, used) = (Instant::now(), served.processor());
+        let (begin, used) = (Instant::now(), served.cpu_seconds());
         let tasks: Vec<_> = (0..clients as usize)
             .map(|n| {
                 let (next, value, way) = (Arc::clone(&next), value.clone(), ways[n % ways.len()].clone());
@@ -113,7 +113,7 @@ async fn measure() {
         for task in tasks {
             task.await.expect("a client");
         }
-        let (took, used) = (begin.elapsed().as_secs_f64(), served.processor() - used);
+        let (took, used) = (begin.elapsed().as_secs_f64(), served.cpu_seconds() - used);
         println!(
             "{clients:4} clients: {:8.0} {what}/s, {:6.1} us of server CPU time each",
             total as f64 / took,

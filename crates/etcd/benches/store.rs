@@ -23,13 +23,13 @@ fn key(n: u64) -> Bytes {
 
 /// Microseconds of CPU time per call, which other load on the machine disturbs less than wall time.
 fn per_call(calls: u64, mut call: impl FnMut(u64)) -> f64 {
-    let start = processor();
+    let start = cpu_seconds();
     (0..calls).for_each(&mut call);
-    (processor() - start) * 1e6 / calls as f64
+    (cpu_seconds() - start) * 1e6 / calls as f64
 }
 
 /// CPU time of this process, over all threads.
-fn processor() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
@@ -52,7 +52,7 @@ fn main() {
     for (writers, total) in [(1u64, 3_000u64), (64, 200_000), (512, 400_000)] {
         let value = Bytes::from(vec![b'v'; 256]);
         let next = Arc::new(AtomicU64::new(0));
-        let (begin, used) = (Instant::now(), processor());
+        let (begin, used) = (Instant::now(), cpu_seconds());
         runtime.block_on(async {
             let tasks: Vec<_> = (0..writers)
                 .map(|_| {
@@ -72,7 +72,7 @@ fn main() {
                 task.await.expect("a writer");
             }
         });
-        let (took, used) = (begin.elapsed().as_secs_f64(), processor() - used);
+        let (took, used) = (begin.elapsed().as_secs_f64(), cpu_seconds() - used);
         println!(
             "{writers:4} writers: {:8.0} puts/s, {:6.1} us of CPU time per put",
             total as f64 / took,
@@ -122,14 +122,14 @@ fn main() {
                     })
                 })
                 .collect();
-            let used = processor();
+            let used = cpu_seconds();
             for n in 0..puts {
                 store.put(Put::new(key(n), "changed")).await.expect("put");
             }
             for task in tasks {
                 task.await.expect("a watcher");
             }
-            processor() - used
+            cpu_seconds() - used
         });
         println!(
             "{watchers:4} watchers:     {:8.3} us of CPU time per event and watcher, puts included",

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use etcd::*;
 
-use crate::clients::{Asked, Deed, Told, Watcher};
-use crate::model::{Answer, Model, Request, State};
+use crate::clients::{ClientRequest, ClientResponse, Operation, Watcher};
+use crate::model::{Model, Reply, Request, State};
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)*) => {
@@ -21,13 +21,13 @@ macro_rules! ensure {
 
 /// The events of each revision, on which all members must agree.
 #[derive(Default)]
-pub struct Truth {
+pub struct EventLog {
     pub revisions: BTreeMap<i64, (Vec<Event>, Duration)>,
     /// The last revision compared, for each watcher of all keys.
     compared: BTreeMap<usize, i64>,
 }
 
-impl Truth {
+impl EventLog {
     /// Adds what the watchers of all keys have seen since the last call.
     pub fn learn(&mut self, watchers: &[Watcher], now: Duration) -> Result<(), String> {
         let all = watchers.iter().enumerate().filter(|(_, watcher)| watcher.follows.is_some());
@@ -66,18 +66,18 @@ fn same(one: &[Event], other: &[Event]) -> bool {
 }
 
 struct Checker<'a> {
-    truth: &'a Truth,
+    truth: &'a EventLog,
     /// The state at each revision from 1 on.
     states: Vec<Rc<State>>,
     /// The revisions that have been attributed to an operation.
     claimed: BTreeMap<i64, usize>,
 }
 
-pub fn check(history: &[Deed], watchers: &[Watcher], truth: &Truth) -> Result<(), String> {
+pub fn check(history: &[Operation], watchers: &[Watcher], truth: &EventLog) -> Result<(), String> {
     let mut checker = Checker { truth, states: states(truth)?, claimed: BTreeMap::new() };
     let mut points = Vec::new();
-    for (number, deed) in history.iter().enumerate() {
-        if let Some((revision, writes)) = checker.place(number, deed)? {
+    for (number, operation) in history.iter().enumerate() {
+        if let Some((revision, writes)) = checker.place(number, operation)? {
             points.push((number, revision, writes));
         }
     }
@@ -87,7 +87,7 @@ pub fn check(history: &[Deed], watchers: &[Watcher], truth: &Truth) -> Result<()
 }
 
 /// Replays all events, and checks the versions and revisions that the store assigned to keys.
-fn states(truth: &Truth) -> Result<Vec<Rc<State>>, String> {
+fn states(truth: &EventLog) -> Result<Vec<Rc<State>>, String> {
     let mut states: Vec<Rc<State>> = vec![Rc::default()];
     for (revision, (events, _)) in &truth.revisions {
         ensure!(*revision == states.len() as i64 + 1, "nothing is known of revision {}", states.len() + 1);
@@ -150,11 +150,11 @@ impl Checker<'_> {
     }
 
     /// The linearization point of a completed operation: its revision, and whether the operation created it.
-    fn place(&mut self, number: usize, deed: &Deed) -> Result<Option<(i64, bool)>, String> {
-        let Some((_, Ok(told))) = &deed.told else { return Ok(None) };
+    fn place(&mut self, number: usize, operation: &Operation) -> Result<Option<(i64, bool)>, String> {
+        let Some((_, Ok(told))) = &operation.told else { return Ok(None) };
         let last = self.states.len() as i64;
-        let (revision, told) = match (told, &deed.asked) {
-            (Told::Range(response), Asked::Read { range, .. }) => {
+        let (revision, told) = match (told, &operation.asked) {
+            (ClientResponse::Range(response), ClientRequest::Read { range, .. }) => {
                 ensure!(
                     response.revision <= last,
                     "a read returned revision {}, but the last is {last}",
@@ -170,12 +170,12 @@ impl Checker<'_> {
                 );
                 return Ok(Some((response.revision, false)));
             }
-            (Told::Answer(answer), Asked::Write(request)) => match answer {
-                Answer::Txn(response) => (response.revision, (request, text(answer))),
+            (ClientResponse::Reply(answer), ClientRequest::Write(request)) => match answer {
+                Reply::Txn(response) => (response.revision, (request, text(answer))),
                 // The response does not show whether a revoked lease still had keys. The revision that ends
                 // it is checked below.
-                Answer::Done(revision) => return Ok(Some((*revision, false))),
-                Answer::Grant(_) | Answer::KeepAlive(_) => return Ok(None),
+                Reply::Done(revision) => return Ok(Some((*revision, false))),
+                Reply::Grant(_) | Reply::KeepAlive(_) => return Ok(None),
             },
             other => return Err(format!("a response of the wrong kind: {other:?}")),
         };
@@ -203,11 +203,11 @@ impl Checker<'_> {
 
     /// Each revision that no response reported must belong to an operation with an unknown outcome, or to a
     /// lease.
-    fn the_rest(&mut self, history: &[Deed], floors: &[i64]) -> Result<(), String> {
+    fn the_rest(&mut self, history: &[Operation], floors: &[i64]) -> Result<(), String> {
         let mut open: Vec<(usize, &Request)> = Vec::new();
-        for (number, deed) in history.iter().enumerate() {
-            if let Asked::Write(request) = &deed.asked
-                && deed.is_open()
+        for (number, operation) in history.iter().enumerate() {
+            if let ClientRequest::Write(request) = &operation.asked
+                && operation.is_open()
             {
                 open.push((number, request));
             }
@@ -230,7 +230,13 @@ impl Checker<'_> {
     }
 
     /// Checks that the revision is the end of a lease, and that the lease did not expire early.
-    fn lease(&self, revision: i64, events: &[Event], at: Duration, history: &[Deed]) -> Result<(), String> {
+    fn lease(
+        &self,
+        revision: i64,
+        events: &[Event],
+        at: Duration,
+        history: &[Operation],
+    ) -> Result<(), String> {
         let before = &self.states[revision as usize - 2];
         let lease = events.first().and_then(|event| before.get(&event.kv.key)).map_or(0, |kv| kv.lease);
         let attached = before.values().filter(|kv| kv.lease == lease).map(|kv| &kv.key);
@@ -240,24 +246,26 @@ impl Checker<'_> {
                 && attached.eq(events.iter().map(|event| &event.kv.key)),
             "no request explains revision {revision}: {events:?}"
         );
-        if history.iter().any(|deed| matches!(deed.asked, Asked::Write(Request::Revoke(id)) if id == lease)) {
+        if history.iter().any(
+            |operation| matches!(operation.asked, ClientRequest::Write(Request::Revoke(id)) if id == lease),
+        ) {
             return Ok(());
         }
         let mut ttl = 0;
-        for deed in history {
-            let Some((_, Ok(Told::Answer(answer)))) = &deed.told else { continue };
-            let refreshed = match (&deed.asked, answer) {
-                (Asked::Write(Request::Grant(id, _)), Answer::Grant(granted)) if *id == lease => {
+        for operation in history {
+            let Some((_, Ok(ClientResponse::Reply(answer)))) = &operation.told else { continue };
+            let refreshed = match (&operation.asked, answer) {
+                (ClientRequest::Write(Request::Grant(id, _)), Reply::Grant(granted)) if *id == lease => {
                     ttl = granted.ttl;
                     true
                 }
-                (Asked::Write(Request::KeepAlive(id)), Answer::KeepAlive(_)) => *id == lease,
+                (ClientRequest::Write(Request::KeepAlive(id)), Reply::KeepAlive(_)) => *id == lease,
                 _ => false,
             };
             ensure!(
-                !refreshed || at >= deed.called_at + Duration::from_secs(ttl.unsigned_abs()),
+                !refreshed || at >= operation.called_at + Duration::from_secs(ttl.unsigned_abs()),
                 "lease {lease} of {ttl} s ended at {at:?}, but was kept alive at {:?}",
-                deed.called_at
+                operation.called_at
             );
         }
         Ok(())
@@ -288,7 +296,7 @@ impl Checker<'_> {
 
 /// Checks real-time order: an operation that completed before another started must precede it. Returns, for
 /// each operation, the newest revision that any client had seen when it started.
-fn in_time(history: &[Deed], points: &[(usize, i64, bool)]) -> Result<Vec<i64>, String> {
+fn in_time(history: &[Operation], points: &[(usize, i64, bool)]) -> Result<Vec<i64>, String> {
     let mut told: Vec<(u64, i64)> = points
         .iter()
         .filter_map(|(number, revision, _)| Some((history[*number].told.as_ref()?.0, *revision)))
@@ -304,14 +312,14 @@ fn in_time(history: &[Deed], points: &[(usize, i64, bool)]) -> Result<Vec<i64>, 
         before.checked_sub(1).map_or(0, |last| told[last].1)
     };
     for (number, revision, writes) in points {
-        let deed = &history[*number];
-        let floor = floor(deed.called);
-        let stale_is_fine = matches!(deed.asked, Asked::Read { serializable: true, .. });
+        let operation = &history[*number];
+        let floor = floor(operation.called);
+        let stale_is_fine = matches!(operation.asked, ClientRequest::Read { serializable: true, .. });
         ensure!(
             stale_is_fine || *revision > floor || (*revision == floor && !writes),
             "{:?} returned revision {revision}, but {floor} had been seen before it was sent",
-            deed.asked
+            operation.asked
         );
     }
-    Ok(history.iter().map(|deed| floor(deed.called)).collect())
+    Ok(history.iter().map(|operation| floor(operation.called)).collect())
 }

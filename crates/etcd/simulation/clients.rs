@@ -12,11 +12,11 @@ use etcd::client::Client;
 use etcd::proto::etcdserverpb::RangeRequest;
 use etcd::*;
 
-use crate::model::{Answer, Request};
+use crate::model::{Reply, Request};
 use crate::random::Random;
 
 /// The clients' view of the cluster at one moment, and a record of what they do to it.
-pub struct Scene {
+pub struct ClusterView {
     pub now: Duration,
     /// The reachable members: ID, start count and store handle.
     pub stores: Vec<(u64, u64, Store)>,
@@ -29,28 +29,28 @@ pub struct Scene {
 
 /// A client's request.
 #[derive(Debug, Clone)]
-pub enum Asked {
+pub enum ClientRequest {
     Write(Request),
     Read { range: Range, serializable: bool },
 }
 
 #[derive(Debug)]
-pub enum Told {
-    Answer(Answer),
+pub enum ClientResponse {
+    Reply(Reply),
     Range(RangeResponse),
 }
 
 /// One entry of the history. Calls and returns are numbered, to record their order.
 #[derive(Debug)]
-pub struct Deed {
-    pub asked: Asked,
+pub struct Operation {
+    pub asked: ClientRequest,
     pub called: u64,
     pub called_at: Duration,
     /// `None` while the outcome is unknown.
-    pub told: Option<(u64, Result<Told, Error>)>,
+    pub told: Option<(u64, Result<ClientResponse, Error>)>,
 }
 
-impl Deed {
+impl Operation {
     /// Whether the outcome is unknown: the operation may have taken effect, or may do so later, or never.
     pub fn is_open(&self) -> bool {
         let unknown = |error: &Error| {
@@ -69,14 +69,14 @@ impl Deed {
     }
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Told, Error>>>>;
+type PendingResponse = Pin<Box<dyn Future<Output = Result<ClientResponse, Error>>>>;
 
 struct User {
     name: usize,
     /// The member that the client talks to.
     at: u64,
     next: Duration,
-    asking: Option<(usize, Asking)>,
+    asking: Option<(usize, PendingResponse)>,
     /// The last revision that the client has seen of some key.
     known: i64,
     lease: i64,
@@ -102,7 +102,7 @@ pub struct Clients {
     pub random: Random,
     clients: Vec<User>,
     pub watchers: Vec<Watcher>,
-    pub history: Vec<Deed>,
+    pub history: Vec<Operation>,
     pub moment: u64,
     made: u64,
     /// Clients send no new requests.
@@ -114,7 +114,7 @@ pub struct Clients {
 }
 
 /// Size of a large value. A format width cannot exceed 65,535.
-const LARGE: usize = 60 << 10;
+const LARGE_VALUE_BYTES: usize = 60 << 10;
 
 const KEYS: [&str; 8] = ["/k/a/1", "/k/a/2", "/k/a/3", "/k/b/1", "/k/b/2", "/k/c", "/k/d", "/k/e"];
 
@@ -158,27 +158,27 @@ async fn read(remote: Client, range: Range, serializable: bool) -> Result<RangeR
     })
 }
 
-fn ask(store: Store, remote: Option<Client>, asked: Asked) -> Asking {
+fn ask(store: Store, remote: Option<Client>, asked: ClientRequest) -> PendingResponse {
     Box::pin(async move {
         let answer = match asked {
-            Asked::Read { range, serializable } => {
+            ClientRequest::Read { range, serializable } => {
                 if let Some(remote) = remote {
-                    return read(remote, range, serializable).await.map(Told::Range);
+                    return read(remote, range, serializable).await.map(ClientResponse::Range);
                 }
                 if !serializable {
                     store.linearizable().await?;
                 }
-                return store.range(&range).map(Told::Range);
+                return store.range(&range).map(ClientResponse::Range);
             }
-            Asked::Write(request) => match request {
-                Request::Txn(txn) => store.txn(txn).await.map(Answer::Txn),
-                Request::Grant(id, ttl) => store.lease_grant(id, ttl).await.map(Answer::Grant),
-                Request::Revoke(id) => store.lease_revoke(id).await.map(Answer::Done),
-                Request::KeepAlive(id) => store.lease_keep_alive(id).await.map(Answer::KeepAlive),
-                Request::Compact(revision) => store.compact(revision).await.map(Answer::Done),
+            ClientRequest::Write(request) => match request {
+                Request::Txn(txn) => store.txn(txn).await.map(Reply::Txn),
+                Request::Grant(id, ttl) => store.lease_grant(id, ttl).await.map(Reply::Grant),
+                Request::Revoke(id) => store.lease_revoke(id).await.map(Reply::Done),
+                Request::KeepAlive(id) => store.lease_keep_alive(id).await.map(Reply::KeepAlive),
+                Request::Compact(revision) => store.compact(revision).await.map(Reply::Done),
             },
         };
-        answer.map(Told::Answer)
+        answer.map(ClientResponse::Reply)
     })
 }
 
@@ -213,18 +213,18 @@ impl Clients {
         self.clients.iter().all(|client| client.asking.is_none())
     }
 
-    pub fn step(&mut self, scene: &mut Scene) -> Result<(), String> {
+    pub fn step(&mut self, scene: &mut ClusterView) -> Result<(), String> {
         let mut clients = std::mem::take(&mut self.clients);
         clients.iter_mut().for_each(|client| self.act(client, scene));
         self.clients = clients;
         self.watch(scene)
     }
 
-    fn act(&mut self, client: &mut User, scene: &mut Scene) {
+    fn act(&mut self, client: &mut User, scene: &mut ClusterView) {
         self.moment += 1;
-        if let Some((deed, asking)) = &mut client.asking {
+        if let Some((operation, asking)) = &mut client.asking {
             let Some(told) = poll(asking) else { return };
-            let deed = *deed;
+            let operation = *operation;
             let line = match &told {
                 Ok(told) => brief(told),
                 Err(error) => error.to_string(),
@@ -234,7 +234,7 @@ impl Clients {
             if told.is_err() {
                 client.at = 0;
             }
-            self.history[deed].told = Some((self.moment, told));
+            self.history[operation].told = Some((self.moment, told));
             client.asking = None;
             client.next = scene.now + Duration::from_millis(self.random.below(120));
             return;
@@ -250,38 +250,40 @@ impl Clients {
         let asked = self.think(client, &store);
         scene.said.push(format!("client {} -> {at:x}: {asked:?}", client.name));
         let mut asking = ask(store, scene.remotes.get(&at).cloned(), asked.clone());
-        self.history.push(Deed { asked, called: self.moment, called_at: scene.now, told: None });
-        let deed = self.history.len() - 1;
+        self.history.push(Operation { asked, called: self.moment, called_at: scene.now, told: None });
+        let operation = self.history.len() - 1;
         match poll(&mut asking) {
             Some(told) => {
                 self.moment += 1;
-                self.history[deed].told = Some((self.moment, told));
+                self.history[operation].told = Some((self.moment, told));
                 client.next = scene.now + Duration::from_millis(self.random.below(120));
             }
-            None => client.asking = Some((deed, asking)),
+            None => client.asking = Some((operation, asking)),
         }
         scene.asked.push(at);
     }
 
-    fn learn(&mut self, client: &mut User, told: &Result<Told, Error>) {
+    fn learn(&mut self, client: &mut User, told: &Result<ClientResponse, Error>) {
         match told {
-            Ok(Told::Range(response)) => {
+            Ok(ClientResponse::Range(response)) => {
                 client.known = response.kvs.first().map_or(0, |kv| kv.mod_revision);
             }
-            Ok(Told::Answer(Answer::Txn(response))) if response.succeeded => client.known = response.revision,
-            Ok(Told::Answer(Answer::Grant(granted))) => client.lease = granted.id,
+            Ok(ClientResponse::Reply(Reply::Txn(response))) if response.succeeded => {
+                client.known = response.revision
+            }
+            Ok(ClientResponse::Reply(Reply::Grant(granted))) => client.lease = granted.id,
             Err(Error::LeaseNotFound) => client.lease = 0,
             _ => {}
         }
     }
 
     /// Chooses a client's next request.
-    fn think(&mut self, client: &User, store: &Store) -> Asked {
+    fn think(&mut self, client: &User, store: &Store) -> ClientRequest {
         let newest = store.revision();
         let random = &mut self.random;
         self.made += 1;
         let width = 8 + random.below(60) as usize;
-        let width = if self.large && random.one_in(3) { LARGE } else { width };
+        let width = if self.large && random.one_in(3) { LARGE_VALUE_BYTES } else { width };
         let value = Bytes::from(format!("{:0>width$}", self.made));
         let key = *random.pick(&KEYS);
         let range = |random: &mut Random| match random.below(4) {
@@ -293,21 +295,21 @@ impl Clients {
         let lease = if random.one_in(3) { client.lease } else { 0 };
         let put = Op::Put(Put::new(key, value.clone()).lease(lease));
         let txn = match random.below(24) {
-            0 => return Asked::Write(Request::Grant(self.made as i64, 1 + random.below(4) as i64)),
-            1 if client.lease != 0 => return Asked::Write(Request::Revoke(client.lease)),
-            2 | 3 if client.lease != 0 => return Asked::Write(Request::KeepAlive(client.lease)),
+            0 => return ClientRequest::Write(Request::Grant(self.made as i64, 1 + random.below(4) as i64)),
+            1 if client.lease != 0 => return ClientRequest::Write(Request::Revoke(client.lease)),
+            2 | 3 if client.lease != 0 => return ClientRequest::Write(Request::KeepAlive(client.lease)),
             4 if self.compacts && random.one_in(3) => {
                 let revision = newest - random.below(30) as i64;
-                return Asked::Write(Request::Compact(revision.max(1)));
+                return ClientRequest::Write(Request::Compact(revision.max(1)));
             }
             5..=8 => {
                 let range = Range::new(range(random)).limit(random.below(3) as usize);
-                return Asked::Read { range, serializable: random.one_in(3) };
+                return ClientRequest::Read { range, serializable: random.one_in(3) };
             }
             9 => {
                 let revision = newest - random.below(20) as i64;
                 let range = Range::new(range(random)).revision(revision.max(1));
-                return Asked::Read { range, serializable: random.one_in(2) };
+                return ClientRequest::Read { range, serializable: random.one_in(2) };
             }
             10 => Txn { success: vec![Op::Delete(range(random))], ..Txn::default() },
             11..=14 => Txn {
@@ -329,11 +331,11 @@ impl Clients {
             }
             _ => Txn { success: vec![put], ..Txn::default() },
         };
-        Asked::Write(Request::Txn(txn))
+        ClientRequest::Write(Request::Txn(txn))
     }
 
     /// Starts a new watcher.
-    pub fn add_watcher(&mut self, scene: &Scene, follows: Option<u64>) {
+    pub fn add_watcher(&mut self, scene: &ClusterView, follows: Option<u64>) {
         let random = &mut self.random;
         let keys = match random.below(3) {
             _ if follows.is_some() => KeyRange::all(),
@@ -353,7 +355,7 @@ impl Clients {
         self.watchers.push(watcher);
     }
 
-    fn watch(&mut self, scene: &mut Scene) -> Result<(), String> {
+    fn watch(&mut self, scene: &mut ClusterView) -> Result<(), String> {
         let stores = &scene.stores;
         for watcher in &mut self.watchers {
             let there =
@@ -429,10 +431,10 @@ impl Watcher {
     }
 }
 
-fn brief(told: &Told) -> String {
+fn brief(told: &ClientResponse) -> String {
     match told {
-        Told::Range(range) => format!("{} keys at revision {}", range.count, range.revision),
-        Told::Answer(Answer::Txn(txn)) => format!("revision {}, {}", txn.revision, txn.succeeded),
-        Told::Answer(answer) => format!("{answer:?}"),
+        ClientResponse::Range(range) => format!("{} keys at revision {}", range.count, range.revision),
+        ClientResponse::Reply(Reply::Txn(txn)) => format!("revision {}, {}", txn.revision, txn.succeeded),
+        ClientResponse::Reply(answer) => format!("{answer:?}"),
     }
 }

@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use etcd::disk::{Faults, SimDisk};
-use etcd::raft::{Config as RaftConfig, Incoming, Mailbox, Outgoing, Replica, Start, Transfer};
+use etcd::raft::{
+    Config as RaftConfig, IncomingSnapshot, Mailbox, OutgoingMessage, Replica, Start, Transfer,
+};
 use etcd::*;
 
-use crate::clients::Scene;
+use crate::clients::ClusterView;
 use crate::random::Random;
 
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -20,7 +22,7 @@ pub struct Node {
     pub disk: SimDisk,
     member: Member,
     start: Start,
-    pub running: Option<Running>,
+    pub running: Option<Process>,
     /// The time until which the member is paused, or at which its process is restarted.
     pub until: Duration,
     /// The member has reported that it was removed from the cluster.
@@ -29,7 +31,7 @@ pub struct Node {
     pub start_number: u64,
 }
 
-pub struct Running {
+pub struct Process {
     pub store: Store,
     replica: Replica,
     mailbox: Mailbox,
@@ -37,7 +39,7 @@ pub struct Running {
     awake: bool,
 }
 
-enum Parcel {
+enum Delivery {
     Message(Vec<u8>),
     Snapshot(Vec<u8>, Box<Transfer>),
     /// Tells the sender of a snapshot whether it arrived.
@@ -46,7 +48,7 @@ enum Parcel {
 
 /// Network fault rates. Each fault hits one in this many messages.
 #[derive(Clone, Copy, Default)]
-pub struct Weather {
+pub struct NetworkFaults {
     pub lost: u64,
     pub late: u64,
     pub doubled: u64,
@@ -56,13 +58,13 @@ pub struct Cluster {
     pub now: Duration,
     pub random: Random,
     pub nodes: BTreeMap<u64, Node>,
-    pub weather: Weather,
+    pub weather: NetworkFaults,
     /// Partitions: no message gets from the first member to the second.
     pub cut: BTreeSet<(u64, u64)>,
     /// Refuse membership changes that could lose quorum.
     pub strict: bool,
-    outbox: Arc<Mutex<Vec<(u64, Outgoing)>>>,
-    flying: BTreeMap<(Duration, u64), (u64, u64, Parcel)>,
+    outbox: Arc<Mutex<Vec<(u64, OutgoingMessage)>>>,
+    flying: BTreeMap<(Duration, u64), (u64, u64, Delivery)>,
     sent: u64,
     pub trace: Trace,
 }
@@ -107,7 +109,7 @@ impl Cluster {
             now: Duration::from_secs(1),
             nodes: nodes.collect(),
             random,
-            weather: Weather::default(),
+            weather: NetworkFaults::default(),
             cut: BTreeSet::new(),
             strict: true,
             outbox: Arc::default(),
@@ -138,9 +140,9 @@ impl Cluster {
     }
 
     /// The clients' view of the cluster.
-    pub fn scene(&self) -> Scene {
+    pub fn scene(&self) -> ClusterView {
         let stores = self.stores().map(|(id, store)| (id, self.nodes[&id].start_number, store.clone()));
-        Scene {
+        ClusterView {
             now: self.now,
             stores: stores.collect(),
             remotes: BTreeMap::new(),
@@ -150,7 +152,7 @@ impl Cluster {
     }
 
     /// Takes over what the clients have done.
-    pub fn take(&mut self, scene: Scene) {
+    pub fn take(&mut self, scene: ClusterView) {
         scene.said.into_iter().for_each(|line| self.tell(line));
         scene.asked.into_iter().for_each(|id| self.wake(id));
     }
@@ -225,7 +227,7 @@ impl Cluster {
             Ok((store, replica)) => {
                 let mailbox = replica.mailbox();
                 let revision = store.revision();
-                node.running = Some(Running { store, replica, mailbox, next: self.now, awake: true });
+                node.running = Some(Process { store, replica, mailbox, next: self.now, awake: true });
                 node.start_number += 1;
                 self.tell(format!("{id:x} starts at revision {revision}"));
             }
@@ -246,8 +248,8 @@ impl Cluster {
         }
     }
 
-    fn post(&mut self, from: u64, outgoing: Outgoing) {
-        let Outgoing { to, message, snapshot } = outgoing;
+    fn post(&mut self, from: u64, outgoing: OutgoingMessage) {
+        let OutgoingMessage { to, message, snapshot } = outgoing;
         let met = |random: &mut Random, one_in: u64| one_in > 0 && random.one_in(one_in);
         let weather = self.weather;
         let mut delay = STEP * self.random.below(3) as u32;
@@ -261,8 +263,8 @@ impl Cluster {
                 if lost { ", which is lost" } else { "" }
             ));
             match lost {
-                true => self.fly(delay, to, from, Parcel::Sent(false)),
-                false => self.fly(delay * 4, from, to, Parcel::Snapshot(message, Box::new(transfer))),
+                true => self.fly(delay, to, from, Delivery::Sent(false)),
+                false => self.fly(delay * 4, from, to, Delivery::Snapshot(message, Box::new(transfer))),
             }
             return;
         }
@@ -271,29 +273,29 @@ impl Cluster {
         }
         if met(&mut self.random, weather.doubled) {
             let later = delay + Duration::from_millis(self.random.below(500));
-            self.fly(later, from, to, Parcel::Message(message.clone()));
+            self.fly(later, from, to, Delivery::Message(message.clone()));
         }
-        self.fly(delay, from, to, Parcel::Message(message));
+        self.fly(delay, from, to, Delivery::Message(message));
     }
 
-    fn fly(&mut self, delay: Duration, from: u64, to: u64, parcel: Parcel) {
+    fn fly(&mut self, delay: Duration, from: u64, to: u64, parcel: Delivery) {
         self.sent += 1;
         self.flying.insert((self.now + delay, self.sent), (from, to, parcel));
     }
 
-    fn deliver(&mut self, from: u64, to: u64, parcel: Parcel) {
+    fn deliver(&mut self, from: u64, to: u64, parcel: Delivery) {
         let there = self.nodes.get_mut(&to).and_then(|node| node.running.as_mut());
         match (parcel, there) {
-            (Parcel::Message(message), Some(running)) => {
+            (Delivery::Message(message), Some(running)) => {
                 assert!(running.mailbox.deliver(from, &message), "a member rejected a peer's message");
                 running.awake = true;
             }
-            (Parcel::Sent(arrived), Some(running)) => {
+            (Delivery::Sent(arrived), Some(running)) => {
                 running.mailbox.sent(from, arrived);
                 running.awake = true;
             }
-            (Parcel::Snapshot(message, transfer), Some(running)) => {
-                let mut incoming = Incoming::default();
+            (Delivery::Snapshot(message, transfer), Some(running)) => {
+                let mut incoming = IncomingSnapshot::default();
                 // The transfer ends early if its sender has compacted in the meantime.
                 let mut whole = true;
                 for piece in *transfer {
@@ -304,9 +306,9 @@ impl Cluster {
                     running.mailbox.deliver_snapshot(from, &message, incoming);
                     running.awake = true;
                 }
-                self.fly(STEP, to, from, Parcel::Sent(arrived));
+                self.fly(STEP, to, from, Delivery::Sent(arrived));
             }
-            (Parcel::Snapshot(..), None) => self.fly(STEP, to, from, Parcel::Sent(false)),
+            (Delivery::Snapshot(..), None) => self.fly(STEP, to, from, Delivery::Sent(false)),
             (_, None) => {}
         }
     }
@@ -314,7 +316,7 @@ impl Cluster {
     /// Clears all faults.
     pub fn heal(&mut self) {
         self.tell("all faults are cleared");
-        self.weather = Weather::default();
+        self.weather = NetworkFaults::default();
         self.cut.clear();
         for node in self.nodes.values_mut() {
             node.until = node.until.min(self.now);

@@ -3,7 +3,7 @@
 //! history.
 //!
 //! `cluster` has the members and their faults, `clients` the workload, `checker` the invariants, and `run`
-//! runs one seed to its verdict. `real` applies the same clients and checker to members that are real
+//! runs one seed to its verdict. `real_cluster` applies the same clients and checker to members that are real
 //! processes, and injects faults there.
 
 #![allow(
@@ -27,13 +27,13 @@ mod cluster;
 mod model;
 #[path = "../tests/it/random.rs"]
 mod random;
-mod real;
+mod real_cluster;
 mod run;
 
 use run::Report;
 
 /// The number of trace lines printed before a violation.
-const SHOWN: usize = 150;
+const TRACE_LINES_SHOWN: usize = 150;
 
 #[derive(Parser)]
 struct Cli {
@@ -79,11 +79,11 @@ fn main() -> ExitCode {
     if let Some(seed) = cli.seed {
         let report = run::run(seed);
         report.trace.iter().for_each(|line| println!("{line}"));
-        println!("{} requests, {} revisions, {:016x}", report.deeds, report.revisions, report.hash);
+        println!("{} requests, {} revisions, {:016x}", report.operations, report.revisions, report.hash);
         return conclude(&report);
     }
     if !cli.endpoints.is_empty() {
-        return real::run(&cli.endpoints, Duration::from_secs(cli.seconds.unwrap_or(60)));
+        return real_cluster::run(&cli.endpoints, Duration::from_secs(cli.seconds.unwrap_or(60)));
     }
     let began = Instant::now();
     let (next, last) = (AtomicU64::new(cli.from), cli.from.saturating_add(cli.seeds));
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
     let failed: Mutex<Option<Report>> = Mutex::new(None);
     // Seeds, requests, revisions, and the longest time without a write after the faults ended, in
     // milliseconds.
-    let [seeds, deeds, revisions, longest] = [const { AtomicU64::new(0) }; 4];
+    let [seeds, operations, revisions, longest] = [const { AtomicU64::new(0) }; 4];
     let work = || {
         while until.is_none_or(|until| began.elapsed() < until) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -100,7 +100,7 @@ fn main() -> ExitCode {
             }
             let report = run::run(seed);
             seeds.fetch_add(1, Ordering::Relaxed);
-            deeds.fetch_add(report.deeds as u64, Ordering::Relaxed);
+            operations.fetch_add(report.operations as u64, Ordering::Relaxed);
             revisions.fetch_add(report.revisions as u64, Ordering::Relaxed);
             longest.fetch_max(report.recovered.as_millis() as u64, Ordering::Relaxed);
             if report.violation.is_some()
@@ -117,13 +117,14 @@ fn main() -> ExitCode {
     let threads = cli.threads.unwrap_or(std::thread::available_parallelism().map_or(1, usize::from));
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     let seconds = began.elapsed().as_secs_f64();
-    let [seeds, deeds, revisions, longest] = [seeds, deeds, revisions, longest].map(AtomicU64::into_inner);
+    let [seeds, operations, revisions, longest] =
+        [seeds, operations, revisions, longest].map(AtomicU64::into_inner);
     println!(
-        "{seeds} seeds in {seconds:.1} s: {deeds} requests, {revisions} revisions; at most {longest} ms of"
+        "{seeds} seeds in {seconds:.1} s: {operations} requests, {revisions} revisions; at most {longest} ms of"
     );
     println!("virtual time without a write after the faults ended");
     let Ok(Some(report)) = failed.into_inner() else { return ExitCode::SUCCESS };
-    let skipped = report.trace.len().saturating_sub(SHOWN);
+    let skipped = report.trace.len().saturating_sub(TRACE_LINES_SHOWN);
     report.trace.iter().skip(skipped).for_each(|line| println!("{line}"));
     conclude(&report)
 }
@@ -131,18 +132,18 @@ fn main() -> ExitCode {
 /// Runs the seeds in sequence, or only the requested one.
 fn play_real(cli: &Cli) -> ExitCode {
     let corten = cli.corten.clone().unwrap_or_else(|| "target/debug/corten".into());
-    let task = cli.fail_overs.map(real::Task::FailOvers).or(cli.seed.map(real::Task::Seed));
+    let task = cli.fail_overs.map(real_cluster::Task::FailOvers).or(cli.seed.map(real_cluster::Task::Seed));
     if let (true, Some(task)) = (cli.inside, &task) {
-        return real::inside(&corten, task);
+        return real_cluster::inside(&corten, task);
     }
     let (began, until) = (Instant::now(), cli.seconds.map(Duration::from_secs));
-    let seeds = (cli.from..cli.from.saturating_add(cli.seeds)).map(real::Task::Seed);
-    let tasks: Box<dyn Iterator<Item = real::Task>> = match task {
+    let seeds = (cli.from..cli.from.saturating_add(cli.seeds)).map(real_cluster::Task::Seed);
+    let tasks: Box<dyn Iterator<Item = real_cluster::Task>> = match task {
         Some(task) => Box::new(std::iter::once(task)),
         None => Box::new(seeds.take_while(|_| until.is_none_or(|until| began.elapsed() < until))),
     };
     for task in tasks {
-        match real::enter(&corten, &task) {
+        match real_cluster::enter(&corten, &task) {
             Ok(true) => {}
             Ok(false) => return ExitCode::FAILURE,
             Err(error) => {
@@ -171,7 +172,7 @@ mod tests {
         for seed in (first..).step_by(2).take_while(|_| began.elapsed().as_secs() < 60) {
             let report = run(seed);
             assert_eq!(report.violation, None, "seed {seed}");
-            assert!(report.deeds > 20, "seed {seed} did nothing");
+            assert!(report.operations > 20, "seed {seed} did nothing");
         }
     }
 

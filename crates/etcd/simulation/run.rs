@@ -10,13 +10,13 @@ use std::time::Duration;
 use etcd::disk::Faults;
 use etcd::*;
 
-use crate::checker::{self, Truth};
+use crate::checker::{self, EventLog};
 use crate::clients::Clients;
-use crate::cluster::{Cluster, ELECTION, Weather};
+use crate::cluster::{Cluster, ELECTION, NetworkFaults};
 use crate::random::Random;
 
 /// The cluster must recover within this time after the faults end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Report {
     pub seed: u64,
@@ -24,21 +24,21 @@ pub struct Report {
     pub trace: Vec<String>,
     /// The hash of the whole trace.
     pub hash: u64,
-    pub deeds: usize,
+    pub operations: usize,
     pub revisions: usize,
     /// The time from the end of the faults to the first acknowledged write.
     pub recovered: Duration,
 }
 
-type Changing = Pin<Box<dyn Future<Output = Result<String, Error>>>>;
+type PendingChange = Pin<Box<dyn Future<Output = Result<String, Error>>>>;
 
 struct World {
     cluster: Cluster,
     clients: Clients,
-    truth: Truth,
+    truth: EventLog,
     random: Random,
     /// The membership change in progress.
-    changing: Option<Changing>,
+    changing: Option<PendingChange>,
     urls: u64,
     recovered: Duration,
 }
@@ -49,7 +49,7 @@ pub fn run(seed: u64) -> Report {
     let mut world = World {
         cluster: Cluster::new(random.next(), size),
         clients: Clients::new(random.next(), 5),
-        truth: Truth::default(),
+        truth: EventLog::default(),
         random,
         changing: None,
         urls: 0,
@@ -71,7 +71,7 @@ pub fn run(seed: u64) -> Report {
         violation,
         hash: world.cluster.trace.hash,
         trace: world.cluster.trace.lines,
-        deeds: world.clients.history.len(),
+        operations: world.clients.history.len(),
         revisions: world.truth.revisions.len(),
         recovered: world.recovered,
     }
@@ -93,10 +93,10 @@ impl World {
         self.cluster.heal();
         self.recover()?;
         self.clients.resting = true;
-        let until = self.cluster.now + PATIENCE;
+        let until = self.cluster.now + RECOVERY_TIMEOUT;
         while let Err(what) = self.is_settled() {
             if self.cluster.now > until {
-                return Err(format!("{} s after the faults: {what}", PATIENCE.as_secs()));
+                return Err(format!("{} s after the faults: {what}", RECOVERY_TIMEOUT.as_secs()));
             }
             self.step()?;
         }
@@ -109,15 +109,17 @@ impl World {
         // The other clients may be waiting for responses that were lost.
         self.clients.add();
         let acknowledged = |clients: &Clients| {
-            clients.history.iter().rev().take(200).any(|deed| {
-                let writes = matches!(deed.asked, crate::clients::Asked::Write(_));
-                writes && deed.called_at >= healed && deed.told.as_ref().is_some_and(|(_, told)| told.is_ok())
+            clients.history.iter().rev().take(200).any(|operation| {
+                let writes = matches!(operation.asked, crate::clients::ClientRequest::Write(_));
+                writes
+                    && operation.called_at >= healed
+                    && operation.told.as_ref().is_some_and(|(_, told)| told.is_ok())
             })
         };
         while !acknowledged(&self.clients) {
             self.step()?;
             self.recovered = self.cluster.now - healed;
-            if self.recovered > PATIENCE {
+            if self.recovered > RECOVERY_TIMEOUT {
                 return Err("no write is acknowledged, although all faults are cleared".into());
             }
         }
@@ -200,7 +202,7 @@ impl World {
             10 => {
                 let one_in = |random: &mut Random| if random.one_in(2) { 0 } else { 3 + random.below(60) };
                 self.cluster.weather =
-                    Weather { lost: one_in(random), late: one_in(random), doubled: one_in(random) };
+                    NetworkFaults { lost: one_in(random), late: one_in(random), doubled: one_in(random) };
             }
             _ => self.begin_change(),
         }

@@ -11,7 +11,7 @@ use crate::txn::Range;
 use crate::watch::EventKind;
 
 /// The number of revisions per read from the log.
-const READ: usize = 256;
+const REVISIONS_PER_READ: usize = 256;
 
 impl Store {
     /// A checksum over every version that is visible at a revision up to `revision` (0: the newest), like
@@ -37,7 +37,8 @@ impl Store {
         }
         let mut next = compact_revision + 1;
         while next <= revision {
-            let (batches, after) = self.shared().events(&KeyRange::all(), next, revision, READ, false)?;
+            let (batches, after) =
+                self.shared().events(&KeyRange::all(), next, revision, REVISIONS_PER_READ, false)?;
             for batch in batches {
                 for (at, event) in batch.events.iter().enumerate() {
                     hash.add((batch.revision, at as i64), event.kind, &event.kv);

@@ -23,7 +23,7 @@ pub struct KeyValue {
     /// The lease that the key is attached to, or 0.
     pub lease: i64,
     /// A reader's cache of data derived from the value. It is not stored.
-    pub derived: Derived,
+    pub derived: DerivedCache,
 }
 
 impl KeyValue {
@@ -59,20 +59,20 @@ impl Eq for KeyValue {}
 /// A once-cell in which a reader caches data derived from the value, so that it is freed with the version.
 /// The API server keeps labels and encodings here.
 #[derive(Default)]
-pub struct Derived(OnceLock<Box<Kept>>);
+pub struct DerivedCache(OnceLock<Box<BoxedValue>>);
 
 /// Boxed, because most versions have none, and 8 bytes less put a version into the allocator's next smaller
 /// size class.
-struct Kept(Arc<dyn Any + Send + Sync>);
+struct BoxedValue(Arc<dyn Any + Send + Sync>);
 
-impl Derived {
+impl DerivedCache {
     /// The cached value, computed by `make` on first use. If the cell holds another type, returns a fresh
     /// value that is not cached, so use one type per store.
     pub fn get_or_init<T: Any + Send + Sync>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         let mut make = Some(make);
         let cell = self.0.get_or_init(|| match make.take() {
-            Some(make) => Box::new(Kept(Arc::new(make()))),
-            None => Box::new(Kept(Arc::new(()))),
+            Some(make) => Box::new(BoxedValue(Arc::new(make()))),
+            None => Box::new(BoxedValue(Arc::new(()))),
         });
         match (Arc::clone(&cell.0).downcast::<T>(), make) {
             (Ok(kept), _) => kept,
@@ -87,7 +87,7 @@ impl Derived {
     }
 }
 
-impl fmt::Debug for Derived {
+impl fmt::Debug for DerivedCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.get().is_some() { "Derived(kept)" } else { "Derived(empty)" })
     }
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn derived_keeps_one_type() {
-        let derived = Derived::default();
+        let derived = DerivedCache::default();
         assert_eq!(*derived.get_or_init(|| 1u32), 1);
         assert_eq!(*derived.get_or_init(|| 2u32), 1);
         assert_eq!(*derived.get_or_init(|| "other"), "other");

@@ -48,17 +48,17 @@ mod writer;
 
 pub use backup::{Backup, restore};
 pub use error::{Error, OpenError};
-pub use kv::{Derived, KeyRange, KeyValue};
+pub use kv::{DerivedCache, KeyRange, KeyValue};
 pub use lease::{LeaseGrantResponse, LeaseTimeToLiveResponse, MAX_TTL};
-pub use log::aside::{DAMAGED, put_aside};
+pub use log::quarantine::{QUARANTINE_DIR, quarantine_store};
 pub use member::{Member, MemberChange, Status, validate_member_url};
 pub use replay::{ReplayError, replay_upstream_requests};
 pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};
 pub use transform::Transformer;
 pub use txn::{
-    Compare, DeleteResponse, Keep, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation,
-    Selected, Target, Txn, TxnResponse,
+    Compare, DeleteResponse, KeptFields, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation,
+    SelectResponse, Target, Txn, TxnResponse,
 };
 pub use watch::{Batch, Event, EventKind, Watch, WatchStream};
 pub use writer::{Step, Writer};

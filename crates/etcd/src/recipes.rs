@@ -19,13 +19,13 @@ pub(crate) fn prefix(name: &Bytes) -> Bytes {
 
 /// A contender's key in the queue.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct QueueEntry {
     pub key: Bytes,
     /// The revision at which it was put.
     pub created: i64,
 }
 
-impl Place {
+impl QueueEntry {
     /// The key that `lease` has under `name`.
     pub fn key(name: &Bytes, lease: i64) -> Bytes {
         [prefix(name).as_ref(), format!("{lease:x}").as_bytes()].concat().into()
@@ -44,14 +44,14 @@ impl Place {
         }
     }
 
-    /// Parses the response to [`Place::take`] into the queue entry and the existing key, if there was one.
-    pub fn taken(key: Bytes, answer: TxnResponse) -> (Place, Option<KeyValue>) {
+    /// Parses the response to [`QueueEntry::take`] into the queue entry and the existing key, if there was one.
+    pub fn taken(key: Bytes, answer: TxnResponse) -> (QueueEntry, Option<KeyValue>) {
         let there = answer.responses.into_iter().find_map(|op| match op.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
         let revision = answer.header.unwrap_or_default().revision;
-        (Place { key, created: there.as_ref().map_or(revision, |kv| kv.create_revision) }, there)
+        (QueueEntry { key, created: there.as_ref().map_or(revision, |kv| kv.create_revision) }, there)
     }
 
     /// The request for the key just ahead of this one.

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use crate::disk::{Disk, File};
 use crate::kv::KeyValue;
 use crate::log::codec::{Reader, put_bytes, put_kv, put_number};
+use crate::log::raft_records::AppliedState;
 use crate::log::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
-use crate::log::replicated::Standing;
 use crate::log::{Position, Spares, segments::Positions};
 use crate::mvcc::history::History;
-use crate::mvcc::{Effect, Older, View};
+use crate::mvcc::{Effect, OlderVersion, View};
 
 const META: u32 = 10;
 const LEASES: u32 = 11;
@@ -57,7 +57,7 @@ pub(crate) struct Content {
     pub positions: Positions,
     pub end: LogEnd,
     /// Set for a cluster member.
-    pub raft: Option<Standing>,
+    pub raft: Option<AppliedState>,
 }
 
 enum Phase {
@@ -199,15 +199,15 @@ fn put_history(into: &mut Vec<u8>, key: &Bytes, history: &History) {
     put_number(into, history.len() as i64);
     for older in history.iter() {
         match older {
-            Older::Logged(revision, _) => {
+            OlderVersion::Logged(revision, _) => {
                 into.push(0);
                 put_number(into, *revision);
             }
-            Older::Deleted(revision) => {
+            OlderVersion::Deleted(revision) => {
                 into.push(1);
                 put_number(into, *revision);
             }
-            Older::Kept(kv) => {
+            OlderVersion::Kept(kv) => {
                 into.push(2);
                 put_kv(into, kv);
             }
@@ -215,7 +215,7 @@ fn put_history(into: &mut Vec<u8>, key: &Bytes, history: &History) {
     }
 }
 
-fn read_history(reader: &mut Reader<'_>, view: &View) -> Option<(Bytes, Vec<Older>)> {
+fn read_history(reader: &mut Reader<'_>, view: &View) -> Option<(Bytes, Vec<OlderVersion>)> {
     let key = reader.bytes()?;
     // The weight is not stored, so estimate it from the key's newest version.
     let weight = view.keys.get(&key).map_or(0, |kv| kv.weight());
@@ -223,9 +223,9 @@ fn read_history(reader: &mut Reader<'_>, view: &View) -> Option<(Bytes, Vec<Olde
     let mut history = Vec::with_capacity(count);
     for _ in 0..count {
         history.push(match reader.byte()? {
-            0 => Older::Logged(reader.number()?, weight),
-            1 => Older::Deleted(reader.number()?),
-            2 => Older::Kept(reader.kv()?),
+            0 => OlderVersion::Logged(reader.number()?, weight),
+            1 => OlderVersion::Deleted(reader.number()?),
+            2 => OlderVersion::Kept(reader.kv()?),
             _ => return None,
         });
     }
@@ -275,7 +275,7 @@ impl Decoder {
                 };
                 self.content.positions.first = reader.number()?;
             }
-            RAFT => self.content.raft = Some(Standing::read(payload)?),
+            RAFT => self.content.raft = Some(AppliedState::read(payload)?),
             LEASES => {
                 while !reader.is_empty() {
                     let effect = Effect::Grant { id: reader.number()?, ttl: reader.number()?, chosen: false };
@@ -291,7 +291,7 @@ impl Decoder {
             HISTORY => {
                 while !reader.is_empty() {
                     let (key, history) = read_history(&mut reader, view)?;
-                    view.bytes += history.iter().map(Older::weight).sum::<u64>();
+                    view.bytes += history.iter().map(OlderVersion::weight).sum::<u64>();
                     view.history.insert(key, history.into_iter().collect());
                 }
             }
@@ -313,19 +313,19 @@ impl Decoder {
 }
 
 /// Why a snapshot cannot be read.
-pub(crate) enum Unreadable {
+pub(crate) enum SnapshotReadError {
     Header(BadHeader),
     Damaged(u64, &'static str),
     Io(io::Error),
 }
 
 /// Reads a whole snapshot, in chunks.
-pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable> {
+pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), SnapshotReadError> {
     let mut buffer = vec![0; FILE_HEADER];
-    let len = file.read_at(0, &mut buffer).map_err(Unreadable::Io)?;
+    let len = file.read_at(0, &mut buffer).map_err(SnapshotReadError::Io)?;
     buffer.truncate(len);
-    let header = FileHeader::read(FileKind::Snapshot, &buffer).map_err(Unreadable::Header)?;
-    let size = file.size().map_err(Unreadable::Io)?;
+    let header = FileHeader::read(FileKind::Snapshot, &buffer).map_err(SnapshotReadError::Header)?;
+    let size = file.size().map_err(SnapshotReadError::Io)?;
     let mut chain = Chain { salt: header.salt(), next_seq: 1, prev: 0 };
     let mut decoder = Decoder::new();
     let mut offset = FILE_HEADER as u64;
@@ -333,9 +333,9 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
     let mut at = 0;
     while !decoder.done {
         let here = offset + at as u64;
-        let damaged = |what| Unreadable::Damaged(here, what);
+        let damaged = |what| SnapshotReadError::Damaged(here, what);
         let rest = buffer.get(at..).unwrap_or_default();
-        let need = Header::read(rest).map_or(HEADER, |header| record::room(header.len));
+        let need = Header::read(rest).map_or(HEADER, |header| record::encoded_len(header.len));
         if rest.len() < need {
             // Cap at the file size, so that a corrupt length reserves no memory.
             let left = size.saturating_sub(here);
@@ -346,7 +346,7 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
             offset = here;
             at = 0;
             buffer.resize(want, 0);
-            let read = file.read_at(offset, &mut buffer).map_err(Unreadable::Io)?;
+            let read = file.read_at(offset, &mut buffer).map_err(SnapshotReadError::Io)?;
             buffer.truncate(read);
             if read < want {
                 return Err(damaged("a record of the snapshot is truncated"));
@@ -358,10 +358,10 @@ pub(crate) fn read(file: &dyn File) -> Result<(FileHeader, Content), Unreadable>
         decoder
             .block(header.kind, payload)
             .ok_or_else(|| damaged("a record of the snapshot is malformed"))?;
-        at += record::room(header.len);
+        at += record::encoded_len(header.len);
     }
     if decoder.content.end.next_seq != header.number {
-        return Err(Unreadable::Damaged(0, "the snapshot does not match its file name"));
+        return Err(SnapshotReadError::Damaged(0, "the snapshot does not match its file name"));
     }
     Ok((header, decoder.content))
 }

@@ -12,7 +12,7 @@ use crate::error::{Error, OpenError};
 use crate::kv::{KeyRange, KeyValue};
 use crate::lease::{LeaseGrantResponse, LeaseTimeToLiveResponse};
 use crate::log::Segments;
-use crate::log::recovery::Recovered;
+use crate::log::recovery::RecoveredState;
 use crate::log::segments::Positions;
 use crate::member::{self, Member, MemberChange, Status};
 use crate::mvcc::sequence::{Core, Reply, Request};
@@ -23,14 +23,14 @@ use crate::sync::Mutex;
 use crate::transform::Transformer;
 use crate::txn::Compare;
 use crate::txn::{
-    DeleteResponse, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Selected, Target, Txn,
-    TxnResponse,
+    DeleteResponse, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, SelectResponse, Target,
+    Txn, TxnResponse,
 };
 use crate::watch::{Batch, Event, EventKind, Hub, Watch, WatchStream};
 use crate::writer::Writer;
 
 /// The approximate bytes of log that a lagging watcher reads at once.
-const READ: usize = 256 << 10;
+const CATCH_UP_BYTES: usize = 256 << 10;
 
 /// A store's sizes and limits. The defaults are for production.
 #[derive(Debug, Clone)]
@@ -91,11 +91,11 @@ pub struct Hash {
 /// through the [`Writer`], and return when they are durable.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
     transformer: Option<Arc<dyn Transformer>>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct StoreInner {
     /// The published view.
     pub view: ArcSwap<View>,
     pub hub: Hub,
@@ -103,7 +103,7 @@ pub(crate) struct Shared {
     /// The newest visible revision, for callers that wait for one.
     pub visible: tokio::sync::watch::Sender<i64>,
     /// The progress of upkeep, for callers that wait for it.
-    pub tidied: tokio::sync::watch::Sender<Tidied>,
+    pub tidied: tokio::sync::watch::Sender<UpkeepProgress>,
     /// A caller has requested a snapshot.
     pub snapshot_wanted: AtomicBool,
     /// A standalone store's last write ran out of space.
@@ -121,7 +121,7 @@ pub(crate) struct Shared {
 
 /// The progress of upkeep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Tidied {
+pub(crate) struct UpkeepProgress {
     /// All versions that are visible only before this revision have been dropped.
     pub trimmed: i64,
     /// The number of snapshots written since the store was opened.
@@ -135,7 +135,7 @@ impl Store {
         Writer::open(config, disk)
     }
 
-    pub(crate) fn from_shared(shared: Arc<Shared>) -> Self {
+    pub(crate) fn from_shared(shared: Arc<StoreInner>) -> Self {
         Store { shared, transformer: None }
     }
 
@@ -158,7 +158,7 @@ impl Store {
         self.shared.view.load_full()
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &StoreInner {
         &self.shared
     }
 
@@ -213,7 +213,7 @@ impl Store {
         revision: i64,
         limit: usize,
         wanted: impl Fn(&KeyValue) -> bool,
-    ) -> Result<Selected, Error> {
+    ) -> Result<SelectResponse, Error> {
         let pick = |kv: &Arc<KeyValue>| match self.transformer.as_ref().and_then(|it| it.read(kv)) {
             Some(read) => wanted(&read).then_some(read),
             None => wanted(kv).then(|| Arc::clone(kv)),
@@ -416,7 +416,7 @@ impl Store {
         self.shared.segments.damage().await
     }
 
-    async fn tidied(&self, enough: impl FnMut(&Tidied) -> bool) -> Result<(), Error> {
+    async fn tidied(&self, enough: impl FnMut(&UpkeepProgress) -> bool) -> Result<(), Error> {
         let mut tidied = self.shared.tidied.subscribe();
         let reached = tidied.wait_for(enough).await.map_err(|_| Error::Stopped)?;
         if reached.snapshots == u64::MAX { Err(Error::Stopped) } else { Ok(()) }
@@ -585,14 +585,14 @@ impl Store {
     }
 }
 
-impl Shared {
-    pub(crate) fn new(recovered: &Recovered, config: Config, status: Option<Status>) -> Self {
+impl StoreInner {
+    pub(crate) fn new(recovered: &RecoveredState, config: Config, status: Option<Status>) -> Self {
         let view = &recovered.view;
-        Shared {
+        StoreInner {
             hub: Hub::new(view.revision, config.window_bytes),
             queue: Queue::new(config.max_queue),
             visible: tokio::sync::watch::Sender::new(view.revision),
-            tidied: tokio::sync::watch::Sender::new(Tidied::default()),
+            tidied: tokio::sync::watch::Sender::new(UpkeepProgress::default()),
             snapshot_wanted: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             view: ArcSwap::from_pointee(view.clone()),
@@ -710,7 +710,7 @@ impl Shared {
             if !events.is_empty() {
                 batches.push(Arc::new(Batch { revision, events }));
             }
-            if batches.len() == max || cursor.read + earlier > READ || revision - from > 4096 {
+            if batches.len() == max || cursor.read + earlier > CATCH_UP_BYTES || revision - from > 4096 {
                 return Ok((batches, revision + 1));
             }
         }

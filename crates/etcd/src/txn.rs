@@ -68,7 +68,7 @@ pub struct RangeResponse {
 
 /// The result of [`crate::Store::select`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selected {
+pub struct SelectResponse {
     /// The revision that was read.
     pub revision: i64,
     /// In key order.
@@ -143,17 +143,17 @@ pub struct Put {
     /// The lease ID, or 0 for none.
     pub lease: i64,
     /// Keep the value or lease of the previous version, which must exist.
-    pub keep: Keep,
+    pub keep: KeptFields,
 }
 
 /// The fields that a put leaves unchanged: etcd's `ignore_value` and `ignore_lease`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Keep {
+pub struct KeptFields {
     pub value: bool,
     pub lease: bool,
 }
 
-impl Keep {
+impl KeptFields {
     pub(crate) fn any(self) -> bool {
         self.value || self.lease
     }

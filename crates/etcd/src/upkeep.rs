@@ -10,34 +10,34 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::disk::Disk;
-use crate::log::recovery::Recovered;
-use crate::log::replicated::Standing;
+use crate::log::raft_records::AppliedState;
+use crate::log::recovery::RecoveredState;
 use crate::log::{Log, Position, segment_name};
 use crate::mvcc::sequence::Core;
 use crate::mvcc::{Effect, Entry, compact};
 use crate::snapshot::{Content, LogEnd, SnapshotWriter, snapshot_name};
-use crate::store::{Config, Shared};
+use crate::store::{Config, StoreInner};
 
 /// The number of keys whose history is trimmed in one step.
-const TRIM: usize = 256;
+const KEYS_PER_TRIM: usize = 256;
 /// A snapshot is due when startup would replay this many segments, however small they are.
 const MAX_SEGMENTS: u64 = 16;
 /// The log position of the visible state, which may precede the log's end, and the Raft state for a snapshot
 /// of it.
-pub(crate) struct Point {
+pub(crate) struct SnapshotPoint {
     pub end: LogEnd,
-    pub raft: Option<Standing>,
+    pub raft: Option<AppliedState>,
 }
 
 /// The retry delay after a failed snapshot or trim.
 const RETRY: Duration = Duration::from_secs(60);
 
 /// The maximum size of the spare snapshot file, in segments.
-const LONG: u64 = 3;
+const MAX_SPARE_SEGMENTS: u64 = 3;
 /// A file that is too long to keep is truncated by this many bytes per step.
-const SHRINK: u64 = 4 << 20;
+const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
 
-enum Useless {
+enum ObsoleteFile {
     Closed(String),
     /// The file may still have readers, so it must not be modified.
     Open(String),
@@ -59,7 +59,7 @@ pub(crate) struct Upkeep {
     last_snapshot: Option<u64>,
     snapshot: Option<(SnapshotWriter, u64)>,
     /// The files that the last snapshot made obsolete.
-    useless: VecDeque<Useless>,
+    useless: VecDeque<ObsoleteFile>,
     /// The snapshot was requested in order to free space, so spare files are removed too.
     frees: bool,
     /// The last key trimmed; `None` when there is nothing to trim.
@@ -68,7 +68,7 @@ pub(crate) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config, recovered: &Recovered) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config, recovered: &RecoveredState) -> Self {
         Upkeep {
             disk,
             cluster_id: recovered.cluster_id,
@@ -89,7 +89,7 @@ impl Upkeep {
 
     /// Accounts for entries that have become durable. `in_deltas` is the full size of their values that were
     /// logged as deltas.
-    pub(crate) fn committed(&mut self, entries: &[Entry], in_deltas: u64, shared: &Shared, log: &Log) {
+    pub(crate) fn committed(&mut self, entries: &[Entry], in_deltas: u64, shared: &StoreInner, log: &Log) {
         let end = log.end().position;
         let before = self.end.replace(end).unwrap_or(Position::new(end.segment(), 0));
         let logged = match end.segment() == before.segment() {
@@ -108,7 +108,7 @@ impl Upkeep {
     }
 
     /// Whether work is waiting for a moment at which everything sequenced is visible.
-    pub(crate) fn is_due(&self, shared: &Shared, log: &Log, now: Duration) -> bool {
+    pub(crate) fn is_due(&self, shared: &StoreInner, log: &Log, now: Duration) -> bool {
         now >= self.retry && !self.is_writing() && (self.trim.is_some() || self.wants_snapshot(shared, log))
     }
 
@@ -119,7 +119,7 @@ impl Upkeep {
     }
 
     /// Called when another member's snapshot has replaced the whole state.
-    pub(crate) fn replaced(&mut self, by: &SnapshotWriter, keep: u64, shared: &Shared, log: &Log) {
+    pub(crate) fn replaced(&mut self, by: &SnapshotWriter, keep: u64, shared: &StoreInner, log: &Log) {
         self.replay = 0;
         self.end = Some(log.end().position);
         self.trim = Some(None);
@@ -137,10 +137,10 @@ impl Upkeep {
     /// returns that state's position in the log.
     pub(crate) fn step(
         &mut self,
-        shared: &Shared,
+        shared: &StoreInner,
         core: &mut Core,
         log: &Log,
-        point: impl FnOnce() -> Point,
+        point: impl FnOnce() -> SnapshotPoint,
         now: Duration,
     ) -> bool {
         if now < self.retry {
@@ -159,10 +159,10 @@ impl Upkeep {
         self.is_writing() || self.trim.is_some()
     }
 
-    fn trim_step(&mut self, shared: &Shared, core: &mut Core, from: Option<Bytes>, now: Duration) {
+    fn trim_step(&mut self, shared: &StoreInner, core: &mut Core, from: Option<Bytes>, now: Duration) {
         let from_bound = from.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let load = |revision, key: &_| shared.version(revision, key);
-        match compact::step(&mut core.head, from_bound, TRIM, &load) {
+        match compact::step(&mut core.head, from_bound, KEYS_PER_TRIM, &load) {
             Ok(next) => {
                 // Between batches everything sequenced is visible, so this publishes only the removals.
                 shared.view.store(Arc::new(core.head.clone()));
@@ -183,7 +183,7 @@ impl Upkeep {
         }
     }
 
-    fn wants_snapshot(&self, shared: &Shared, log: &Log) -> bool {
+    fn wants_snapshot(&self, shared: &StoreInner, log: &Log) -> bool {
         let tail = log.end().position.segment();
         let oldest = shared.segments.oldest().unwrap_or(tail);
         let needed = shared.segments.positions().list.front().map_or(tail, |first| first.segment());
@@ -192,8 +192,15 @@ impl Upkeep {
             || (self.replay > 0 && needed.saturating_sub(oldest) >= 2 && self.replay >= self.last_size)
     }
 
-    fn begin_snapshot(&mut self, shared: &Shared, core: &Core, point: Point, log: &Log, now: Duration) {
-        let Point { end, raft } = point;
+    fn begin_snapshot(
+        &mut self,
+        shared: &StoreInner,
+        core: &Core,
+        point: SnapshotPoint,
+        log: &Log,
+        now: Duration,
+    ) {
+        let SnapshotPoint { end, raft } = point;
         let positions = shared.segments.positions().clone();
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();
         let content = Content { view: core.head.clone(), positions, end, raft };
@@ -207,7 +214,7 @@ impl Upkeep {
 
     fn snapshot_step(
         &mut self,
-        shared: &Shared,
+        shared: &StoreInner,
         mut snapshot: SnapshotWriter,
         keep: u64,
         log: &Log,
@@ -224,35 +231,40 @@ impl Upkeep {
     }
 
     /// Schedules the removal of the files that only the previous snapshot needed.
-    fn finished(&mut self, snapshot: &SnapshotWriter, keep: u64, shared: &Shared) {
+    fn finished(&mut self, snapshot: &SnapshotWriter, keep: u64, shared: &StoreInner) {
         self.last_size = snapshot.size();
         self.from_segment = snapshot.end.position.segment();
         let old = self.last_snapshot.replace(snapshot.end.next_seq);
-        let old = old.filter(|old| *old != snapshot.end.next_seq).map(snapshot_name).map(Useless::Closed);
+        let old =
+            old.filter(|old| *old != snapshot.end.next_seq).map(snapshot_name).map(ObsoleteFile::Closed);
         let segments = shared.segments.drop_before(keep).into_iter().map(|segment| {
             let name = segment_name(segment.number);
-            if Arc::into_inner(segment).is_some() { Useless::Closed(name) } else { Useless::Open(name) }
+            if Arc::into_inner(segment).is_some() {
+                ObsoleteFile::Closed(name)
+            } else {
+                ObsoleteFile::Open(name)
+            }
         });
         self.useless.extend(old.into_iter().chain(segments));
-        self.useless.extend(std::mem::take(&mut self.frees).then_some(Useless::Spares));
+        self.useless.extend(std::mem::take(&mut self.frees).then_some(ObsoleteFile::Spares));
         if self.useless.is_empty() {
             shared.tidied.send_modify(|tidied| tidied.snapshots += 1);
         }
     }
 
     /// Frees a little at a time, because freeing more would stall the file system and delay commits.
-    fn retire(&mut self, useless: Useless, shared: &Shared, log: &Log) {
+    fn retire(&mut self, useless: ObsoleteFile, shared: &StoreInner, log: &Log) {
         let (disk, most) = (&*self.disk, shared.config.segment_bytes);
         let done = match &useless {
-            Useless::Open(name) => disk.remove(name).map(|()| true),
-            Useless::Closed(name) => disk.open(name).and_then(|file| match file.size()? {
+            ObsoleteFile::Open(name) => disk.remove(name).map(|()| true),
+            ObsoleteFile::Closed(name) => disk.open(name).and_then(|file| match file.size()? {
                 size if size <= most => log.spares.keep(disk, name).map(|()| true),
-                size if size <= LONG * most && log.spares.lacks_long() => {
+                size if size <= MAX_SPARE_SEGMENTS * most && log.spares.lacks_long() => {
                     log.spares.keep_long(disk, name).map(|()| true)
                 }
-                size => file.truncate(size.saturating_sub(SHRINK).max(most)).map(|()| false),
+                size => file.truncate(size.saturating_sub(TRUNCATE_STEP_BYTES).max(most)).map(|()| false),
             }),
-            Useless::Spares => Ok(!log.spares.remove_one(disk)),
+            ObsoleteFile::Spares => Ok(!log.spares.remove_one(disk)),
         };
         match done {
             Ok(true) => {}

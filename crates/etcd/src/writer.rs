@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 
 use crate::disk::Disk;
 use crate::error::{Error, OpenError};
-use crate::log::{Appended, Failed, Log, recovery};
+use crate::log::{AppendError, AppendResult, Log, recovery};
 use crate::mvcc::sequence::{Core, Reply, Request};
 use crate::mvcc::{Entry, View};
 use crate::queue::Proposal;
-use crate::store::{Config, Shared, Store, Tidied};
-use crate::upkeep::{Point, Upkeep};
+use crate::store::{Config, Store, StoreInner, UpkeepProgress};
+use crate::upkeep::{SnapshotPoint, Upkeep};
 use crate::watch::{self, Batch};
 
 /// The maximum number of requests, and of bytes, per sync.
@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Owns the disk. Run it on a dedicated thread, or step it manually. When it is dropped, all pending requests
 /// get [`Error::Stopped`].
 pub struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
     core: Core,
     log: Log,
     upkeep: Upkeep,
@@ -50,14 +50,14 @@ pub struct Step {
     pub next_expiry: Option<Duration>,
 }
 
-type Answer = Result<Reply, Error>;
+type ReplyResult = Result<Reply, Error>;
 
 /// One group commit: the requests that were sequenced together.
 #[derive(Default)]
 struct Group {
     entries: Vec<Entry>,
     batches: Vec<Arc<Batch>>,
-    answers: Vec<(oneshot::Sender<Answer>, Answer)>,
+    answers: Vec<(oneshot::Sender<ReplyResult>, ReplyResult)>,
 }
 
 impl Writer {
@@ -68,7 +68,7 @@ impl Writer {
         }
         let upkeep = Upkeep::new(Arc::clone(&disk), &config, &recovered);
         let log = Log::after(&recovered, disk, &config)?;
-        let shared = Arc::new(Shared::new(&recovered, config, None));
+        let shared = Arc::new(StoreInner::new(&recovered, config, None));
         let view = recovered.view;
         let store = Store::from_shared(Arc::clone(&shared));
         let core = Core::new(view, Duration::ZERO);
@@ -159,7 +159,7 @@ impl Writer {
             let group = self.sequence(now, &mut handled);
             self.commit(group, now);
             if self.broken.is_none() {
-                let (log, point) = (&self.log, || Point { end: self.log.end(), raft: None });
+                let (log, point) = (&self.log, || SnapshotPoint { end: self.log.end(), raft: None });
                 busy = self.upkeep.step(&self.shared, &mut self.core, log, point, now);
             }
         }
@@ -216,8 +216,8 @@ impl Writer {
     fn commit(&mut self, group: Group, now: Duration) {
         if !group.entries.is_empty() {
             let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
-            self.shared.is_full.store(matches!(appended, Err(Failed::NoSpace)), Ordering::Release);
-            let Appended { positions, in_deltas } = match appended {
+            self.shared.is_full.store(matches!(appended, Err(AppendError::NoSpace)), Ordering::Release);
+            let AppendResult { positions, in_deltas } = match appended {
                 Ok(appended) => appended,
                 Err(failed) => return self.fail(group, failed, now),
             };
@@ -240,8 +240,8 @@ impl Writer {
     }
 
     /// Rolls back to the visible state. No part of this group was ever visible.
-    fn fail(&mut self, group: Group, failed: Failed, now: Duration) {
-        let broken = matches!(failed, Failed::Broken(..));
+    fn fail(&mut self, group: Group, failed: AppendError, now: Duration) {
+        let broken = matches!(failed, AppendError::Broken(..));
         let error = Error::from(failed);
         tracing::error!(%error, cause = std::error::Error::source(&error), "writing to the store's log failed");
         self.core.reset(View::clone(&self.shared.view.load()), now);
@@ -261,6 +261,6 @@ impl Drop for Writer {
         self.shared.queue.close(Error::Stopped);
         self.shared.hub.stop();
         self.shared.visible.send_replace(i64::MAX);
-        self.shared.tidied.send_replace(Tidied { trimmed: i64::MAX, snapshots: u64::MAX });
+        self.shared.tidied.send_replace(UpkeepProgress { trimmed: i64::MAX, snapshots: u64::MAX });
     }
 }

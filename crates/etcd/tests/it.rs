@@ -8,15 +8,15 @@ mod it {
     mod damage;
     mod deltas;
     mod directory;
-    mod full;
-    mod golden;
+    mod full_disk;
+    mod golden_files;
     mod mirror;
     mod model;
-    mod quiet;
     mod random;
     mod server;
     mod spares;
     mod v2;
     mod watch;
+    mod watch_resume;
     mod world;
 }

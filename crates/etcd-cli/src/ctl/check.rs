@@ -20,7 +20,7 @@ use super::{Call, Exit, kv, output, session};
 use crate::go;
 
 /// The timeout for cleanup and compaction.
-const LONG: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 const SECONDS: u64 = 60;
 
 /// One of s, m, l, xl.
@@ -46,7 +46,7 @@ async fn must_be_empty(client: &Client, prefix: &str) -> Result<(), Exit> {
     let key = Bytes::from(prefix.to_owned());
     let range_end = kv::prefix_end(&key);
     let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
-    let answer = client::within(LONG, client.kv().range(request)).await?;
+    let answer = client::within(CLEANUP_TIMEOUT, client.kv().range(request)).await?;
     if answer.kvs.is_empty() {
         return Ok(());
     }
@@ -61,7 +61,7 @@ async fn must_be_empty(client: &Client, prefix: &str) -> Result<(), Exit> {
 async fn clean_up(call: &Call, client: &Client) -> Result<(), Exit> {
     let key = Bytes::from(call.flags.text("prefix").to_owned());
     let request = DeleteRangeRequest { range_end: kv::prefix_end(&key), key, prev_kv: false };
-    let deleted = match client::within(LONG, client.kv().delete_range(request)).await {
+    let deleted = match client::within(CLEANUP_TIMEOUT, client.kv().delete_range(request)).await {
         Ok(answer) => answer,
         Err(status) => {
             let error = session::text(&status);
@@ -73,7 +73,7 @@ async fn clean_up(call: &Call, client: &Client) -> Result<(), Exit> {
         let revision = deleted.header.unwrap_or_default().revision;
         output::print(format!("Compacting with revision {revision}\n"));
         let request = CompactionRequest { revision, physical: true };
-        client::within(LONG, client.kv().compact(request)).await?;
+        client::within(CLEANUP_TIMEOUT, client.kv().compact(request)).await?;
         output::print(format!("Compacted with revision {revision}\n"));
     }
     if call.flags.bool("auto-defrag") {
@@ -81,7 +81,7 @@ async fn clean_up(call: &Call, client: &Client) -> Result<(), Exit> {
             let name = go::quote(endpoint.as_bytes());
             output::print(format!("Defragmenting {name}\n"));
             let client = call.client_at(vec![endpoint]).await?;
-            client::within(LONG, client.maintenance().defragment(DefragmentRequest {})).await?;
+            client::within(CLEANUP_TIMEOUT, client.maintenance().defragment(DefragmentRequest {})).await?;
             output::print(format!("Defragmented {name}\n"));
         }
     }

@@ -140,13 +140,13 @@ async fn ill(call: &Call, client: &Client) -> String {
 }
 
 /// An endpoint and its response, printed as two named fields.
-struct Answer<T> {
+struct EndpointResponse<T> {
     endpoint: String,
     name: &'static str,
     answer: T,
 }
 
-impl<T: Json> Json for Answer<T> {
+impl<T: Json> Json for EndpointResponse<T> {
     fn is_empty(&self) -> bool {
         false
     }
@@ -162,13 +162,13 @@ async fn ask<T>(
     what: &str,
     name: &'static str,
     ask: impl AsyncFn(&Client) -> Result<T, Status>,
-) -> Result<(Vec<Answer<T>>, Option<Status>), Exit> {
+) -> Result<(Vec<EndpointResponse<T>>, Option<Status>), Exit> {
     let mut answers = Vec::new();
     let mut failure = None;
     for endpoint in all(call).await? {
         let client = call.client_at(vec![endpoint.clone()]).await?;
         match ask(&client).await {
-            Ok(answer) => answers.push(Answer { endpoint, name, answer }),
+            Ok(answer) => answers.push(EndpointResponse { endpoint, name, answer }),
             Err(status) => {
                 let error = session::text(&status);
                 output::warn(&format!("Failed to get the {what} of endpoint {endpoint} ({error})"));
@@ -181,10 +181,10 @@ async fn ask<T>(
 
 fn show<T: Json>(
     call: &Call,
-    answers: &Vec<Answer<T>>,
+    answers: &Vec<EndpointResponse<T>>,
     heads: &[&str],
     row: impl Fn(&T) -> Vec<String>,
-    fields: impl Fn(&mut Vec<u8>, &Answer<T>),
+    fields: impl Fn(&mut Vec<u8>, &EndpointResponse<T>),
 ) -> Result<(), Exit> {
     let rows = answers.iter().map(|a| [vec![a.endpoint.clone()], row(&a.answer)].concat());
     let rows: Vec<Vec<String>> = rows.collect();
@@ -232,7 +232,7 @@ pub(super) async fn status(call: &Call) -> Result<(), Exit> {
             status.errors.join(", "),
         ]
     };
-    show(call, &answers, &heads, row, |out, Answer { endpoint, answer: status, .. }| {
+    show(call, &answers, &heads, row, |out, EndpointResponse { endpoint, answer: status, .. }| {
         fields::header(out, &status.header);
         let text = format!(
             "\"Version\" : {}\n\"DBSize\" : {}\n\"Leader\" : {}\n\"IsLearner\" : {}\n\"RaftIndex\" : {}\n\
@@ -260,10 +260,16 @@ pub(super) async fn hashkv(call: &Call) -> Result<(), Exit> {
     };
     let (answers, failure) = ask(call, "hash", "HashKV", request).await?;
     let row = |hash: &HashKvResponse| vec![hash.hash.to_string()];
-    show(call, &answers, &["endpoint", "hash"], row, |out, Answer { endpoint, answer: hash, .. }| {
-        fields::header(out, &hash.header);
-        let endpoint = go::quote(endpoint.as_bytes());
-        out.extend(format!("\"Endpoint\" : {endpoint}\n\"Hash\" : {}\n\n", hash.hash).bytes());
-    })?;
+    show(
+        call,
+        &answers,
+        &["endpoint", "hash"],
+        row,
+        |out, EndpointResponse { endpoint, answer: hash, .. }| {
+            fields::header(out, &hash.header);
+            let endpoint = go::quote(endpoint.as_bytes());
+            out.extend(format!("\"Endpoint\" : {endpoint}\n\"Hash\" : {}\n\n", hash.hash).bytes());
+        },
+    )?;
     failure.map_or(Ok(()), |status| Err(status.into()))
 }

@@ -7,7 +7,7 @@ use etcd::recipes;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::recipes::{Place, Session};
+use super::recipes::{QueueEntry, Session};
 use super::{Call, Exit, kv};
 
 /// Returns when the user interrupts the program.
@@ -31,7 +31,7 @@ pub(super) async fn lock(call: &Call) -> Result<(), Exit> {
     };
     let session = Session::new(call.client().await?, call.flags.int("ttl")).await?;
     let client = &session.client;
-    let place = Place::take(&session, name, &Bytes::new()).await?;
+    let place = QueueEntry::take(&session, name, &Bytes::new()).await?;
     let held = async {
         place.first(client).await?;
         let get = RangeRequest { key: place.key().clone(), ..RangeRequest::default() };
@@ -92,7 +92,7 @@ pub(super) async fn elect(call: &Call) -> Result<(), Exit> {
 async fn campaign(call: &Call, name: &Bytes, proposal: &Bytes) -> Result<(), Exit> {
     let session = Session::new(call.client().await?, 0).await?;
     let client = &session.client;
-    let place = Place::take(&session, name, proposal).await?;
+    let place = QueueEntry::take(&session, name, proposal).await?;
     let elected = async {
         place.first(client).await?;
         let get = RangeRequest { key: place.key().clone(), ..RangeRequest::default() };

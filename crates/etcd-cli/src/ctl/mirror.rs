@@ -16,7 +16,7 @@ use super::{Call, Exit, kv, output};
 /// The number of keys per read.
 const PAGE: i64 = 1000;
 /// The interval at which the number of copied keys is printed.
-const TELL: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Mirror {
     source: Client,
@@ -60,7 +60,7 @@ pub(super) async fn make_mirror(call: &Call) -> Result<(), Exit> {
     let mirror = Mirror { source, destination, prefix, instead, max_ops, copied: 0.into() };
     let tell = async {
         loop {
-            tokio::time::sleep(TELL).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             output::print(format!("{}\n", mirror.copied.get()));
         }
     };

@@ -71,11 +71,11 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>, world: World) ->
     }
     let call = match parse(&arguments, world) {
         Ok(call) => call,
-        Err(Stop::Help(path)) => {
+        Err(ParseStop::Help(path)) => {
             output::print(usage::text(&path));
             return 0;
         }
-        Err(Stop::Wrong(path, error)) => {
+        Err(ParseStop::Wrong(path, error)) => {
             output::warn(&format!("Error: {error}"));
             if let Some(path) = path {
                 output::print(usage::text(&path));
@@ -99,13 +99,13 @@ pub async fn run(arguments: impl IntoIterator<Item = OsString>, world: World) ->
 }
 
 /// Why parsing ends without a command to run.
-enum Stop {
+enum ParseStop {
     Help(Vec<&'static Command>),
     /// A usage error, with the command whose usage to print.
     Wrong(Option<Vec<&'static Command>>, String),
 }
 
-fn parse(words: &[Bytes], world: World) -> Result<Call, Stop> {
+fn parse(words: &[Bytes], world: World) -> Result<Call, ParseStop> {
     let mut path = vec![&ROOT];
     let mut values = Values::default();
     values.know(ROOT.shared);
@@ -123,9 +123,9 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, Stop> {
                 for word in words.iter().skip(at) {
                     path.extend(path.last().and_then(|command| find(command, word)));
                 }
-                return Err(Stop::Wrong(Some(path), error));
+                return Err(ParseStop::Wrong(Some(path), error));
             }
-            Ok(Argument::Help) => return Err(Stop::Help(path)),
+            Ok(Argument::Help) => return Err(ParseStop::Help(path)),
             Ok(Argument::Flag(taken)) => at += usize::from(taken),
             Ok(Argument::End) => {
                 separator = Some(arguments.len());
@@ -137,24 +137,24 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, Stop> {
                 for word in words.iter().skip(at) {
                     path.extend(path.last().and_then(|command| find(command, word)));
                 }
-                return Err(Stop::Help(path));
+                return Err(ParseStop::Help(path));
             }
             Ok(Argument::Plain) => match find(command, word) {
                 Some(below) => {
                     values.know(below.flags.iter().chain(below.shared));
                     path.push(below);
                 }
-                None if path.len() > 1 => return Err(Stop::Help(path)),
+                None if path.len() > 1 => return Err(ParseStop::Help(path)),
                 None => {
                     let word = go::quote(word);
                     let error =
                         format!("unknown command {word} for \"etcdctl\"\nRun 'etcdctl --help' for usage.");
-                    return Err(Stop::Wrong(None, error));
+                    return Err(ParseStop::Wrong(None, error));
                 }
             },
         }
     }
-    variables(&path, &mut values, &world.variables).map_err(|error| Stop::Wrong(None, error))?;
+    variables(&path, &mut values, &world.variables).map_err(|error| ParseStop::Wrong(None, error))?;
     Ok(Call { path, flags: values, arguments, separator, world })
 }
 
@@ -203,7 +203,7 @@ fn variables(
 mod tests {
     use super::*;
 
-    fn read(line: &str, set: &[(&str, &str)]) -> Result<Call, Stop> {
+    fn read(line: &str, set: &[(&str, &str)]) -> Result<Call, ParseStop> {
         let words: Vec<Bytes> = line.split_whitespace().map(|word| word.to_owned().into()).collect();
         let variables = set.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         parse(&words, World { variables, input: Box::new(|| mpsc::unbounded_channel().1) })
@@ -220,8 +220,8 @@ mod tests {
                     assert!(call.flags.bool("hex"));
                     format!("{} {:?} {}", names.join(" "), call.separator, arguments.join(" "))
                 }
-                Err(Stop::Help(path)) => format!("help {}", path.last().unwrap().name),
-                Err(Stop::Wrong(_, error)) => error.lines().next().unwrap().into(),
+                Err(ParseStop::Help(path)) => format!("help {}", path.last().unwrap().name),
+                Err(ParseStop::Wrong(_, error)) => error.lines().next().unwrap().into(),
             };
             assert_eq!(found, expected, "{line}");
         };
@@ -245,8 +245,8 @@ mod tests {
         let set = [("ETCDCTL_ENDPOINTS", "a:1, b:2"), ("ETCDCTL_API", "3")];
         let call = read("get a", &set).ok().unwrap();
         assert_eq!(call.flags.list("endpoints"), ["a:1", "b:2"]);
-        assert!(matches!(read("get a --endpoints c:3", &set), Err(Stop::Wrong(None, _))));
-        assert!(matches!(read("get a", &[("ETCDCTL_DIAL_TIMEOUT", "5")]), Err(Stop::Wrong(None, _))));
+        assert!(matches!(read("get a --endpoints c:3", &set), Err(ParseStop::Wrong(None, _))));
+        assert!(matches!(read("get a", &[("ETCDCTL_DIAL_TIMEOUT", "5")]), Err(ParseStop::Wrong(None, _))));
     }
 
     #[test]

@@ -40,18 +40,18 @@ impl Session {
 }
 
 /// A key in the queue of a lock or an election.
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     name: Bytes,
-    place: recipes::Place,
+    place: recipes::QueueEntry,
 }
 
-impl Place {
+impl QueueEntry {
     /// Joins the queue under `name`, with a value that other clients can read.
-    pub(super) async fn take(session: &Session, name: &Bytes, value: &Bytes) -> Result<Place, Status> {
-        let key = recipes::Place::key(name, session.lease);
-        let txn = recipes::Place::take(key.clone(), value.clone(), session.lease);
+    pub(super) async fn take(session: &Session, name: &Bytes, value: &Bytes) -> Result<QueueEntry, Status> {
+        let key = recipes::QueueEntry::key(name, session.lease);
+        let txn = recipes::QueueEntry::take(key.clone(), value.clone(), session.lease);
         let answer = session.client.kv().txn(txn).await?.into_inner();
-        Ok(Place { name: name.clone(), place: recipes::Place::taken(key, answer).0 })
+        Ok(QueueEntry { name: name.clone(), place: recipes::QueueEntry::taken(key, answer).0 })
     }
 
     pub(super) fn key(&self) -> &Bytes {

@@ -16,7 +16,7 @@ use crate::go;
 
 /// What to watch, and what to run for each event.
 #[derive(Debug, PartialEq)]
-struct Wanted {
+struct WatchSpec {
     request: WatchCreateRequest,
     command: Vec<Bytes>,
 }
@@ -49,7 +49,7 @@ fn wanted(
     arguments: &[Bytes],
     separator: Option<usize>,
     variables: &[Option<Bytes>; 2],
-) -> Result<Wanted, String> {
+) -> Result<WatchSpec, String> {
     let (keys, command) = arguments.split_at(separator.unwrap_or(arguments.len()));
     if separator.is_some() && command.is_empty() {
         return Err("bad number of arguments (found separator --, but no commands)".into());
@@ -75,7 +75,7 @@ fn wanted(
         prev_kv: flags.bool("prev-kv"),
         ..WatchCreateRequest::default()
     };
-    Ok(Wanted { request, command: command.to_vec() })
+    Ok(WatchSpec { request, command: command.to_vec() })
 }
 
 /// Prints one response. Returns false after the last.
@@ -190,7 +190,7 @@ async fn interactive(call: &Call, variables: &[Option<Bytes>; 2]) -> Result<(), 
     }
 }
 
-fn typed_watch(call: &Call, words: &[Bytes], variables: &[Option<Bytes>; 2]) -> Result<Wanted, String> {
+fn typed_watch(call: &Call, words: &[Bytes], variables: &[Option<Bytes>; 2]) -> Result<WatchSpec, String> {
     let known: Vec<_> = call.path.last().into_iter().flat_map(|command| command.flags).collect();
     let mut values = Values::default();
     values.know(known.iter().copied());

@@ -25,7 +25,7 @@ pub(super) struct Client {
     pub timeout: Duration,
 }
 
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub status: StatusCode,
     pub body: Bytes,
     /// `X-Etcd-Index`.
@@ -33,10 +33,10 @@ pub(super) struct Answer {
 }
 
 /// No endpoint responded. Holds each endpoint's error.
-pub(super) struct Unavailable(pub Vec<String>);
+pub(super) struct EndpointErrors(pub Vec<String>);
 
-impl From<Unavailable> for Failure {
-    fn from(unavailable: Unavailable) -> Self {
+impl From<EndpointErrors> for Failure {
+    fn from(unavailable: EndpointErrors) -> Self {
         let reasons =
             || unavailable.0.iter().enumerate().map(|(at, reason)| format!("error #{at}: {reason}\n"));
         let short: String = reasons().map(|reason| format!("; {reason}")).collect();
@@ -66,7 +66,7 @@ impl Client {
         path: &str,
         kind: &'static str,
         body: String,
-    ) -> Result<Answer, Unavailable> {
+    ) -> Result<HttpResponse, EndpointErrors> {
         let mut reasons = Vec::new();
         for endpoint in &self.endpoints {
             let request = (method.clone(), path, kind, body.clone());
@@ -76,11 +76,11 @@ impl Client {
                 Err(_) => reasons.push("context deadline exceeded".into()),
             }
         }
-        Err(Unavailable(reasons))
+        Err(EndpointErrors(reasons))
     }
 
     /// Reads from one endpoint.
-    pub(super) async fn ask_at(&self, endpoint: &Uri, path: &str) -> Result<Answer, String> {
+    pub(super) async fn ask_at(&self, endpoint: &Uri, path: &str) -> Result<HttpResponse, String> {
         let request = (Method::GET, path, "", String::new());
         let late = |_| Err("context deadline exceeded".into());
         tokio::time::timeout(self.timeout, self.ask_one(endpoint, request)).await.unwrap_or_else(late)
@@ -90,7 +90,7 @@ impl Client {
         &self,
         endpoint: &Uri,
         (method, path, kind, body): (Method, &str, &'static str, String),
-    ) -> Result<Answer, String> {
+    ) -> Result<HttpResponse, String> {
         let secure = endpoint.scheme_str() == Some("https");
         let host = endpoint.host().unwrap_or_default().trim_matches(['[', ']']);
         let port = endpoint.port_u16().unwrap_or(if secure { 443 } else { 80 });
@@ -119,7 +119,7 @@ impl Client {
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, hyper::Error> {
+) -> Result<HttpResponse, hyper::Error> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let talk = async {
         let response = sender.send_request(request).await?;
@@ -127,7 +127,7 @@ async fn send(
         let index =
             response.headers().get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
         let body = response.into_body().collect().await?.to_bytes();
-        Ok(Answer { status, body, index: index.unwrap_or(0) })
+        Ok(HttpResponse { status, body, index: index.unwrap_or(0) })
     };
     // The connection makes progress only while it is polled.
     let mut connection = std::pin::pin!(connection);
@@ -176,7 +176,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
     Ok(Arc::new(config).into())
 }
 
-impl Answer {
+impl HttpResponse {
     /// The server's error, formatted as upstream's client prints it.
     pub(super) fn failure(&self) -> Failure {
         let text = match serde_json::from_slice::<error::Error>(&self.body) {

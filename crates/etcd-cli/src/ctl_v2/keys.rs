@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::http::Method;
 
-use etcd::v2::event::{Event, Shown};
+use etcd::v2::event::{Event, NodeExtern};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::args::{Args, Flag, switch, value};
@@ -184,7 +184,7 @@ pub(super) async fn run(context: &Context, command: &Command, args: &Args) -> Re
             eprintln!("{}: is a directory", node.map_or("", |node| &node.key));
             return Ok(1);
         }
-        Kind::Ls if simple => print!("{}", print::list(node.unwrap_or(&Shown::default()), args.is("p"))),
+        Kind::Ls if simple => print!("{}", print::list(node.unwrap_or(&NodeExtern::default()), args.is("p"))),
         Kind::Remove if simple && is_directory => {}
         _ if quiet => {}
         _ => print!("{}", print::event(&event, index, &context.format)),

@@ -1,6 +1,6 @@
 //! Prints responses in the v2 etcdctl's formats.
 
-use etcd::v2::event::{Action, Event, Shown};
+use etcd::v2::event::{Action, Event, NodeExtern};
 use etcd::v2::to_json;
 use serde::Serialize;
 
@@ -21,8 +21,8 @@ struct Node<'a> {
     ttl: Option<i64>,
 }
 
-impl<'a> From<&'a Shown> for Node<'a> {
-    fn from(shown: &'a Shown) -> Self {
+impl<'a> From<&'a NodeExtern> for Node<'a> {
+    fn from(shown: &'a NodeExtern) -> Self {
         Node {
             key: &shown.key,
             dir: shown.dir,
@@ -44,13 +44,13 @@ struct Response<'a> {
     prev_node: Option<Node<'a>>,
 }
 
-pub(super) fn value(shown: &Shown) -> &str {
+pub(super) fn value(shown: &NodeExtern) -> &str {
     shown.value.as_deref().unwrap_or_default()
 }
 
 /// `index` is the keyspace's index.
 pub(super) fn event(event: &Event, index: u64, format: &str) -> String {
-    let empty = Shown::default();
+    let empty = NodeExtern::default();
     let node = event.node.as_ref().unwrap_or(&empty);
     let deleted = event.action == Action::Delete;
     match format {
@@ -82,13 +82,13 @@ pub(super) fn event(event: &Event, index: u64, format: &str) -> String {
 }
 
 /// Lists a directory, one name per line. `slash` appends a slash to directories.
-pub(super) fn list(node: &Shown, slash: bool) -> String {
+pub(super) fn list(node: &NodeExtern, slash: bool) -> String {
     let mut text = if node.dir { String::new() } else { format!("{}\n", node.key) };
     add(&mut text, &node.nodes, slash);
     text
 }
 
-fn add(text: &mut String, nodes: &[Shown], slash: bool) {
+fn add(text: &mut String, nodes: &[NodeExtern], slash: bool) {
     for node in nodes {
         text.push_str(&node.key);
         text.push_str(if node.dir && slash { "/\n" } else { "\n" });

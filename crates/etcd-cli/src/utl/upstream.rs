@@ -34,7 +34,7 @@ const SNAPSHOT: i64 = 5;
 
 /// The index at which a snapshot was taken (`walpb.Snapshot`).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-struct Taken {
+struct WalSnapshot {
     #[prost(uint64, tag = "1")]
     index: u64,
 }
@@ -89,7 +89,7 @@ fn entries(directory: &Path) -> Result<(BTreeMap<u64, Entry>, u64), Failure> {
     for (at, file) in files.iter().enumerate() {
         let whole = read(file, |record| {
             if record.kind == SNAPSHOT {
-                taken = taken.max(Taken::decode(record.data.as_slice())?.index);
+                taken = taken.max(WalSnapshot::decode(record.data.as_slice())?.index);
             } else if record.kind == ENTRY {
                 let entry = Entry::decode(record.data.as_slice())?;
                 // A later entry with the same index replaces all entries from that index on.

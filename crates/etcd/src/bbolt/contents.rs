@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Error;
-use super::file::{Bucket, Database, Entry as Item, Seen, Value};
+use super::file::{Bucket, Database, Entry as Item, Value, VisitedPages};
 use super::schema::{self, Revision, StoredMember};
 use crate::disk::{Disk, File};
 use crate::kv::KeyValue;
@@ -25,12 +25,12 @@ const MAX_REVISION: i64 = i64::MAX / 2;
 pub struct Contents {
     database: Database,
     keys: Bucket,
-    rest: Rest,
+    rest: NonKeyData,
 }
 
 /// Everything except the keys.
 #[derive(Default)]
-struct Rest {
+struct NonKeyData {
     leases: Vec<schema::Lease>,
     settings: Vec<(Bytes, Bytes)>,
     members: Vec<Member>,
@@ -77,7 +77,7 @@ impl Contents {
         let buckets = database.buckets(&mut seen)?;
         // An empty page, for a database without this bucket.
         let mut keys = Bucket::Inline(Bytes::from_static(&[0; 16]));
-        let mut rest = Rest::default();
+        let mut rest = NonKeyData::default();
         let mut auth = AuthStatusResponse::default();
         let mut last = 0;
         let mut gap = 0;
@@ -186,7 +186,7 @@ impl Contents {
     }
 }
 
-impl Rest {
+impl NonKeyData {
     fn setting(&mut self, prefix: &[u8], name: &[u8], value: Bytes) {
         self.settings.push(([prefix, name].concat().into(), value));
     }
@@ -245,7 +245,7 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    fn new(database: &'a Database, keys: &Bucket, seen: &'a mut Seen) -> Result<Self, Error> {
+    fn new(database: &'a Database, keys: &Bucket, seen: &'a mut VisitedPages) -> Result<Self, Error> {
         Ok(Changes { items: database.entries(keys, seen)?.peekable() })
     }
 

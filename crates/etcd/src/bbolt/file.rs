@@ -14,7 +14,7 @@ use super::page::{
 use crate::disk;
 
 /// The maximum size of a page with its overflow pages, far above any value that etcd accepts.
-const MAX_PAGES: u64 = 256 << 20;
+const MAX_PAGE_BYTES: u64 = 256 << 20;
 /// At this depth, a tree with two children per page would have 2⁶⁴ leaves.
 const MAX_DEPTH: usize = 64;
 
@@ -43,9 +43,9 @@ pub(crate) enum Value {
 }
 
 /// A bitmap of the pages that a traversal has visited.
-pub(crate) struct Seen(Vec<u64>);
+pub(crate) struct VisitedPages(Vec<u64>);
 
-impl Seen {
+impl VisitedPages {
     /// Marks a page. Returns false if it was already marked.
     fn mark(&mut self, page: u64) -> bool {
         let bit = 1 << (page % 64);
@@ -101,15 +101,15 @@ impl Database {
     }
 
     /// An empty bitmap, for one traversal of the file or of a part of it.
-    pub(crate) fn seen(&self) -> Seen {
-        let mut seen = Seen(vec![0; self.meta.end.div_ceil(64) as usize]);
+    pub(crate) fn seen(&self) -> VisitedPages {
+        let mut seen = VisitedPages(vec![0; self.meta.end.div_ceil(64) as usize]);
         seen.mark(0);
         seen.mark(1);
         seen
     }
 
     /// The buckets, in the order of their names.
-    pub(crate) fn buckets(&self, seen: &mut Seen) -> Result<Vec<(Bytes, Bucket)>, Error> {
+    pub(crate) fn buckets(&self, seen: &mut VisitedPages) -> Result<Vec<(Bytes, Bucket)>, Error> {
         self.entries(&Bucket::Pages(self.meta.root), seen)?
             .map(|entry| match entry? {
                 Entry { key, value: Value::Bucket(bucket) } => Ok((key, bucket)),
@@ -119,7 +119,11 @@ impl Database {
     }
 
     /// The entries of a bucket, in the order of their keys.
-    pub(crate) fn entries<'a>(&'a self, bucket: &Bucket, seen: &'a mut Seen) -> Result<Entries<'a>, Error> {
+    pub(crate) fn entries<'a>(
+        &'a self,
+        bucket: &Bucket,
+        seen: &'a mut VisitedPages,
+    ) -> Result<Entries<'a>, Error> {
         let page = match bucket {
             Bucket::Pages(id) => self.page(*id, seen)?,
             Bucket::Inline(bytes) => Page::read(0, bytes.clone())?,
@@ -127,7 +131,7 @@ impl Database {
         Ok(Entries { database: self, seen, stack: vec![(page, 0)], last: Bytes::new() })
     }
 
-    fn page(&self, id: u64, seen: &mut Seen) -> Result<Page, Error> {
+    fn page(&self, id: u64, seen: &mut VisitedPages) -> Result<Page, Error> {
         if !seen.mark(id) {
             return Err(damaged(id, "the page is referenced twice, or is outside the file"));
         }
@@ -139,7 +143,7 @@ impl Database {
             return Err(damaged(id, "the page header has the wrong page ID"));
         }
         let overflow = u64::from(header.overflow);
-        if !(id + 1..=id + overflow).all(|more| seen.mark(more)) || (overflow + 1) * size > MAX_PAGES {
+        if !(id + 1..=id + overflow).all(|more| seen.mark(more)) || (overflow + 1) * size > MAX_PAGE_BYTES {
             return Err(damaged(id, "the page has too many overflow pages"));
         }
         let mut bytes = vec![0; ((overflow + 1) * size) as usize];
@@ -156,7 +160,7 @@ impl Database {
     }
 
     /// After a full traversal, checks that every page is either in use or on the freelist.
-    pub(crate) fn check_free(&self, mut seen: Seen) -> Result<(), Error> {
+    pub(crate) fn check_free(&self, mut seen: VisitedPages) -> Result<(), Error> {
         if self.meta.freelist == NO_FREELIST {
             return Ok(());
         }
@@ -230,7 +234,7 @@ impl Page {
 /// An iterator over one bucket. It ends after an error.
 pub(crate) struct Entries<'a> {
     database: &'a Database,
-    seen: &'a mut Seen,
+    seen: &'a mut VisitedPages,
     /// The pages from the root down, each with the index of its next element.
     stack: Vec<(Page, usize)>,
     last: Bytes,

@@ -29,7 +29,7 @@ pub(crate) const NO_FREELIST: u64 = u64::MAX;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 /// The number of bytes of a meta record that its checksum covers, and its full length.
-const CHECKED: usize = 56;
+const CHECKSUMMED_LEN: usize = 56;
 const META_LEN: usize = 64;
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
@@ -95,7 +95,7 @@ impl Meta {
         if u32_at(4)? != VERSION {
             return Err("unsupported bbolt format version");
         }
-        if u64_at(CHECKED)? != checksum(bytes) {
+        if u64_at(CHECKSUMMED_LEN)? != checksum(bytes) {
             return Err("the checksum is wrong");
         }
         Ok(Meta {
@@ -129,7 +129,7 @@ impl Meta {
 /// FNV-1a over the checked bytes.
 fn checksum(meta: &[u8]) -> u64 {
     let mut fnv = Fnv(0xcbf2_9ce4_8422_2325);
-    fnv.write(meta.get(..CHECKED).unwrap_or(meta));
+    fnv.write(meta.get(..CHECKSUMMED_LEN).unwrap_or(meta));
     fnv.finish()
 }
 

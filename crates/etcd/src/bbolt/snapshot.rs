@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::Error;
 use super::contents::decode;
 use super::schema::{self, Revision, StoredMember};
-use super::write::{self, Bucket, Buckets, Shape};
+use super::write::{self, Bucket, Buckets, Layout};
 use crate::kv::{KeyRange, KeyValue};
 use crate::log::Segments;
 use crate::member::{Member, Status};
@@ -33,7 +33,7 @@ pub struct Snapshot {
     logged: i64,
     status: Status,
     members: Vec<Member>,
-    shape: Shape,
+    shape: Layout,
 }
 
 impl Snapshot {
@@ -53,7 +53,7 @@ impl Snapshot {
             }
         };
         let (status, members) = (store.status(), store.members());
-        let shape = Shape::default();
+        let shape = Layout::default();
         let mut snapshot = Snapshot { view, log, compacted, logged, status, members, shape };
         snapshot.shape = write::measure(&|buckets| snapshot.fill(buckets))?;
         Ok(snapshot)
@@ -71,9 +71,9 @@ impl Snapshot {
 
     /// Writes the database, followed by its SHA-256, which detects a truncated file.
     pub fn write(&self, out: &mut dyn Write) -> Result<(), Error> {
-        let mut out = Hashed { out, hash: Sha256::new() };
+        let mut out = HashingWriter { out, hash: Sha256::new() };
         write::write(self.shape, &mut out, &|buckets| self.fill(buckets))?;
-        let Hashed { out, hash } = out;
+        let HashingWriter { out, hash } = out;
         out.write_all(&hash.finalize()).and_then(|()| out.flush()).map_err(Error::writing)
     }
 
@@ -240,12 +240,12 @@ fn compacted(view: &View, log: &Segments) -> Result<(Vec<Arc<KeyValue>>, i64), c
     Ok((kvs, logged))
 }
 
-struct Hashed<'a> {
+struct HashingWriter<'a> {
     out: &'a mut dyn Write,
     hash: Sha256,
 }
 
-impl Write for Hashed<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());

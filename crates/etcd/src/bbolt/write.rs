@@ -10,12 +10,12 @@ use super::page::{BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, FREE, HEADER, Header, 
 
 /// The layout of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct Layout {
     root: u64,
     pages: u64,
 }
 
-impl Shape {
+impl Layout {
     /// The file's size in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.pages * PAGE as u64
@@ -26,12 +26,12 @@ impl Shape {
 pub(crate) type Fill<'a> = &'a dyn Fn(&mut Buckets<'_>) -> Result<(), Error>;
 
 /// Computes the file's layout.
-pub(crate) fn measure(fill: Fill<'_>) -> Result<Shape, Error> {
+pub(crate) fn measure(fill: Fill<'_>) -> Result<Layout, Error> {
     lay(None, fill)
 }
 
 /// Writes the file. `fill` must supply the same entries as it did to [`measure`].
-pub(crate) fn write(shape: Shape, out: &mut dyn Write, fill: Fill<'_>) -> Result<(), Error> {
+pub(crate) fn write(shape: Layout, out: &mut dyn Write, fill: Fill<'_>) -> Result<(), Error> {
     let meta = Meta { page_size: PAGE as u32, root: shape.root, freelist: 2, end: shape.pages, txid: 2 };
     let mut start = meta.page(0);
     // The two meta pages differ only in this number, as in a file that upstream has copied.
@@ -45,12 +45,12 @@ pub(crate) fn write(shape: Shape, out: &mut dyn Write, fill: Fill<'_>) -> Result
     Ok(())
 }
 
-fn lay(out: Option<&mut dyn Write>, fill: Fill<'_>) -> Result<Shape, Error> {
+fn lay(out: Option<&mut dyn Write>, fill: Fill<'_>) -> Result<Layout, Error> {
     let mut buckets = Buckets { pages: Pages { out, next: 3, page: Vec::new() }, root: Tree::default() };
     fill(&mut buckets)?;
     let Buckets { mut pages, root } = buckets;
     let root = root.finish(&mut pages)?;
-    Ok(Shape { root, pages: pages.next })
+    Ok(Layout { root, pages: pages.next })
 }
 
 /// The pages after the first three, in order.

@@ -38,10 +38,10 @@ const MIN_KEEP_ALIVE: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 4 << 20;
 const WINDOW: u32 = 16 << 20;
 /// The calls with streaming requests, which cannot be buffered for a retry.
-const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+const STREAMING_CALLS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 /// The server's errors for an expired token, a token that predates a change of users or roles, and a missing
 /// token.
-const STALE: [&str; 3] = [
+const STALE_TOKEN_ERRORS: [&str; 3] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
@@ -71,7 +71,7 @@ struct Inner {
 struct State {
     /// The endpoint to try first.
     next: usize,
-    live: Option<Live>,
+    live: Option<Connection>,
     /// The number of connections opened so far.
     made: u64,
     /// Why the last attempt to connect failed.
@@ -89,7 +89,7 @@ enum Token {
 }
 
 #[derive(Clone)]
-struct Live {
+struct Connection {
     number: u64,
     sender: Http2<Body>,
     scheme: Scheme,
@@ -172,7 +172,8 @@ impl Channel {
 
     /// Drops the token if this error message calls for a new one. Returns true if a retry is worthwhile.
     pub(super) fn forget_stale_token(&self, refusal: &str) -> bool {
-        let stale = self.inner.config.user.is_some() && STALE.iter().any(|text| refusal.ends_with(text));
+        let stale =
+            self.inner.config.user.is_some() && STALE_TOKEN_ERRORS.iter().any(|text| refusal.ends_with(text));
         if stale {
             self.inner.state.lock().token = Token::Unknown;
         }
@@ -182,7 +183,10 @@ impl Channel {
     /// Sends a request, and retries with a new token if the old one is rejected. A rejected request had no
     /// effect.
     async fn send_renewing(self, request: Request<Body>) -> Result<Response<Incoming>, Status> {
-        if self.without_token || self.inner.config.user.is_none() || STREAMS.contains(&request.uri().path()) {
+        if self.without_token
+            || self.inner.config.user.is_none()
+            || STREAMING_CALLS.contains(&request.uri().path())
+        {
             return self.send(request).await;
         }
         let (parts, body) = request.into_parts();
@@ -248,7 +252,7 @@ impl Service<Request<Body>> for Channel {
 }
 
 /// HTTP/2 needs the full URI, but the generated clients supply only the path.
-fn address(request: &mut Request<Body>, live: &Live) -> Result<(), Status> {
+fn address(request: &mut Request<Body>, live: &Connection) -> Result<(), Status> {
     let mut parts = request.uri().clone().into_parts();
     parts.scheme = Some(live.scheme.clone());
     parts.authority = Some(live.authority.clone());
@@ -273,11 +277,11 @@ impl Inner {
         }
     }
 
-    fn live(&self) -> Option<Live> {
+    fn live(&self) -> Option<Connection> {
         self.state.lock().live.clone().filter(|live| !live.sender.is_closed())
     }
 
-    async fn connection(&self) -> Live {
+    async fn connection(&self) -> Connection {
         if let Some(live) = self.live() {
             return live;
         }
@@ -296,7 +300,7 @@ impl Inner {
                     Ok(Ok((sender, scheme, authority))) => {
                         state.made += 1;
                         state.failure = None;
-                        let live = Live { number: state.made, sender, scheme, authority };
+                        let live = Connection { number: state.made, sender, scheme, authority };
                         state.live = Some(live.clone());
                         return live;
                     }

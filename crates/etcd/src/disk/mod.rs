@@ -2,14 +2,14 @@
 //!
 //! [`RealDisk`] uses real files. [`SimDisk`] is in memory, and can lose, tear and reorder unsynced writes.
 
-mod real;
-mod sim;
+mod real_disk;
+mod sim_disk;
 
 use std::io;
 use std::sync::Arc;
 
-pub use real::{RealDisk, create_anew, read_only, rename_durably};
-pub use sim::{Faults, SimDisk};
+pub use real_disk::{RealDisk, create_anew, read_only, rename_durably};
+pub use sim_disk::{Faults, SimDisk};
 
 /// One flat directory. Creating, renaming and removing files is durable only after `sync_dir`.
 pub trait Disk: Send + Sync {

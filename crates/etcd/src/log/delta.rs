@@ -19,9 +19,9 @@ use crate::mvcc::{Effect, Entry};
 
 /// A delta may be at most the value's size divided by this. Differences from a base accumulate until a
 /// version is logged in full again.
-const PART: usize = 4;
+const MAX_DELTA_DIVISOR: usize = 4;
 /// The approximate encoded size of a run's numbers.
-const RUN: usize = 6;
+const RUN_OVERHEAD: usize = 6;
 
 /// A record in the segment that holds a full put.
 #[derive(Debug, Clone, Copy)]
@@ -32,15 +32,15 @@ pub(super) struct Base {
 }
 
 /// How a version derives from its base.
-pub(super) struct Descent {
+pub(super) struct Derivation {
     base: Base,
     /// Empty if the version is the base.
     runs: Box<[Run]>,
 }
 
-impl Descent {
-    pub fn whole(base: Base) -> Descent {
-        Descent { base, runs: Box::default() }
+impl Derivation {
+    pub fn whole(base: Base) -> Derivation {
+        Derivation { base, runs: Box::default() }
     }
 
     /// Writes the delta payload for `kv`, which is the version that this describes.
@@ -63,27 +63,27 @@ impl Descent {
 /// How each durable version in one segment derives from its base, by revision. The bases' bytes are not kept:
 /// a version is compared with its predecessor, which is in memory anyway.
 #[derive(Default)]
-pub(super) struct Descents(BTreeMap<i64, Descent>);
+pub(super) struct Derivations(BTreeMap<i64, Derivation>);
 
-impl Descents {
+impl Derivations {
     /// How `kv` derives from its base, if a delta is worthwhile.
-    pub fn of(&self, kv: &KeyValue, before: &KeyValue) -> Option<Descent> {
+    pub fn of(&self, kv: &KeyValue, before: &KeyValue) -> Option<Derivation> {
         let earlier = self.0.get(&before.mod_revision)?;
         let mut runs = runs::between(&before.value, &kv.value);
         if !earlier.runs.is_empty() {
             runs = runs::through(&earlier.runs, &runs);
         }
         let own = kv.value.len() - runs.iter().map(|run| run.len).sum::<usize>();
-        (!runs.is_empty() && own + RUN * runs.len() <= kv.value.len() / PART)
-            .then(|| Descent { base: earlier.base, runs: runs.into() })
+        (!runs.is_empty() && own + RUN_OVERHEAD * runs.len() <= kv.value.len() / MAX_DELTA_DIVISOR)
+            .then(|| Derivation { base: earlier.base, runs: runs.into() })
     }
 
     /// Records a version that has become durable, replacing its predecessor.
-    pub fn note(&mut self, kv: &KeyValue, before: Option<&KeyValue>, descent: Descent) {
+    pub fn note(&mut self, kv: &KeyValue, before: Option<&KeyValue>, derivation: Derivation) {
         if let Some(before) = before {
             self.0.remove(&before.mod_revision);
         }
-        self.0.insert(kv.mod_revision, descent);
+        self.0.insert(kv.mod_revision, derivation);
     }
 }
 
@@ -149,23 +149,27 @@ mod tests {
     /// Logs the values as versions of one key, and reads each back. Returns the payloads, and whether each is
     /// a full value.
     fn log(values: impl IntoIterator<Item = Vec<u8>>) -> Vec<(Vec<u8>, bool)> {
-        let (mut descents, mut before) = (Descents::default(), None::<Arc<KeyValue>>);
+        let (mut derivations, mut before) = (Derivations::default(), None::<Arc<KeyValue>>);
         let mut records: Vec<(Vec<u8>, bool)> = Vec::new();
         for (value, offset) in values.into_iter().zip(0..) {
             let (kv, mut payload) = (version(i64::from(offset) + 1, value), Vec::new());
-            let descent = before.as_ref().and_then(|before| descents.of(&kv, before));
-            match &descent {
-                Some(descent) => {
-                    descent.put(&mut payload, &kv);
+            let derivation = before.as_ref().and_then(|before| derivations.of(&kv, before));
+            match &derivation {
+                Some(derivation) => {
+                    derivation.put(&mut payload, &kv);
                     let delta = Delta::read(&payload).unwrap();
                     let base = &records[delta.base.offset as usize].0;
                     assert_eq!(delta.entry(base), Some(entry(&kv)));
                 }
                 None => put_entry(&mut payload, &entry(&kv)),
             }
-            records.push((payload, descent.is_none()));
-            descents.note(&kv, before.as_deref(), descent.unwrap_or(Descent::whole(Base { offset, len: 0 })));
-            assert_eq!(descents.0.len(), 1);
+            records.push((payload, derivation.is_none()));
+            derivations.note(
+                &kv,
+                before.as_deref(),
+                derivation.unwrap_or(Derivation::whole(Base { offset, len: 0 })),
+            );
+            assert_eq!(derivations.0.len(), 1);
             before = Some(kv);
         }
         records

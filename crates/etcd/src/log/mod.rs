@@ -5,16 +5,16 @@
 //! of the recycled [`Spares`], it is zero-filled ahead of the write position, so that a sync writes no file
 //! system metadata. When the next segment starts, it is padded or truncated.
 
-pub(crate) mod aside;
 pub(crate) mod codec;
 mod delta;
-mod held;
 pub(crate) mod import;
+pub(crate) mod quarantine;
+pub(crate) mod raft_records;
 pub(crate) mod record;
 pub(crate) mod recovery;
-pub(crate) mod replicated;
 mod runs;
 pub(crate) mod segments;
+mod shared_versions;
 mod spares;
 
 use std::io;
@@ -26,9 +26,9 @@ use crate::kv::KeyValue;
 use crate::mvcc::Entry;
 use crate::snapshot::LogEnd;
 use crate::store::Config;
-use delta::{Base, Descent, Descents};
+use delta::{Base, Derivation, Derivations};
 use record::{Chain, FILE_HEADER, FileHeader, FileKind, HEADER};
-use recovery::Recovered;
+use recovery::RecoveredState;
 pub(crate) use segments::{Position, Segment, Segments};
 pub(crate) use spares::Spares;
 
@@ -36,7 +36,7 @@ pub(crate) use spares::Spares;
 pub(crate) const ENTRY: u32 = 1;
 /// The kind of the record that marks a clean shutdown or pads a segment. Its payload is ignored.
 pub(crate) const CLOSE: u32 = 2;
-/// Only in a cluster member's log: see [`replicated`].
+/// Only in a cluster member's log: see [`raft_records`].
 pub(crate) const MARK: u32 = 3;
 pub(crate) const HARD: u32 = 4;
 pub(crate) const KEPT: u32 = 5;
@@ -46,10 +46,10 @@ pub(crate) const DELTA: u32 = 6;
 /// The name of a new segment until it is renamed.
 const TEMPORARY: &str = "segment.tmp";
 /// How far ahead of the log's end the segment is zero-filled.
-const ZEROS: u64 = 1 << 20;
+const ZERO_FILL_AHEAD: u64 = 1 << 20;
 /// The size of each write of zeros. Linux sizes a page cache folio by the write that creates it, and each
 /// later write and sync walks the whole folio.
-const PIECE: usize = 64 << 10;
+const ZERO_FILL_CHUNK: usize = 64 << 10;
 
 pub(crate) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
@@ -63,24 +63,26 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
 
 /// The error of an append.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum AppendError {
     /// The disk is full, or there is no file descriptor for a new file. The log is unchanged.
     NoSpace,
     /// The log can no longer be written.
     Broken(&'static str, io::Error),
 }
 
-impl From<Failed> for Error {
-    fn from(failed: Failed) -> Self {
+impl From<AppendError> for Error {
+    fn from(failed: AppendError) -> Self {
         match failed {
-            Failed::NoSpace => Error::NoSpace,
-            Failed::Broken(doing, source) => Error::Broken { doing: doing.into(), source: Arc::new(source) },
+            AppendError::NoSpace => Error::NoSpace,
+            AppendError::Broken(doing, source) => {
+                Error::Broken { doing: doing.into(), source: Arc::new(source) }
+            }
         }
     }
 }
 
 /// The result of a successful, durable append.
-pub(crate) struct Appended {
+pub(crate) struct AppendResult {
     /// The position of each entry.
     pub positions: Vec<Position>,
     /// The full size of the values that were logged as deltas.
@@ -108,7 +110,7 @@ pub(crate) struct Log {
     records: Vec<(usize, usize, u32)>,
     /// See [`Config::delta_bytes`].
     delta_bytes: usize,
-    descents: Descents,
+    derivations: Derivations,
 }
 
 impl Log {
@@ -141,13 +143,13 @@ impl Log {
             buffer: Vec::new(),
             records: Vec::new(),
             delta_bytes: usize::MAX,
-            descents: Descents::default(),
+            derivations: Derivations::default(),
         })
     }
 
     /// Continues the log after recovery.
     pub(crate) fn after(
-        recovered: &Recovered,
+        recovered: &RecoveredState,
         disk: Arc<dyn Disk>,
         config: &Config,
     ) -> Result<Log, OpenError> {
@@ -176,19 +178,19 @@ impl Log {
         &mut self,
         entries: &[Entry],
         before: impl Fn(&KeyValue) -> Option<&'a KeyValue>,
-    ) -> Result<Appended, Failed> {
-        let (begin, descents) = self.write(|log| log.add_entries(entries, &before))?;
+    ) -> Result<AppendResult, AppendError> {
+        let (begin, derivations) = self.write(|log| log.add_entries(entries, &before))?;
         let (mut positions, mut in_deltas) = (Vec::with_capacity(entries.len()), 0);
-        for ((entry, descent), (start, len, _)) in entries.iter().zip(descents).zip(&self.records) {
+        for ((entry, derivation), (start, len, _)) in entries.iter().zip(derivations).zip(&self.records) {
             let position = Position(begin.position.0 + *start as u64);
             if let Some(kv) = self.long_put(entry) {
-                in_deltas += descent.as_ref().map_or(0, |_| kv.value.len() as u64);
-                let whole = || Descent::whole(Base { offset: position.offset() as u32, len: *len as u32 });
-                self.descents.note(kv, before(kv), descent.unwrap_or_else(whole));
+                in_deltas += derivation.as_ref().map_or(0, |_| kv.value.len() as u64);
+                let whole = || Derivation::whole(Base { offset: position.offset() as u32, len: *len as u32 });
+                self.derivations.note(kv, before(kv), derivation.unwrap_or_else(whole));
             }
             positions.push(position);
         }
-        Ok(Appended { positions, in_deltas })
+        Ok(AppendResult { positions, in_deltas })
     }
 
     /// The put of an entry that can be a delta, or the base of one.
@@ -201,20 +203,20 @@ impl Log {
         &mut self,
         entries: &[Entry],
         before: &impl Fn(&KeyValue) -> Option<&'a KeyValue>,
-    ) -> Vec<Option<Descent>> {
+    ) -> Vec<Option<Derivation>> {
         let add = |entry| {
-            let delta = self.long_put(entry).and_then(|kv| Some((kv, self.descents.of(kv, before(kv)?)?)));
+            let delta = self.long_put(entry).and_then(|kv| Some((kv, self.derivations.of(kv, before(kv)?)?)));
             match &delta {
-                Some((kv, descent)) => self.add(DELTA, |into| descent.put(into, kv)),
+                Some((kv, derivation)) => self.add(DELTA, |into| derivation.put(into, kv)),
                 None => self.add(ENTRY, |into| codec::put_entry(into, entry)),
             }
-            delta.map(|(_, descent)| descent)
+            delta.map(|(_, derivation)| derivation)
         };
         entries.iter().map(add).collect()
     }
 
     /// Marks a clean end of the log, so that damage to its last record is detected.
-    pub(crate) fn close(&mut self) -> Result<(), Failed> {
+    pub(crate) fn close(&mut self) -> Result<(), AppendError> {
         self.write(|log| log.add(CLOSE, |_| {})).map(|_| ())
     }
 
@@ -229,18 +231,18 @@ impl Log {
 
     /// Writes the records that `add` adds, and syncs. Returns the first record's position, and the result of
     /// `add`.
-    fn write<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<(LogEnd, T), Failed> {
+    fn write<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<(LogEnd, T), AppendError> {
         loop {
             match self.prepare(&add).and_then(|added| Ok((self.try_write()?, added))) {
                 // No write is refused while spare files take up space.
-                Err(Failed::NoSpace) if self.spares.remove_one(&*self.disk) => {}
+                Err(AppendError::NoSpace) if self.spares.remove_one(&*self.disk) => {}
                 written => return written,
             }
         }
     }
 
     /// Fills the write buffer, and starts a new segment if needed.
-    fn prepare<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<T, Failed> {
+    fn prepare<T>(&mut self, add: impl Fn(&mut Log) -> T) -> Result<T, AppendError> {
         loop {
             self.buffer.clear();
             self.records.clear();
@@ -260,7 +262,7 @@ impl Log {
         self.unclean || full && self.offset > FILE_HEADER as u64
     }
 
-    fn try_write(&mut self) -> Result<LogEnd, Failed> {
+    fn try_write(&mut self) -> Result<LogEnd, AppendError> {
         let begin = self.end();
         let mut chain = self.chain;
         let synced = chain.next_seq - 1;
@@ -271,9 +273,9 @@ impl Log {
         match self.write_out(end) {
             Ok(()) => {}
             Err(error) if no_space(&error) => return Err(self.take_back()),
-            Err(error) => return Err(Failed::Broken("writing the log", error)),
+            Err(error) => return Err(AppendError::Broken("writing the log", error)),
         }
-        self.tail.file.sync().map_err(|error| Failed::Broken("syncing appended log entries", error))?;
+        self.tail.file.sync().map_err(|error| AppendError::Broken("syncing appended log entries", error))?;
         self.chain = chain;
         self.offset = end;
         Ok(begin)
@@ -286,11 +288,11 @@ impl Log {
         }
         self.tail.file.write_at(self.offset, &self.buffer)?;
         if end > self.zeros_to {
-            let to = (end + ZEROS).min(self.allocated).max(end);
-            let zeros = vec![0; PIECE];
+            let to = (end + ZERO_FILL_AHEAD).min(self.allocated).max(end);
+            let zeros = vec![0; ZERO_FILL_CHUNK];
             let mut at = end;
             while at < to {
-                let next = (at + 1).next_multiple_of(PIECE as u64).min(to);
+                let next = (at + 1).next_multiple_of(ZERO_FILL_CHUNK as u64).min(to);
                 self.tail.file.write_at(at, &zeros[..(next - at) as usize])?;
                 at = next;
             }
@@ -300,7 +302,7 @@ impl Log {
     }
 
     /// Rolls back a write that ran out of space, so that no part of it is replayed.
-    fn take_back(&mut self) -> Failed {
+    fn take_back(&mut self) -> AppendError {
         let (file, mut there) = (&self.tail.file, [0; HEADER]);
         let cleared = file.write_at(self.offset, &[0; HEADER]).or_else(|error| {
             // If even this write finds no space, that is fine only if nothing was written here before.
@@ -310,14 +312,14 @@ impl Log {
         match cleared.and_then(|()| file.sync()) {
             Ok(()) => {
                 self.unclean = true;
-                Failed::NoSpace
+                AppendError::NoSpace
             }
-            Err(error) => Failed::Broken("rolling back a write that ran out of space", error),
+            Err(error) => AppendError::Broken("rolling back a write that ran out of space", error),
         }
     }
 
     /// Pads the segment with one record, so that it need not be truncated.
-    fn fill_up(&mut self) -> Result<(), Failed> {
+    fn fill_up(&mut self) -> Result<(), AppendError> {
         let rest = (self.allocated - self.offset) as usize;
         if self.unclean || rest < HEADER || !rest.is_multiple_of(8) {
             return Ok(());
@@ -327,18 +329,18 @@ impl Log {
         match self.tail.file.write_at(self.offset, &record) {
             Ok(()) => {}
             Err(error) if no_space(&error) => return Err(self.take_back()),
-            Err(error) => return Err(Failed::Broken("padding a log segment", error)),
+            Err(error) => return Err(AppendError::Broken("padding a log segment", error)),
         }
-        self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
+        self.tail.file.sync().map_err(|error| AppendError::Broken("syncing the log", error))?;
         (self.chain, self.offset) = (chain, self.allocated);
         Ok(())
     }
 
     /// Starts the next segment.
-    fn roll(&mut self) -> Result<(), Failed> {
+    fn roll(&mut self) -> Result<(), AppendError> {
         let failed = |doing| {
             move |error: io::Error| {
-                if no_space(&error) { Failed::NoSpace } else { Failed::Broken(doing, error) }
+                if no_space(&error) { AppendError::NoSpace } else { AppendError::Broken(doing, error) }
             }
         };
         let number = self.tail.number + 1;
@@ -355,22 +357,22 @@ impl Log {
             // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
             if linux::disk::no_descriptor(&error) {
                 tracing::error!(%error, "creating a log segment");
-                return Failed::NoSpace;
+                return AppendError::NoSpace;
             }
             failed("creating a log segment")(error)
         })?;
         // Truncate only now, so that running out of space above changes nothing.
         if self.unclean || self.offset < self.allocated {
             self.tail.file.truncate(self.offset).map_err(failed("truncating a log segment"))?;
-            self.tail.file.sync().map_err(|error| Failed::Broken("syncing the log", error))?;
+            self.tail.file.sync().map_err(|error| AppendError::Broken("syncing the log", error))?;
         }
         self.allocated = self.offset;
         self.zeros_to = self.offset;
         self.unclean = false;
         self.disk.rename(TEMPORARY, &segment_name(number)).map_err(failed("renaming a log segment"))?;
-        self.disk.sync_dir().map_err(|error| Failed::Broken("syncing the data directory", error))?;
+        self.disk.sync_dir().map_err(|error| AppendError::Broken("syncing the data directory", error))?;
         self.tail = self.segments.add(segment);
-        self.descents = Descents::default();
+        self.derivations = Derivations::default();
         self.chain.salt = self.tail.salt;
         self.offset = FILE_HEADER as u64;
         self.allocated = allocated;

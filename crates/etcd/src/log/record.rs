@@ -40,7 +40,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 /// The size on disk of a record with this payload length.
-pub(crate) fn room(payload: usize) -> usize {
+pub(crate) fn encoded_len(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(8)
 }
 
@@ -92,7 +92,7 @@ impl Chain {
     pub(crate) fn seal(&mut self, bytes: &mut Vec<u8>, at: usize, synced: u64, kind: u32) {
         let len = bytes.len().saturating_sub(at + HEADER);
         self.seal_at(bytes, at, len, synced, kind);
-        bytes.resize(at + room(len), 0);
+        bytes.resize(at + encoded_len(len), 0);
     }
 
     /// Completes a record whose payload length is known and whose padding is in place.

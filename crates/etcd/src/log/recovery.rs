@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::aside::DAMAGED;
 use super::codec::Reader;
 use super::delta::Delta;
+use super::quarantine::QUARANTINE_DIR;
+use super::raft_records::RecoveredRaftLog;
 use super::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
-use super::replicated::Remembered;
 use super::segments::{Position, Positions};
 use super::{CLOSE, DELTA, ENTRY, HARD, KEPT, MARK, Segment, Segments, create, segment_name, segment_number};
 use crate::disk::{Disk, File};
 use crate::error::OpenError;
 use crate::mvcc::{Entry, View};
-use crate::snapshot::{self, Content, LogEnd, Unreadable, snapshot_name, snapshot_seq};
+use crate::snapshot::{self, Content, LogEnd, SnapshotReadError, snapshot_name, snapshot_seq};
 
 pub(super) const META: &str = "meta";
 const META_TEMPORARY: &str = "meta.tmp";
@@ -29,7 +29,7 @@ pub(super) const START: LogEnd =
     LogEnd { position: Position(1 << 32 | FILE_HEADER as u64), next_seq: 1, prev: 0 };
 
 /// The result of recovering a directory.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredState {
     pub cluster_id: u64,
     /// 0 for a standalone store.
     pub member_id: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Recovered {
     pub from_segment: u64,
     /// Set for a cluster member. The view is then at its applied index, and later entries are applied once
     /// they are committed.
-    pub raft: Option<Remembered>,
+    pub raft: Option<RecoveredRaftLog>,
 }
 
 pub(super) fn io_error(doing: impl Into<String>) -> impl FnOnce(io::Error) -> OpenError {
@@ -66,7 +66,7 @@ fn damaged(file: &str, offset: u64, what: &'static str) -> OpenError {
 }
 
 /// Opens the directory. An empty one is initialized with `new_cluster_id`.
-pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, OpenError> {
+pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredState, OpenError> {
     // Check before locking, so that no lock file is created in a foreign directory.
     check_ours(disk, &list(disk)?)?;
     if !disk.lock().map_err(io_error("locking the data directory"))? {
@@ -109,7 +109,7 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
     }
 
     let segments = Arc::new(Segments::default());
-    let raft = raft.map(Remembered::new);
+    let raft = raft.map(RecoveredRaftLog::new);
     let mut replay = Replay { view, positions, end: start, replayed: 0, raft, buffer: Vec::new() };
     let mut torn = None;
     for number in oldest..=last {
@@ -132,9 +132,9 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<Recovered, Op
     *segments.positions() = positions;
     let chain = Chain { salt: 0, next_seq: end.next_seq, prev: end.prev };
     let from_segment = start.position.segment();
-    let raft = raft.map(Remembered::finish);
+    let raft = raft.map(RecoveredRaftLog::finish);
     let last_segment = last;
-    Ok(Recovered {
+    Ok(RecoveredState {
         cluster_id,
         member_id,
         view: view.loaded(),
@@ -173,7 +173,7 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
                 return Err(damaged(META, 0, "the file is missing, although a log exists"));
             }
             // The directory held a store before a repair, so other files in it are tolerated.
-            _ if names.iter().any(|name| name == DAMAGED) => {}
+            _ if names.iter().any(|name| name == QUARANTINE_DIR) => {}
             name => return Err(OpenError::Foreign { found: name.to_owned() }),
         }
     }
@@ -264,9 +264,9 @@ fn read_header(file: &dyn File, name: &str, kind: FileKind) -> Result<FileHeader
 fn read_snapshot(disk: &dyn Disk, name: &str) -> Result<(Content, FileHeader), OpenError> {
     let file = disk.open(name).map_err(io_error(format!("opening {name}")))?;
     let (header, content) = snapshot::read(&*file).map_err(|unreadable| match unreadable {
-        Unreadable::Header(bad) => bad_header(name, bad),
-        Unreadable::Damaged(offset, what) => damaged(name, offset, what),
-        Unreadable::Io(source) => OpenError::Io { doing: format!("reading {name}"), source },
+        SnapshotReadError::Header(bad) => bad_header(name, bad),
+        SnapshotReadError::Damaged(offset, what) => damaged(name, offset, what),
+        SnapshotReadError::Io(source) => OpenError::Io { doing: format!("reading {name}"), source },
     })?;
     Ok((content, header))
 }
@@ -277,7 +277,7 @@ struct Replay {
     /// The position of the next record.
     end: LogEnd,
     replayed: u64,
-    raft: Option<Remembered>,
+    raft: Option<RecoveredRaftLog>,
     /// Reused for all segments, because fresh memory costs more than reading into it.
     buffer: Vec<u8>,
 }
@@ -324,7 +324,7 @@ impl Replay {
                 _ => None,
             }
             .ok_or_else(|| damaged(name, at as u64, "a log record is malformed"))?;
-            let room = record::room(record.len);
+            let room = record::encoded_len(record.len);
             at += room;
             self.replayed += room as u64;
         }

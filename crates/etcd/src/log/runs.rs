@@ -3,11 +3,11 @@
 use memchr::memmem;
 
 /// After a difference, this many equal bytes resynchronize the two values.
-const ANCHOR: usize = 32;
+const ANCHOR_LEN: usize = 32;
 /// The first distance from a difference at which an anchor is sought. It doubles with each attempt.
-const NEAR: usize = 8;
+const FIRST_SEARCH_DISTANCE: usize = 8;
 /// A shorter run costs more to encode than it saves.
-const SHORT: usize = 8;
+const MIN_RUN_LEN: usize = 8;
 
 /// The `len` bytes at `at` of the newer value are those at `from` of the older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,16 +34,16 @@ pub(super) fn between(old: &[u8], new: &[u8]) -> Vec<Run> {
 
 /// Finds bytes early in `rest` that also occur in `old` near `from`, and returns their offset in each.
 fn anchor(old: &[u8], from: usize, rest: &[u8]) -> Option<(usize, usize)> {
-    let last = rest.len().checked_sub(ANCHOR)?;
-    let mut far = NEAR;
+    let last = rest.len().checked_sub(ANCHOR_LEN)?;
+    let mut far = FIRST_SEARCH_DISTANCE;
     loop {
         let skip = far.min(last);
-        let wanted = &rest[skip..skip + ANCHOR];
+        let wanted = &rest[skip..skip + ANCHOR_LEN];
         // Try the unshifted position first. In a repetitive value, a search might match elsewhere.
-        if old.get(from + skip..from + skip + ANCHOR) == Some(wanted) {
+        if old.get(from + skip..from + skip + ANCHOR_LEN) == Some(wanted) {
             return Some((skip, from + skip));
         }
-        let (start, end) = (from.saturating_sub(far), (from + 4 * far + ANCHOR).min(old.len()));
+        let (start, end) = (from.saturating_sub(far), (from + 4 * far + ANCHOR_LEN).min(old.len()));
         if let Some(found) = memmem::find(&old[start..end], wanted) {
             return Some((skip, start + found));
         }
@@ -72,7 +72,7 @@ pub(super) fn through(earlier: &[Run], later: &[Run]) -> Vec<Run> {
         for earlier in earlier[first..].iter().take_while(|earlier| earlier.at < end) {
             let start = earlier.at.max(run.from);
             let len = end.min(earlier.at + earlier.len) - start;
-            if len >= SHORT {
+            if len >= MIN_RUN_LEN {
                 runs.push(Run {
                     at: run.at + start - run.from,
                     from: earlier.from + start - earlier.at,
@@ -114,7 +114,7 @@ pub(super) mod tests {
                 let mut new = old.clone();
                 new.splice(at..at + removed, noise(2, added));
                 // The bytes before the edit are not matched if they are too few for an anchor.
-                let most = added + if at < NEAR + ANCHOR { at } else { 0 };
+                let most = added + if at < FIRST_SEARCH_DISTANCE + ANCHOR_LEN { at } else { 0 };
                 let own = own(&old, &new, &between(&old, &new));
                 assert!(own <= most, "{own} bytes for {added} in place of {removed} at {at}");
             }
@@ -132,7 +132,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn strangers_have_nothing_in_common() {
+    fn unrelated_values_have_no_runs() {
         assert_eq!(between(&noise(1, 5000), &noise(2, 5000)), []);
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::codec::Reader;
 use super::delta::Delta;
-use super::held::Held;
 use super::record::{self, HEADER, Header};
+use super::shared_versions::SharedVersions;
 use crate::disk::File;
 use crate::error::Error;
 use crate::kv::KeyValue;
@@ -15,8 +15,8 @@ use crate::mvcc::Entry;
 use crate::sync::Mutex;
 
 /// The read-ahead sizes for sequential reads and for a single entry.
-const MANY: usize = 64 << 10;
-const ONE: usize = 4 << 10;
+const SEQUENTIAL_READ_BYTES: usize = 64 << 10;
+const SINGLE_READ_BYTES: usize = 4 << 10;
 
 /// Where a record begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ pub(crate) struct Segments {
     positions: Mutex<Positions>,
     /// The corruption that a reader has found, or an empty string.
     damage: tokio::sync::watch::Sender<String>,
-    held: Held,
+    held: SharedVersions,
 }
 
 /// The position of each revision from `first` on.
@@ -115,11 +115,11 @@ impl Segments {
             open: Mutex::new(open),
             positions: Mutex::new(positions),
             damage: self.damage.clone(),
-            held: Held::default(),
+            held: SharedVersions::default(),
         }
     }
 
-    /// See [`Held::share`].
+    /// See [`SharedVersions::share`].
     pub(crate) fn share(&self, read: Arc<KeyValue>) -> Arc<KeyValue> {
         self.held.share(read)
     }
@@ -133,12 +133,12 @@ impl Segments {
     /// A reader for consecutive revisions, with read-ahead.
     pub(crate) fn cursor(&self) -> Cursor<'_> {
         let (chunk, base) = Default::default();
-        Cursor { segments: self, segment: None, chunk, base, ahead: MANY, read: 0 }
+        Cursor { segments: self, segment: None, chunk, base, ahead: SEQUENTIAL_READ_BYTES, read: 0 }
     }
 
     /// The entry of one revision; `None` when the log does not hold it any more.
     pub(crate) fn entry(&self, revision: i64) -> Result<Option<Entry>, Error> {
-        Cursor { ahead: ONE, ..self.cursor() }.entry(revision)
+        Cursor { ahead: SINGLE_READ_BYTES, ..self.cursor() }.entry(revision)
     }
 }
 
@@ -172,7 +172,7 @@ impl Cursor<'_> {
         let offset = position.offset();
         let (header, payload) =
             self.chunk.record(segment, offset, self.ahead)?.ok_or_else(|| damaged(offset))?;
-        self.read += record::room(header.len);
+        self.read += record::encoded_len(header.len);
         let entry = match header.kind {
             super::DELTA => {
                 let delta = Delta::read(payload).ok_or_else(|| damaged(offset))?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::load::own;
-use super::names::Names;
+use super::prefixes::PrefixMap;
 use crate::kv::KeyValue;
 use crate::mvcc::{Effect, View};
 use crate::proto::mvccpb::{self, event::EventType};
@@ -26,7 +26,7 @@ pub(super) fn key_value(key: Bytes, kv: mvccpb::KeyValue) -> KeyValue {
 }
 
 /// Applies events, which must be ordered and form whole revisions. Returns the batches for watchers.
-pub(super) fn apply(view: &mut View, names: &Names, events: Vec<mvccpb::Event>) -> Vec<Arc<Batch>> {
+pub(super) fn apply(view: &mut View, names: &PrefixMap, events: Vec<mvccpb::Event>) -> Vec<Arc<Batch>> {
     let mut batches = Vec::new();
     let mut of_one: Vec<Event> = Vec::new();
     let seen = view.revision;
@@ -70,15 +70,15 @@ fn flush(batches: &mut Vec<Arc<Batch>>, events: &mut Vec<Event>, revision: i64) 
 }
 
 /// The memory that superseded versions use, by the revision that superseded them.
-pub(super) struct Past {
+pub(super) struct HistoryBudget {
     sizes: VecDeque<(i64, usize)>,
     total: usize,
     limit: usize,
 }
 
-impl Past {
-    pub(super) fn new(limit: usize) -> Past {
-        Past { sizes: VecDeque::new(), total: 0, limit }
+impl HistoryBudget {
+    pub(super) fn new(limit: usize) -> HistoryBudget {
+        HistoryBudget { sizes: VecDeque::new(), total: 0, limit }
     }
 
     /// Accounts for the versions that these batches superseded. If that exceeds the limit, returns a revision
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn revisions_stay_whole_and_in_order() {
-        let names = Names::new("/r", "/r");
+        let names = PrefixMap::new("/r", "/r");
         let mut view = View { revision: 3, compact_revision: 3, ..View::default() };
         let events = vec![
             event("/r/old", 3, Some("seen")),
@@ -166,7 +166,7 @@ mod tests {
             let events = vec![Event { kind: EventKind::Put, kv: Arc::clone(&kv), prev: Some(kv) }];
             Arc::new(Batch { revision, events })
         };
-        let mut past = Past::new(10_000);
+        let mut past = HistoryBudget::new(10_000);
         for revision in 1..100 {
             if let Some(oldest) = past.note(&[batch(revision)]) {
                 assert!(oldest < revision);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::feed;
-use super::names::Names;
+use super::prefixes::PrefixMap;
 use crate::client::{self, Client};
 use crate::mvcc::View;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
@@ -16,13 +16,13 @@ use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 /// Keys per page. Objects are a few MiB at most, and most are about 1 KiB.
 const PAGE: i64 = 1000;
 /// The timeout for one page, after which the client switches members.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay after a failed page.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Fetches etcd's newest revision. If the member does not respond, the client switches to another.
-pub(super) async fn revision(client: &Client, names: &Names, patience: Duration) -> Result<i64, Status> {
-    let answer = client::within(patience, client.kv().range(names.hello())).await;
+pub(super) async fn revision(client: &Client, names: &PrefixMap, timeout: Duration) -> Result<i64, Status> {
+    let answer = client::within(timeout, client.kv().range(names.revision_request())).await;
     // After `Unavailable`, the client has already switched.
     if answer.as_ref().is_err_and(|status| status.code() == Code::DeadlineExceeded) {
         client.leave_member();
@@ -31,11 +31,11 @@ pub(super) async fn revision(client: &Client, names: &Names, patience: Duration)
 }
 
 /// Loads a view with every key under the prefix. Revisions before the view's cannot be read.
-pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, ResponseHeader), Status> {
+pub(super) async fn load(client: &Client, names: &PrefixMap) -> Result<(View, ResponseHeader), Status> {
     let mut pages = Pages::new(names, PAGE);
     loop {
         let asked = Instant::now();
-        match client::within(PATIENCE, client.kv().range(pages.next.clone())).await {
+        match client::within(PAGE_TIMEOUT, client.kv().range(pages.next.clone())).await {
             Ok(page) => {
                 if let Some(all) = pages.take(page, asked.elapsed()) {
                     return Ok(all);
@@ -52,7 +52,7 @@ pub(super) async fn load(client: &Client, names: &Names) -> Result<(View, Respon
 
 /// The pages read so far, all from one cluster at one revision.
 struct Pages<'a> {
-    names: &'a Names,
+    names: &'a PrefixMap,
     view: View,
     /// The first page's header.
     header: Option<ResponseHeader>,
@@ -60,7 +60,7 @@ struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    fn new(names: &'a Names, limit: i64) -> Self {
+    fn new(names: &'a PrefixMap, limit: i64) -> Self {
         let (key, range_end) = names.all();
         let next = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
         Pages { names, view: View::default(), header: None, next }
@@ -90,7 +90,7 @@ impl<'a> Pages<'a> {
             return Some((std::mem::take(&mut self.view).loaded(), header));
         };
         (self.next.key, self.next.revision) = ([last.as_ref(), b"\0"].concat().into(), first.revision);
-        if took < PATIENCE / 8 {
+        if took < PAGE_TIMEOUT / 8 {
             self.next.limit = PAGE.min(self.next.limit * 2);
         }
         None
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn pages_shrink_on_a_slow_link_and_nothing_is_read_twice() {
-        let names = Names::new("/r", "/r");
+        let names = PrefixMap::new("/r", "/r");
         let mut pages = Pages::new(&names, PAGE);
         pages.take(page(1, 7, "/r/a"), FAST);
         // The limit never reaches 0, which would mean no limit.
@@ -149,7 +149,7 @@ mod tests {
             pages.failed(Status::deadline_exceeded("")).unwrap();
             assert_eq!((&*pages.next.key, pages.next.revision, pages.next.limit), (&b"/r/a\0"[..], 7, limit));
         }
-        for (key, took, limit) in [("/r/b", PATIENCE / 2, 1), ("/r/c", FAST, 2)] {
+        for (key, took, limit) in [("/r/b", PAGE_TIMEOUT / 2, 1), ("/r/c", FAST, 2)] {
             pages.take(page(1, 8, key), took);
             assert_eq!((pages.next.revision, pages.next.limit), (7, limit));
         }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn pages_of_two_clusters_or_revisions_are_not_mixed() {
-        let names = Names::new("/r", "/r");
+        let names = PrefixMap::new("/r", "/r");
         for is_replaced in [true, false] {
             let mut pages = Pages::new(&names, PAGE);
             let beginning = pages.next.clone();
@@ -176,6 +176,6 @@ mod tests {
 
     #[test]
     fn a_refusal_is_final() {
-        assert!(Pages::new(&Names::new("/r", "/r"), PAGE).failed(Status::permission_denied("")).is_err());
+        assert!(Pages::new(&PrefixMap::new("/r", "/r"), PAGE).failed(Status::permission_denied("")).is_err());
     }
 }

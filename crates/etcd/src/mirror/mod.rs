@@ -14,7 +14,7 @@
 
 mod feed;
 mod load;
-mod names;
+mod prefixes;
 mod request;
 mod scope;
 #[cfg(test)]
@@ -45,20 +45,20 @@ use crate::mvcc::sequence::{Reply, Request};
 use crate::mvcc::{View, compact};
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use crate::queue::{Proposal, Queue};
-use crate::store::{self, Shared, Store, Tidied};
+use crate::store::{self, Store, StoreInner, UpkeepProgress};
 use crate::sync::Mutex;
 use crate::watch::{Batch, Hub};
-use feed::Past;
-use names::Names;
-use request::{Done, Remote};
+use feed::HistoryBudget;
+use prefixes::PrefixMap;
+use request::{RemoteResult, RemoteStore};
 use scope::Scope;
 
 /// The timeout for the first contact.
-const CONTACT: Duration = Duration::from_secs(20);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for each member during the first contact.
-const GREETING: Duration = Duration::from_secs(5);
+const MEMBER_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks that the view advances, while a caller waits for it.
-const LOOK: Duration = Duration::from_secs(2);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of requests in flight. Others wait in the queue.
 const MAX_RUNNING: usize = 1024;
 
@@ -96,37 +96,37 @@ pub enum MirrorError {
     Replaced,
 }
 
-type Answer = Result<Reply, Error>;
+type ReplyResult = Result<Reply, Error>;
 
 /// Keeps a [`Store`] in sync with its etcd, while it is run. When it is dropped, all pending requests get
 /// [`Error::Stopped`].
 pub struct Mirror {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
     client: Client,
-    names: Arc<Names>,
-    remote: Arc<Remote>,
+    names: Arc<PrefixMap>,
+    remote: Arc<RemoteStore>,
     view: View,
-    past: Past,
+    past: HistoryBudget,
     scope: Scope,
     /// Responses that wait for the view to reach their revision.
-    waiting: BTreeMap<i64, Vec<(oneshot::Sender<Answer>, Done)>>,
+    waiting: BTreeMap<i64, Vec<(oneshot::Sender<ReplyResult>, RemoteResult)>>,
     /// A request for etcd's revision is in flight.
     asking: bool,
 }
 
 /// The outcome of a remote request.
-enum Ended {
-    Request(oneshot::Sender<Answer>, Result<Done, Error>),
+enum RemoteOutcome {
+    Request(oneshot::Sender<ReplyResult>, Result<RemoteResult, Error>),
     /// The caller stopped waiting.
     Alone,
     /// etcd's revision, for all callers that asked for it.
-    Barrier(Vec<oneshot::Sender<Answer>>, Result<i64, Error>),
+    Barrier(Vec<oneshot::Sender<ReplyResult>>, Result<i64, Error>),
     /// etcd's revision is older than one that it reported before.
     WentBack,
 }
 
 /// The outcome of processing a watch response.
-enum Taken {
+enum WatchOutcome {
     All,
     /// etcd has compacted events that the mirror has not seen.
     Forgotten,
@@ -134,7 +134,7 @@ enum Taken {
     NotAllowed,
 }
 
-type Running = FuturesUnordered<BoxFuture<'static, Ended>>;
+type RequestsInFlight = FuturesUnordered<BoxFuture<'static, RemoteOutcome>>;
 
 impl Mirror {
     /// Connects to etcd and loads its keys.
@@ -143,7 +143,7 @@ impl Mirror {
     /// No member responds within twenty seconds, or etcd refuses the reads or transactions.
     pub async fn open(config: Config) -> Result<(Store, Mirror), MirrorError> {
         let client = Client::new(config.client.clone())?;
-        let names = Arc::new(Names::new(&config.prefix, &config.remote_prefix));
+        let names = Arc::new(PrefixMap::new(&config.prefix, &config.remote_prefix));
         contact(&client, &names, &config.client.endpoints).await?;
         transactions::check(&client, &names).await?;
         let (view, header) = load::load(&client, &names).await.map_err(MirrorError::Refused)?;
@@ -166,12 +166,15 @@ impl Mirror {
             max_txn_bytes: usize::MAX,
             ..store::Config::default()
         };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StoreInner {
             hub: Hub::new(view.revision, limits.window_bytes),
             queue: Queue::new(limits.max_queue),
             visible: tokio::sync::watch::Sender::new(view.revision),
             // etcd does its own upkeep.
-            tidied: tokio::sync::watch::Sender::new(Tidied { trimmed: i64::MAX, snapshots: u64::MAX }),
+            tidied: tokio::sync::watch::Sender::new(UpkeepProgress {
+                trimmed: i64::MAX,
+                snapshots: u64::MAX,
+            }),
             snapshot_wanted: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             view: ArcSwap::from_pointee(view.clone()),
@@ -183,8 +186,8 @@ impl Mirror {
             transformer: OnceLock::new(),
         });
         let store = Store::from_shared(Arc::clone(&shared));
-        let remote = Arc::new(Remote::new(client.clone(), Arc::clone(&names)));
-        let past = Past::new(config.memory / 2);
+        let remote = Arc::new(RemoteStore::new(client.clone(), Arc::clone(&names)));
+        let past = HistoryBudget::new(config.memory / 2);
         let (scope, waiting) = (Scope::All, BTreeMap::new());
         Ok((store, Mirror { shared, client, names, remote, view, past, scope, waiting, asking: false }))
     }
@@ -196,10 +199,10 @@ impl Mirror {
     pub async fn run(mut self) -> Result<(), MirrorError> {
         // Keep this future across loop iterations, because reconnecting takes a while.
         let mut next = Box::pin(step(self.follow()));
-        let mut running = Running::new();
+        let mut running = RequestsInFlight::new();
         // One request serves all callers that arrived before it was sent.
         let mut barriers = Vec::new();
-        let mut looks = tokio::time::interval(LOOK);
+        let mut looks = tokio::time::interval(STALL_CHECK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut stood, mut connections) = (0, self.client.connections());
         loop {
@@ -212,16 +215,16 @@ impl Mirror {
                     let taken = self.take(response)?;
                     // Finish the requests in flight: one that is not polled may be opening the connection
                     // that the calls below wait for.
-                    while !matches!(taken, Taken::All) && let Some(ended) = running.next().await {
+                    while !matches!(taken, WatchOutcome::All) && let Some(ended) = running.next().await {
                         self.ended(ended)?;
                     }
                     let watcher = match taken {
-                        Taken::All => watcher,
-                        Taken::Forgotten => {
+                        WatchOutcome::All => watcher,
+                        WatchOutcome::Forgotten => {
                             self.reload().await?;
                             self.follow()
                         }
-                        Taken::NotAllowed => {
+                        WatchOutcome::NotAllowed => {
                             scope::check(&self.client).await?;
                             self.scope = Scope::Ours(Progress::default());
                             self.follow()
@@ -267,23 +270,23 @@ impl Mirror {
     }
 
     /// Handles the outcome of a remote request.
-    fn ended(&mut self, ended: Ended) -> Result<(), MirrorError> {
+    fn ended(&mut self, ended: RemoteOutcome) -> Result<(), MirrorError> {
         match ended {
-            Ended::Alone => {}
-            Ended::Request(reply, Ok(done)) => self.done(reply, done),
-            Ended::Request(reply, Err(error)) => tell(reply, Err(error)),
-            Ended::Barrier(replies, revision) => {
+            RemoteOutcome::Alone => {}
+            RemoteOutcome::Request(reply, Ok(done)) => self.done(reply, done),
+            RemoteOutcome::Request(reply, Err(error)) => tell(reply, Err(error)),
+            RemoteOutcome::Barrier(replies, revision) => {
                 self.asking = false;
                 for reply in replies {
                     match &revision {
-                        Ok(revision) => self.done(reply, Done::Revision(*revision)),
+                        Ok(revision) => self.done(reply, RemoteResult::Revision(*revision)),
                         Err(error) => tell(reply, Err(error.clone())),
                     }
                 }
             }
             // The view has data that etcd has lost, and the watch would skip the writes that reuse those
             // revisions.
-            Ended::WentBack => return Err(MirrorError::Replaced),
+            RemoteOutcome::WentBack => return Err(MirrorError::Replaced),
         }
         Ok(())
     }
@@ -308,7 +311,7 @@ impl Mirror {
     }
 
     /// Applies a watch response.
-    fn take(&mut self, response: WatchResponse) -> Result<Taken, MirrorError> {
+    fn take(&mut self, response: WatchResponse) -> Result<WatchOutcome, MirrorError> {
         let header = response.header.unwrap_or_default();
         if header.cluster_id != self.shared.cluster_id {
             return Err(MirrorError::Replaced);
@@ -320,9 +323,9 @@ impl Mirror {
         if response.canceled {
             let denied = response.cancel_reason.contains("permission denied");
             return match response.compact_revision {
-                0 if denied && matches!(self.scope, Scope::All) => Ok(Taken::NotAllowed),
+                0 if denied && matches!(self.scope, Scope::All) => Ok(WatchOutcome::NotAllowed),
                 0 => Err(MirrorError::Refused(Status::aborted(response.cancel_reason))),
-                _ => Ok(Taken::Forgotten),
+                _ => Ok(WatchOutcome::Forgotten),
             };
         }
         let told = response.events.is_empty() && !response.created && matches!(self.scope, Scope::Ours(_));
@@ -335,7 +338,7 @@ impl Mirror {
             self.trim(oldest);
         }
         self.show(batches);
-        Ok(Taken::All)
+        Ok(WatchOutcome::All)
     }
 
     /// Publishes the view, notifies watchers, and then replies to the requests that the view now includes.
@@ -369,7 +372,7 @@ impl Mirror {
     }
 
     /// Replies now, or when the view reaches the result's revision.
-    fn done(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
+    fn done(&mut self, reply: oneshot::Sender<ReplyResult>, done: RemoteResult) {
         match done.revision() {
             revision if revision <= self.view.revision => self.answer(reply, done),
             revision => {
@@ -379,9 +382,9 @@ impl Mirror {
         }
     }
 
-    fn answer(&mut self, reply: oneshot::Sender<Answer>, done: Done) {
+    fn answer(&mut self, reply: oneshot::Sender<ReplyResult>, done: RemoteResult) {
         // The view may have been behind that revision when the compaction was requested.
-        if let Done::Compacted { kept, .. } = done {
+        if let RemoteResult::Compacted { kept, .. } = done {
             self.forget(kept);
         }
         tell(reply, done.answer(&self.shared));
@@ -417,11 +420,11 @@ impl Drop for Mirror {
 }
 
 /// Waits for any member to respond. The first endpoint may be the unhealthy one.
-async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result<(), MirrorError> {
+async fn contact(client: &Client, names: &PrefixMap, endpoints: &[String]) -> Result<(), MirrorError> {
     let mut said = None;
     let tries = async {
         loop {
-            match load::revision(client, names, GREETING).await {
+            match load::revision(client, names, MEMBER_CONTACT_TIMEOUT).await {
                 Ok(_) => return Ok(()),
                 Err(status) if status.code() == Code::DeadlineExceeded => {}
                 Err(status) if status.code() == Code::Unavailable => said = Some(status.message().to_owned()),
@@ -430,7 +433,7 @@ async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
     };
-    let tried = tokio::time::timeout(CONTACT, tries).await;
+    let tried = tokio::time::timeout(CONTACT_TIMEOUT, tries).await;
     tried.unwrap_or_else(|_| {
         let reason = client.failure().or(said).unwrap_or_else(|| "timed out".into());
         Err(MirrorError::Unreachable { endpoints: endpoints.join(","), reason })
@@ -438,7 +441,7 @@ async fn contact(client: &Client, names: &Names, endpoints: &[String]) -> Result
 }
 
 /// Lets the transformer prepare, so that values are readable by the time that they become visible.
-async fn prepare(shared: &Shared, names: &Names, response: &WatchResponse) {
+async fn prepare(shared: &StoreInner, names: &PrefixMap, response: &WatchResponse) {
     let Some(transformer) = shared.transformer.get() else { return };
     for event in &response.events {
         let needed = event.kv.as_ref().and_then(|kv| transformer.prepare(&names.here(&kv.key)?, &kv.value));
@@ -453,7 +456,7 @@ async fn step(mut watcher: Watcher) -> (Watcher, Result<WatchResponse, Status>) 
     (watcher, response)
 }
 
-fn tell(reply: oneshot::Sender<Answer>, answer: Answer) {
+fn tell(reply: oneshot::Sender<ReplyResult>, answer: ReplyResult) {
     // The caller may have stopped waiting.
     let _ = reply.send(answer);
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
-use super::names::Names;
-use super::{Answer, Ended, feed, load};
+use super::prefixes::PrefixMap;
+use super::{RemoteOutcome, ReplyResult, feed, load};
 use crate::client::{self, Client};
 use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
@@ -18,7 +18,7 @@ use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use crate::proto::etcdserverpb::request_op::Request as ProtoOp;
 use crate::proto::etcdserverpb::response_op::Response as ProtoAnswer;
 use crate::proto::etcdserverpb::{self as proto, CompactionRequest, PutRequest, RangeRequest, TxnRequest};
-use crate::store::Shared;
+use crate::store::StoreInner;
 use crate::sync::Mutex;
 use crate::txn::{
     Compare, DeleteResponse, Op, OpResponse, PutResponse, Range, RangeResponse, Relation, Target, Txn,
@@ -27,21 +27,21 @@ use crate::txn::{
 use crate::watch::{Batch, EventKind};
 
 /// etcd times a request out after seven seconds. The rest is for finding a member.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The key by which API servers agree which of them compacts, as upstream's do. Its value is the revision,
 /// and its version serves as a logical clock.
-const COMPACTION: Bytes = Bytes::from_static(b"compact_rev_key");
+const COMPACTION_KEY: Bytes = Bytes::from_static(b"compact_rev_key");
 
-pub(super) struct Remote {
+pub(super) struct RemoteStore {
     client: Client,
-    names: Arc<Names>,
+    names: Arc<PrefixMap>,
     /// The last seen version of the compaction key.
     compaction: Mutex<i64>,
 }
 
 /// The result of a request, which is returned once the view reaches its revision.
-pub(super) enum Done {
-    Txn(Txn, proto::TxnResponse, Arc<Names>),
+pub(super) enum RemoteResult {
+    Txn(Txn, proto::TxnResponse, Arc<PrefixMap>),
     Revision(i64),
     /// Revisions before `kept` are no longer needed.
     Compacted {
@@ -52,24 +52,32 @@ pub(super) enum Done {
     Reply(Reply),
 }
 
-impl Remote {
-    pub(super) fn new(client: Client, names: Arc<Names>) -> Remote {
-        Remote { client, names, compaction: Mutex::default() }
+impl RemoteStore {
+    pub(super) fn new(client: Client, names: Arc<PrefixMap>) -> RemoteStore {
+        RemoteStore { client, names, compaction: Mutex::default() }
     }
 
     /// Executes a request, unless the caller stops waiting.
-    pub(super) async fn run(self: Arc<Self>, request: Request, mut reply: oneshot::Sender<Answer>) -> Ended {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        request: Request,
+        mut reply: oneshot::Sender<ReplyResult>,
+    ) -> RemoteOutcome {
         let done = tokio::select! {
             biased;
             done = self.carry_out(request) => done,
-            () = reply.closed() => return Ended::Alone,
+            () = reply.closed() => return RemoteOutcome::Alone,
         };
-        Ended::Request(reply, done)
+        RemoteOutcome::Request(reply, done)
     }
 
     /// Fetches etcd's newest revision, which covers everything acknowledged so far. It is at least `seen`,
     /// unless etcd was restored.
-    pub(super) async fn barrier(self: Arc<Self>, replies: Vec<oneshot::Sender<Answer>>, seen: i64) -> Ended {
+    pub(super) async fn barrier(
+        self: Arc<Self>,
+        replies: Vec<oneshot::Sender<ReplyResult>>,
+        seen: i64,
+    ) -> RemoteOutcome {
         let mut answer = self.revision().await;
         // A read is safe to retry, and another member may succeed. One stale response is also no reason to
         // give up.
@@ -81,42 +89,43 @@ impl Remote {
             answer = self.revision().await;
         }
         match answer {
-            Ok(revision) if revision < seen => Ended::WentBack,
-            answer => Ended::Barrier(replies, answer),
+            Ok(revision) if revision < seen => RemoteOutcome::WentBack,
+            answer => RemoteOutcome::Barrier(replies, answer),
         }
     }
 
     async fn revision(&self) -> Result<i64, Error> {
-        load::revision(&self.client, &self.names, PATIENCE).await.map_err(|status| error(&status))
+        load::revision(&self.client, &self.names, REQUEST_TIMEOUT).await.map_err(|status| error(&status))
     }
 
     async fn call<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, Error> {
-        client::within(PATIENCE, call).await.map_err(|status| error(&status))
+        client::within(REQUEST_TIMEOUT, call).await.map_err(|status| error(&status))
     }
 
-    async fn carry_out(&self, request: Request) -> Result<Done, Error> {
+    async fn carry_out(&self, request: Request) -> Result<RemoteResult, Error> {
         let client = &self.client;
-        let revision =
-            |header: Option<proto::ResponseHeader>| Done::Revision(header.unwrap_or_default().revision);
+        let revision = |header: Option<proto::ResponseHeader>| {
+            RemoteResult::Revision(header.unwrap_or_default().revision)
+        };
         Ok(match request {
             Request::Txn(txn) => {
                 let asked = txn_request(&txn, &self.names)?;
                 let answer = self.call(async { client.kv().txn(asked).await }).await?;
-                Done::Txn(txn, answer, Arc::clone(&self.names))
+                RemoteResult::Txn(txn, answer, Arc::clone(&self.names))
             }
             Request::Grant { id, ttl } => {
                 let request = proto::LeaseGrantRequest { id, ttl };
                 let granted = self.call(async { client.lease().lease_grant(request).await }).await?;
-                Done::Reply(Reply::Grant(LeaseGrantResponse { id: granted.id, ttl: granted.ttl }))
+                RemoteResult::Reply(Reply::Grant(LeaseGrantResponse { id: granted.id, ttl: granted.ttl }))
             }
             Request::KeepAlive(id) => {
                 let kept = async { client.keep_alive(id).await.map(tonic::Response::new) };
                 match self.call(kept).await?.ttl {
                     0 | i64::MIN..0 => return Err(Error::LeaseNotFound),
-                    ttl => Done::Reply(Reply::KeepAlive(ttl)),
+                    ttl => RemoteResult::Reply(Reply::KeepAlive(ttl)),
                 }
             }
             Request::Revoke(id) => {
@@ -129,16 +138,17 @@ impl Remote {
                 if answer.ttl < 0 {
                     return Err(Error::LeaseNotFound);
                 }
-                Done::Reply(Reply::TimeToLive(LeaseTimeToLiveResponse {
+                RemoteResult::Reply(Reply::TimeToLive(LeaseTimeToLiveResponse {
                     granted_ttl: answer.granted_ttl,
                     remaining: Duration::from_secs(answer.ttl.unsigned_abs()),
                     keys: answer.keys.iter().filter_map(|key| self.names.here(key)).collect(),
                 }))
             }
-            Request::Compact(kept) => {
-                Done::Compacted { kept, revision: self.compact(kept).await?.unwrap_or_default().revision }
-            }
-            Request::Barrier => Done::Revision(0),
+            Request::Compact(kept) => RemoteResult::Compacted {
+                kept,
+                revision: self.compact(kept).await?.unwrap_or_default().revision,
+            },
+            Request::Barrier => RemoteResult::Revision(0),
             Request::Set(_) | Request::Permitted { .. } | Request::Members(_) | Request::MoveLeader(_) => {
                 return Err(Error::Remote("this request is not supported with an external etcd".into()));
             }
@@ -149,14 +159,15 @@ impl Remote {
     /// compacts.
     async fn compact(&self, revision: i64) -> Result<Option<proto::ResponseHeader>, Error> {
         let known = *self.compaction.lock();
-        let put = PutRequest { key: COMPACTION, value: revision.to_string().into(), ..PutRequest::default() };
-        let get = RangeRequest { key: COMPACTION, ..RangeRequest::default() };
+        let put =
+            PutRequest { key: COMPACTION_KEY, value: revision.to_string().into(), ..PutRequest::default() };
+        let get = RangeRequest { key: COMPACTION_KEY, ..RangeRequest::default() };
         let op = |request| vec![proto::RequestOp { request: Some(request) }];
         let request = TxnRequest {
             compare: vec![proto::Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Version.into(),
-                key: COMPACTION,
+                key: COMPACTION_KEY,
                 target_union: Some(TargetUnion::Version(known)),
                 range_end: Bytes::new(),
             }],
@@ -195,7 +206,7 @@ fn error(status: &Status) -> Error {
     }
 }
 
-fn txn_request(txn: &Txn, names: &Names) -> Result<TxnRequest, Error> {
+fn txn_request(txn: &Txn, names: &PrefixMap) -> Result<TxnRequest, Error> {
     let ops = |ops: &[Op]| ops.iter().map(|op| op_request(op, names)).collect::<Result<_, _>>();
     Ok(TxnRequest {
         compare: txn
@@ -208,7 +219,7 @@ fn txn_request(txn: &Txn, names: &Names) -> Result<TxnRequest, Error> {
     })
 }
 
-fn compare_request(compare: &Compare, names: &Names) -> Result<proto::Compare, Error> {
+fn compare_request(compare: &Compare, names: &PrefixMap) -> Result<proto::Compare, Error> {
     let (key, range_end) = names.range(&compare.keys)?;
     let result = match compare.relation {
         Relation::Equal => CompareResult::Equal,
@@ -232,7 +243,7 @@ fn compare_request(compare: &Compare, names: &Names) -> Result<proto::Compare, E
     })
 }
 
-fn op_request(op: &Op, names: &Names) -> Result<proto::RequestOp, Error> {
+fn op_request(op: &Op, names: &PrefixMap) -> Result<proto::RequestOp, Error> {
     let request = match op {
         Op::Put(put) => ProtoOp::RequestPut(PutRequest {
             key: names.there(&put.key)?,
@@ -263,26 +274,28 @@ fn op_request(op: &Op, names: &Names) -> Result<proto::RequestOp, Error> {
     Ok(proto::RequestOp { request: Some(request) })
 }
 
-impl Done {
+impl RemoteResult {
     /// The revision that the view must reach before this is returned.
     pub(super) fn revision(&self) -> i64 {
         match self {
-            Done::Txn(_, answer, _) => answer.header.unwrap_or_default().revision,
-            Done::Revision(revision) | Done::Compacted { revision, .. } => *revision,
-            Done::Reply(_) => 0,
+            RemoteResult::Txn(_, answer, _) => answer.header.unwrap_or_default().revision,
+            RemoteResult::Revision(revision) | RemoteResult::Compacted { revision, .. } => *revision,
+            RemoteResult::Reply(_) => 0,
         }
     }
 
     /// Builds the reply, once the view has reached the revision.
-    pub(super) fn answer(self, shared: &Shared) -> Answer {
+    pub(super) fn answer(self, shared: &StoreInner) -> ReplyResult {
         match self {
-            Done::Reply(reply) => Ok(reply),
-            Done::Revision(revision) | Done::Compacted { revision, .. } => Ok(Reply::Done(revision)),
-            Done::Txn(txn, answer, names) => {
+            RemoteResult::Reply(reply) => Ok(reply),
+            RemoteResult::Revision(revision) | RemoteResult::Compacted { revision, .. } => {
+                Ok(Reply::Done(revision))
+            }
+            RemoteResult::Txn(txn, answer, names) => {
                 let revision = answer.header.unwrap_or_default().revision;
                 let batches = shared.hub.recent(&KeyRange::all(), revision, revision, 1);
                 let changed = batches.and_then(|(batches, _)| batches.into_iter().next());
-                let told = Told { revision, changed, names: &names, shared };
+                let told = TxnContext { revision, changed, names: &names, shared };
                 txn_response(txn, answer, &told).map(Reply::Txn)
             }
         }
@@ -290,16 +303,16 @@ impl Done {
 }
 
 /// The context for converting a transaction's response.
-struct Told<'a> {
+struct TxnContext<'a> {
     revision: i64,
     /// The watch events of this revision, with the same `Arc`s that other readers get. `None` if nothing
     /// changed, or if the view has been reloaded since, so that the exact changes are unknown.
     changed: Option<Arc<Batch>>,
-    names: &'a Names,
-    shared: &'a Shared,
+    names: &'a PrefixMap,
+    shared: &'a StoreInner,
 }
 
-fn txn_response(txn: Txn, answer: proto::TxnResponse, told: &Told<'_>) -> Result<TxnResponse, Error> {
+fn txn_response(txn: Txn, answer: proto::TxnResponse, told: &TxnContext<'_>) -> Result<TxnResponse, Error> {
     let revision = told.revision;
     let ops = if answer.succeeded { txn.success } else { txn.failure };
     let mut responses = Vec::with_capacity(ops.len());
@@ -330,18 +343,18 @@ fn txn_response(txn: Txn, answer: proto::TxnResponse, told: &Told<'_>) -> Result
     Ok(TxnResponse { revision, succeeded: answer.succeeded, responses })
 }
 
-type Changed = (Arc<KeyValue>, Option<Arc<KeyValue>>);
+type ChangedKey = (Arc<KeyValue>, Option<Arc<KeyValue>>);
 
-impl Told<'_> {
+impl TxnContext<'_> {
     /// The puts or deletions in a range, with their previous versions.
-    fn events(&self, kind: EventKind, keys: &KeyRange) -> Vec<Changed> {
+    fn events(&self, kind: EventKind, keys: &KeyRange) -> Vec<ChangedKey> {
         let events = self.changed.iter().flat_map(|batch| &batch.events);
         let wanted = events.filter(|event| event.kind == kind && keys.contains(&event.kv.key));
         wanted.map(|event| (Arc::clone(&event.kv), event.prev.clone())).collect()
     }
 }
 
-fn range_response(read: &Range, answer: proto::RangeResponse, told: &Told<'_>) -> RangeResponse {
+fn range_response(read: &Range, answer: proto::RangeResponse, told: &TxnContext<'_>) -> RangeResponse {
     let view = told.shared.view.load();
     let kvs = answer.kvs.into_iter().filter_map(|kv| {
         let key = told.names.here(&kv.key)?;

@@ -14,7 +14,7 @@ use crate::server::{self, Server, Tokens, Work};
 use crate::{KeyRange, Put, Store, Watch, client};
 
 /// A timeout that only a hang reaches.
-const EVER: Duration = Duration::from_secs(50);
+const HANG_TIMEOUT: Duration = Duration::from_secs(50);
 
 async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -38,7 +38,7 @@ async fn member_with(config: server::Config) -> (Store, String) {
     let world = server::World {
         seconds: Arc::new(|| 0),
         random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
-        aside: Arc::new(|work: Work| work()),
+        spawn_blocking: Arc::new(|work: Work| work()),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
     let served = Server::new(store.clone(), config, tokens, world);
@@ -59,7 +59,7 @@ async fn open(endpoints: [String; 2]) -> (Store, Mirror) {
 }
 
 async fn put(store: &Store) -> i64 {
-    timeout(EVER, store.put(Put::new("/registry/a", "1"))).await.unwrap().unwrap().revision
+    timeout(HANG_TIMEOUT, store.put(Put::new("/registry/a", "1"))).await.unwrap().unwrap().revision
 }
 
 #[tokio::test]
@@ -114,7 +114,7 @@ async fn all_is_read_anew_while_a_request_connects() {
     client.leave_member();
     tokio::select! {
         biased;
-        asked = timeout(EVER, store.linearizable()) => asked.unwrap().unwrap(),
+        asked = timeout(HANG_TIMEOUT, store.linearizable()) => asked.unwrap().unwrap(),
         ended = running => panic!("{ended:?}"),
     }
     assert_eq!(store.revision(), newest);

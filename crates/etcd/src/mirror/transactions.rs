@@ -3,18 +3,18 @@
 //! kine accepts only the few forms that upstream's API server sends. It also sends no events to a watch of
 //! all keys, so the first write would be applied but never return.
 
-use super::names::Names;
-use super::{GREETING, MirrorError};
+use super::prefixes::PrefixMap;
+use super::{MEMBER_CONTACT_TIMEOUT, MirrorError};
 use crate::client::{self, Client};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
 
 /// Tries a read-only transaction. Other errors pass the check: an etcd that is full or has no leader is still
 /// an etcd.
-pub(super) async fn check(client: &Client, names: &Names) -> Result<(), MirrorError> {
-    let read = RequestOp { request: Some(Request::RequestRange(names.hello())) };
+pub(super) async fn check(client: &Client, names: &PrefixMap) -> Result<(), MirrorError> {
+    let read = RequestOp { request: Some(Request::RequestRange(names.revision_request())) };
     let request = TxnRequest { success: vec![read; 2], ..TxnRequest::default() };
-    match client::within(GREETING, client.kv().txn(request)).await {
+    match client::within(MEMBER_CONTACT_TIMEOUT, client.kv().txn(request)).await {
         Err(status) if refuses_the_form(status.message()) => {
             Err(MirrorError::NoTransactions { said: status.message().to_owned() })
         }

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::history::History;
-use super::{Load, Older, View};
+use super::{Load, OlderVersion, View};
 use crate::error::Error;
 
 /// Trims the history of up to `max` keys after `from`. Returns the last key visited, from which to continue,
@@ -36,8 +36,8 @@ pub(crate) fn step(
             // The last entries remain. The first of them may have been loaded from the log, so its actual
             // weight replaces the estimate.
             let gone = history.len() - trimmed.len();
-            freed += history.iter().take(gone + 1).map(Older::weight).sum::<u64>();
-            left += trimmed.iter().take(1).map(Older::weight).sum::<u64>();
+            freed += history.iter().take(gone + 1).map(OlderVersion::weight).sum::<u64>();
+            left += trimmed.iter().take(1).map(OlderVersion::weight).sum::<u64>();
             changes.push((key.clone(), trimmed));
         }
         if seen == max {
@@ -51,7 +51,8 @@ pub(crate) fn step(
             0 => view.history.remove(&key),
             _ => view.history.insert(key.clone(), trimmed),
         };
-        if let Some((_, Older::Deleted(revision))) = whole.as_ref().and_then(|whole| whole.newest(compacted))
+        if let Some((_, OlderVersion::Deleted(revision))) =
+            whole.as_ref().and_then(|whole| whole.newest(compacted))
         {
             view.deletions.note(&key, *revision);
         }
@@ -67,9 +68,11 @@ fn trim(view: &View, key: &Bytes, history: &History, load: Load<'_>) -> Result<O
     }
     let Some((at, first)) = history.newest(compacted) else { return Ok(None) };
     let first = match first {
-        Older::Deleted(_) => None,
-        Older::Logged(revision, _) if *revision < compacted => Some(Older::Kept(load(*revision, key)?)),
-        Older::Logged(..) | Older::Kept(_) if at == 0 => return Ok(None),
+        OlderVersion::Deleted(_) => None,
+        OlderVersion::Logged(revision, _) if *revision < compacted => {
+            Some(OlderVersion::Kept(load(*revision, key)?))
+        }
+        OlderVersion::Logged(..) | OlderVersion::Kept(_) if at == 0 => return Ok(None),
         other => Some(other.clone()),
     };
     Ok(Some(first.into_iter().chain(history.iter_from(at + 1).cloned()).collect()))

@@ -2,14 +2,14 @@
 //! ones.
 //!
 //! Start with [`View`]. [`range`] reads it, [`sequence`] turns requests into [`Entry`]s and applies them,
-//! [`compact`] drops old versions, and [`quiet`] determines whether a compaction removed events from a range.
+//! [`compact`] drops old versions, and [`deletions`] determines whether a compaction removed events from a range.
 
 pub(crate) mod compact;
 mod deadlines;
+pub(crate) mod deletions;
 pub(crate) mod history;
-pub(crate) mod quiet;
+mod page_counts;
 pub(crate) mod range;
-mod remaining;
 pub(crate) mod sequence;
 pub(crate) mod tree;
 
@@ -20,9 +20,9 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::kv::KeyValue;
 use crate::watch::{Batch, Event, EventKind};
+use deletions::Deletions;
 use history::History;
-use quiet::Deletions;
-use remaining::Remaining;
+use page_counts::PageCounts;
 use tree::Tree;
 
 /// The store at one revision. A clone is cheap, and later writes do not affect it.
@@ -45,12 +45,12 @@ pub(crate) struct View {
     /// The total weight of all readable versions, including old ones.
     pub bytes: u64,
     /// Shared by all views of one history: see [`range::page`].
-    pub remaining: Arc<Remaining>,
+    pub remaining: Arc<PageCounts>,
 }
 
 /// A version that has been overwritten or deleted, or a deletion.
 #[derive(Debug, Clone)]
-pub(crate) enum Older {
+pub(crate) enum OlderVersion {
     /// A version that is read back from the log: its revision and its weight.
     Logged(i64, u32),
     /// A version that is older than the compacted revision but still current at it. The log no longer has it.
@@ -58,20 +58,20 @@ pub(crate) enum Older {
     Deleted(i64),
 }
 
-impl Older {
+impl OlderVersion {
     pub(crate) fn revision(&self) -> i64 {
         match self {
-            Older::Logged(revision, _) | Older::Deleted(revision) => *revision,
-            Older::Kept(kv) => kv.mod_revision,
+            OlderVersion::Logged(revision, _) | OlderVersion::Deleted(revision) => *revision,
+            OlderVersion::Kept(kv) => kv.mod_revision,
         }
     }
 
     /// Its contribution to [`View::bytes`].
     pub(crate) fn weight(&self) -> u64 {
         match self {
-            Older::Logged(_, weight) => u64::from(*weight),
-            Older::Kept(kv) => u64::from(kv.weight()),
-            Older::Deleted(_) => 0,
+            OlderVersion::Logged(_, weight) => u64::from(*weight),
+            OlderVersion::Kept(kv) => u64::from(kv.weight()),
+            OlderVersion::Deleted(_) => 0,
         }
     }
 }
@@ -248,11 +248,11 @@ impl View {
     fn remember(&mut self, prev: &Arc<KeyValue>, deleted: Option<i64>) {
         // A restored store starts at the compacted revision, and its log at the next one.
         let older = if prev.mod_revision <= self.compact_revision {
-            Older::Kept(Arc::clone(prev))
+            OlderVersion::Kept(Arc::clone(prev))
         } else {
-            Older::Logged(prev.mod_revision, prev.weight())
+            OlderVersion::Logged(prev.mod_revision, prev.weight())
         };
-        let entries = std::iter::once(older).chain(deleted.map(Older::Deleted));
+        let entries = std::iter::once(older).chain(deleted.map(OlderVersion::Deleted));
         match self.history.get_mut(&prev.key) {
             Some(history) => entries.for_each(|older| history.push(older)),
             None => {

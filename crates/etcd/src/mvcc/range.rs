@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::history::History;
-use super::{Load, Older, View};
+use super::{Load, OlderVersion, View};
 use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
-use crate::txn::{Range, RangeResponse, Selected};
+use crate::txn::{Range, RangeResponse, SelectResponse};
 
 /// Refuses revisions that the view cannot serve.
 pub(crate) fn check_revision(view: &View, revision: i64) -> Result<(), Error> {
@@ -66,7 +66,7 @@ fn read(view: &View, range: &Range, count: Option<usize>, load: Load<'_>) -> Res
             response.kvs.push(if range.keys_only { without_value(kv) } else { Arc::clone(kv) });
         }
     } else {
-        let mut versions = AtRevision::new(view, &range.keys, range.revision);
+        let mut versions = RevisionIter::new(view, &range.keys, range.revision);
         for (key, version) in versions.by_ref().take(limit) {
             let kv = version.read(key, load)?;
             response.kvs.push(if range.keys_only { without_value(&kv) } else { kv.into_owned() });
@@ -84,21 +84,21 @@ pub(crate) fn select(
     (keys, revision, limit): (&KeyRange, i64, usize),
     load: Load<'_>,
     pick: &dyn Fn(&Arc<KeyValue>) -> Option<Arc<KeyValue>>,
-) -> Result<Selected, Error> {
+) -> Result<SelectResponse, Error> {
     check_revision(view, revision)?;
     let revision = if revision > 0 { revision } else { view.revision };
     let most = if limit > 0 { limit.saturating_add(1) } else { usize::MAX };
     let mut kvs: Vec<_> = if revision == view.revision {
         view.keys.range(&keys.start, keys.end()).filter_map(|(_, kv)| pick(kv)).take(most).collect()
     } else {
-        AtRevision::new(view, keys, revision)
+        RevisionIter::new(view, keys, revision)
             .filter_map(|(key, version)| version.read(key, load).map(|kv| pick(&kv)).transpose())
             .take(most)
             .collect::<Result<_, _>>()?
     };
     let more = kvs.len() == most;
     kvs.truncate(most - 1);
-    Ok(Selected { revision, kvs, more })
+    Ok(SelectResponse { revision, kvs, more })
 }
 
 fn without_value(kv: &KeyValue) -> Arc<KeyValue> {
@@ -145,23 +145,23 @@ impl<'a> Version<'a> {
 /// The version that was current at `revision`, or `None` if the key did not exist.
 fn newest(history: &History, revision: i64) -> Option<Version<'_>> {
     match history.newest(revision)?.1 {
-        Older::Logged(revision, _) => Some(Version::Logged(*revision)),
-        Older::Kept(kv) => Some(Version::Here(kv)),
-        Older::Deleted(_) => None,
+        OlderVersion::Logged(revision, _) => Some(Version::Logged(*revision)),
+        OlderVersion::Kept(kv) => Some(Version::Here(kv)),
+        OlderVersion::Deleted(_) => None,
     }
 }
 
 /// Iterates over keys and history in step.
-struct AtRevision<'a> {
+struct RevisionIter<'a> {
     revision: i64,
     keys: std::iter::Peekable<super::tree::Iter<'a, Arc<KeyValue>>>,
     history: std::iter::Peekable<super::tree::Iter<'a, History>>,
 }
 
-impl<'a> AtRevision<'a> {
+impl<'a> RevisionIter<'a> {
     fn new(view: &'a View, keys: &'a KeyRange, revision: i64) -> Self {
         let (start, end) = (&keys.start, keys.end());
-        AtRevision {
+        RevisionIter {
             revision,
             keys: view.keys.range(start, end).peekable(),
             history: view.history.range(start, end).peekable(),
@@ -169,7 +169,7 @@ impl<'a> AtRevision<'a> {
     }
 }
 
-impl<'a> Iterator for AtRevision<'a> {
+impl<'a> Iterator for RevisionIter<'a> {
     type Item = (&'a Bytes, Version<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {

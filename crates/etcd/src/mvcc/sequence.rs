@@ -72,15 +72,15 @@ pub(crate) enum Reply {
 }
 
 /// The result of sequencing one request. The reply may be sent once the entry is durable.
-pub(crate) struct Handled {
+pub(crate) struct RequestOutcome {
     pub reply: Reply,
     pub entry: Option<Entry>,
     pub batch: Option<Arc<Batch>>,
 }
 
-impl From<Reply> for Handled {
+impl From<Reply> for RequestOutcome {
     fn from(reply: Reply) -> Self {
-        Handled { reply, entry: None, batch: None }
+        RequestOutcome { reply, entry: None, batch: None }
     }
 }
 
@@ -123,7 +123,7 @@ impl Core {
         request: &Request,
         now: Duration,
         load: Load<'_>,
-    ) -> Result<Handled, Error> {
+    ) -> Result<RequestOutcome, Error> {
         match request {
             Request::Txn(txn) => self.txn(txn, load),
             Request::Grant { id, ttl } => self.grant(*id, *ttl, now),
@@ -165,7 +165,7 @@ impl Core {
         self.deadlines.first().map(|(at, _)| at)
     }
 
-    fn txn(&mut self, txn: &Txn, load: Load<'_>) -> Result<Handled, Error> {
+    fn txn(&mut self, txn: &Txn, load: Load<'_>) -> Result<RequestOutcome, Error> {
         let mut inner = Vec::new();
         let succeeded = self.decide(txn, &mut inner);
         let mut plan = Plan { inner: inner.into(), older: VecDeque::new() };
@@ -281,7 +281,7 @@ impl Core {
         }
     }
 
-    fn grant(&mut self, id: i64, ttl: i64, now: Duration) -> Result<Handled, Error> {
+    fn grant(&mut self, id: i64, ttl: i64, now: Duration) -> Result<RequestOutcome, Error> {
         if ttl > MAX_TTL {
             return Err(Error::LeaseTtlTooLarge);
         }
@@ -308,7 +308,7 @@ impl Core {
     }
 
     /// Deletes the lease and all its keys, at one revision.
-    fn revoke(&mut self, id: i64) -> Result<Handled, Error> {
+    fn revoke(&mut self, id: i64) -> Result<RequestOutcome, Error> {
         let lease: Lease = self.head.get_lease(id).cloned().ok_or(Error::LeaseNotFound)?;
         self.deadlines.remove(id);
         let attached = lease.keys.len() > 0;
@@ -321,7 +321,7 @@ impl Core {
         Ok(change.finish(Reply::Done(revision)))
     }
 
-    fn set(&mut self, wanted: &SettingsChange) -> Handled {
+    fn set(&mut self, wanted: &SettingsChange) -> RequestOutcome {
         let settings = &self.head.settings;
         if wanted.expect.iter().any(|(key, value)| settings.get(key) != value.as_ref()) {
             return Reply::Set(false).into();
@@ -335,7 +335,7 @@ impl Core {
         change.finish(Reply::Set(true))
     }
 
-    fn compact(&mut self, revision: i64) -> Result<Handled, Error> {
+    fn compact(&mut self, revision: i64) -> Result<RequestOutcome, Error> {
         if revision <= self.head.compact_revision {
             return Err(Error::Compacted { compact_revision: self.head.compact_revision });
         }
@@ -399,11 +399,11 @@ impl Change {
         self.effects.push(effect);
     }
 
-    fn finish(self, reply: Reply) -> Handled {
+    fn finish(self, reply: Reply) -> RequestOutcome {
         let entry =
             (!self.effects.is_empty()).then_some(Entry { revision: self.revision, effects: self.effects });
         let batch = (!self.events.is_empty())
             .then(|| Arc::new(Batch { revision: self.revision, events: self.events }));
-        Handled { reply, entry, batch }
+        RequestOutcome { reply, entry, batch }
     }
 }

@@ -13,7 +13,7 @@ use raft::{Raft, StateRole, Storage};
 /// `led` means that the voter knows a leader, which must not be disrupted within an election timeout. An
 /// earlier campaign without one disrupts no member: it starts with a pre-vote, which members with a live
 /// leader reject.
-fn patience(election: usize, voters: &[u64], id: u64, term: u64, led: bool) -> usize {
+fn election_ticks(election: usize, voters: &[u64], id: u64, term: u64, led: bool) -> usize {
     let count = voters.len().max(1);
     let rank = voters.iter().filter(|voter| **voter < id).count();
     let rung = (rank + (term % count as u64) as usize) % count;
@@ -26,7 +26,7 @@ pub(super) fn is_due<S: Storage>(raft: &Raft<S>, voters: &[u64]) -> bool {
     let led = raft.leader_id != 0;
     raft.state != StateRole::Leader
         && raft.promotable()
-        && raft.election_elapsed >= patience(raft.election_timeout(), voters, raft.id, raft.term, led)
+        && raft.election_elapsed >= election_ticks(raft.election_timeout(), voters, raft.id, raft.term, led)
 }
 
 /// Whether the leader itself requests votes. It has then stepped down, so there is no need to wait for a
@@ -47,8 +47,10 @@ mod tests {
             for (election, led) in [(10, true), (10, false), (50, true), (50, false)] {
                 let mut firsts = std::collections::BTreeSet::new();
                 for term in 5..5 + count {
-                    let mut waits: Vec<(usize, u64)> =
-                        voters.iter().map(|id| (patience(election, &voters, *id, term, led), *id)).collect();
+                    let mut waits: Vec<(usize, u64)> = voters
+                        .iter()
+                        .map(|id| (election_ticks(election, &voters, *id, term, led), *id))
+                        .collect();
                     waits.sort_unstable();
                     firsts.insert(waits[0].1);
                     let apart = waits.windows(2).all(|pair| pair[0].0 < pair[1].0);

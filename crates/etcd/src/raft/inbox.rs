@@ -3,37 +3,37 @@
 use std::sync::Arc;
 
 use super::message::Message;
-use super::transfer::Incoming;
-use crate::store::Shared;
+use super::transfer::IncomingSnapshot;
+use crate::store::StoreInner;
 use crate::sync::Mutex;
 
 /// The maximum bytes of unprocessed messages. Further messages are dropped, which Raft tolerates.
-const MAX: usize = 64 << 20;
+const MAX_INBOX_BYTES: usize = 64 << 20;
 
-pub(super) enum Arrived {
+pub(super) enum InboxItem {
     Message(u64, Message),
-    Snapshot(u64, Message, Box<Incoming>),
+    Snapshot(u64, Message, Box<IncomingSnapshot>),
     /// Whether a snapshot reached the given member.
     Sent(u64, bool),
 }
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    arrived: Vec<Arrived>,
+    arrived: Vec<InboxItem>,
     bytes: usize,
 }
 
 /// Delivers messages from other members to a [`super::Replica`], from any thread. Clones share the mailbox.
 #[derive(Clone)]
 pub struct Mailbox {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<StoreInner>,
     pub(super) inbox: Arc<Mutex<Inbox>>,
 }
 
 impl Mailbox {
-    fn push(&self, arrived: Arrived, bytes: usize) {
+    fn push(&self, arrived: InboxItem, bytes: usize) {
         let mut inbox = self.inbox.lock();
-        if inbox.bytes + bytes <= MAX {
+        if inbox.bytes + bytes <= MAX_INBOX_BYTES {
             inbox.bytes += bytes;
             inbox.arrived.push(arrived);
         }
@@ -41,7 +41,7 @@ impl Mailbox {
         self.shared.queue.wake();
     }
 
-    pub(super) fn take(&self) -> Vec<Arrived> {
+    pub(super) fn take(&self) -> Vec<InboxItem> {
         let mut inbox = self.inbox.lock();
         inbox.bytes = 0;
         std::mem::take(&mut inbox.arrived)
@@ -50,19 +50,19 @@ impl Mailbox {
     /// Delivers a message. `from` must come from the connection. Returns false if the message is malformed.
     pub fn deliver(&self, from: u64, message: &[u8]) -> bool {
         let Some(read) = Message::read(message) else { return false };
-        self.push(Arrived::Message(from, read), message.len());
+        self.push(InboxItem::Message(from, read), message.len());
         true
     }
 
     /// Delivers a message together with its snapshot, which must be complete.
-    pub fn deliver_snapshot(&self, from: u64, message: &[u8], incoming: Incoming) -> bool {
+    pub fn deliver_snapshot(&self, from: u64, message: &[u8], incoming: IncomingSnapshot) -> bool {
         let Some(read) = Message::read(message) else { return false };
-        self.push(Arrived::Snapshot(from, read, Box::new(incoming)), message.len());
+        self.push(InboxItem::Snapshot(from, read, Box::new(incoming)), message.len());
         true
     }
 
     /// Reports whether a snapshot was delivered.
     pub fn sent(&self, to: u64, arrived: bool) {
-        self.push(Arrived::Sent(to, arrived), 0);
+        self.push(InboxItem::Sent(to, arrived), 0);
     }
 }

@@ -10,7 +10,7 @@ use crate::member::{Member, MemberChange, member_key, removed_key};
 use crate::settings::SettingsChange;
 
 /// A learner can be promoted when it has this fraction of the leader's log.
-const READY: f64 = 0.9;
+const LEARNER_READY_RATIO: f64 = 0.9;
 
 /// The leader's knowledge of the members' health.
 pub(super) struct Health {
@@ -27,7 +27,7 @@ pub(super) struct Health {
 }
 
 pub(super) fn is_ready(matched: u64, leader: u64) -> bool {
-    matched as f64 >= leader as f64 * READY
+    matched as f64 >= leader as f64 * LEARNER_READY_RATIO
 }
 
 /// Returns the settings that the changes write, and the IDs of the added members. `id` generates new IDs.

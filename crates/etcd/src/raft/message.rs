@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, Message as RaftMessage, MessageType, Snapshot, Snapsh
 
 use crate::error::Error;
 use crate::log::codec::{Reader, put_bytes, put_number};
-use crate::log::replicated::{carried, carry, kind, put_conf, read_conf, read_kind};
+use crate::log::raft_records::{carried, carry, kind, put_conf, read_conf, read_kind};
 use crate::mvcc::sequence::{Reply, Request};
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(super) enum Message {
         request: Request,
     },
     /// The reply to a forwarded request. The follower may return it once it has applied `index`.
-    Answer {
+    Reply {
         call: Call,
         index: u64,
         answer: Result<Reply, Error>,
@@ -48,7 +48,7 @@ pub(super) struct Call {
 
 const RAFT: u8 = 1;
 const FORWARD: u8 = 2;
-const ANSWER: u8 = 3;
+const REPLY: u8 = 3;
 const REMOVED: u8 = 4;
 const HERE: u8 = 5;
 const GONE: u8 = 6;
@@ -67,8 +67,8 @@ impl Message {
                 put_call(&mut into, *call);
                 super::request::put_request(&mut into, request);
             }
-            Message::Answer { call, index, answer } => {
-                into.push(ANSWER);
+            Message::Reply { call, index, answer } => {
+                into.push(REPLY);
                 put_call(&mut into, *call);
                 put_u64(&mut into, *index);
                 super::request::put_answer(&mut into, answer);
@@ -101,7 +101,7 @@ impl Message {
                 call: read_call(&mut reader)?,
                 request: super::request::read_request(&mut reader)?,
             },
-            ANSWER => Message::Answer {
+            REPLY => Message::Reply {
                 call: read_call(&mut reader)?,
                 index: read_u64(&mut reader)?,
                 answer: super::request::read_answer(&mut reader)?,
@@ -292,7 +292,7 @@ mod tests {
             Err(Error::Compacted { compact_revision: 8 }),
             Err(Error::LeaderChanged),
         ];
-        answers.into_iter().for_each(|answer| check(Message::Answer { call, index: 300, answer }));
+        answers.into_iter().for_each(|answer| check(Message::Reply { call, index: 300, answer }));
         check(Message::Removed);
         check(Message::Here);
         check(Message::Gone { id: u64::MAX, dismissed: true });

@@ -13,10 +13,10 @@
 //! [`crate::Store::member_replace`]. A simulation seed is reproducible, whatever the network does, because
 //! nothing depends on Raft's own randomness.
 
-mod applying;
+mod apply;
 mod election;
 mod inbox;
-mod leading;
+mod leader;
 mod members;
 mod message;
 mod origin;
@@ -33,9 +33,9 @@ use std::time::Duration;
 use crate::member::Member;
 
 pub use inbox::Mailbox;
-pub use origin::Aside;
+pub use origin::SpawnBlocking;
 pub use replica::{Replica, Step};
-pub use transfer::{Incoming, Transfer};
+pub use transfer::{IncomingSnapshot, Transfer};
 pub use wire::{ClientTls, Wire, introduce, replace};
 
 /// A member's Raft configuration. The defaults are etcd's.
@@ -49,7 +49,7 @@ pub struct Config {
     /// twice this time.
     pub election: u32,
     /// A request fails with a timeout after this time.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     pub max_learners: usize,
     /// Refuse membership changes that could lose quorum.
     pub strict: bool,
@@ -72,7 +72,7 @@ impl Default for Config {
             start: Start::Join,
             heartbeat: Duration::from_millis(100),
             election: 10,
-            patience: Duration::from_secs(7),
+            request_timeout: Duration::from_secs(7),
             max_learners: 1,
             strict: true,
             seed: 0,
@@ -81,7 +81,7 @@ impl Default for Config {
 }
 
 /// A message for another member.
-pub struct Outgoing {
+pub struct OutgoingMessage {
     pub to: u64,
     /// The bytes for the recipient's [`Mailbox::deliver`].
     pub message: Vec<u8>,

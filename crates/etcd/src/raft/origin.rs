@@ -11,18 +11,18 @@ use tokio::sync::oneshot;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 /// Runs a closure on a blocking thread.
-pub type Aside = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
+pub type SpawnBlocking = Arc<dyn Fn(Box<dyn FnOnce() + Send>) + Send + Sync>;
 
 /// A certificate's subject alternative names.
 #[derive(Debug, Default)]
-struct Places {
+struct SubjectAltNames {
     addresses: Vec<IpAddr>,
     names: Vec<String>,
 }
 
 /// The result of one DNS lookup.
 #[derive(Debug)]
-enum Found {
+enum LookupResult {
     Nothing,
     /// The reverse lookup of the peer's address.
     Name(String),
@@ -30,10 +30,10 @@ enum Found {
     Addresses(Vec<IpAddr>),
 }
 
-impl Places {
-    fn of(der: &[u8]) -> Option<Places> {
+impl SubjectAltNames {
+    fn of(der: &[u8]) -> Option<SubjectAltNames> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let mut places = Places::default();
+        let mut places = SubjectAltNames::default();
         let Some(all) = certificate.subject_alternative_name().ok()? else { return Some(places) };
         for name in &all.value.general_names {
             match name {
@@ -49,13 +49,15 @@ impl Places {
     }
 
     /// Whether this lookup result admits a peer that connects from `from`.
-    fn admit(&self, from: IpAddr, found: &Found) -> bool {
+    fn admit(&self, from: IpAddr, found: &LookupResult) -> bool {
         // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6.
         let among = |all: &[IpAddr]| all.iter().any(|one| one.to_canonical() == from.to_canonical());
         match found {
-            Found::Nothing => (self.addresses.is_empty() && self.names.is_empty()) || among(&self.addresses),
-            Found::Addresses(addresses) => among(addresses),
-            Found::Name(found) => {
+            LookupResult::Nothing => {
+                (self.addresses.is_empty() && self.names.is_empty()) || among(&self.addresses)
+            }
+            LookupResult::Addresses(addresses) => among(addresses),
+            LookupResult::Name(found) => {
                 let found = found.strip_suffix('.').unwrap_or(found.as_str());
                 // As in etcd, a wildcard matches any number of labels.
                 self.names.iter().any(|name| match name.strip_prefix('*') {
@@ -68,10 +70,14 @@ impl Places {
 }
 
 /// Checks a connection's source address against the certificate that the peer presented.
-pub(super) async fn check(certificate: &[u8], from: IpAddr, aside: &Aside) -> Result<(), String> {
+pub(super) async fn check(
+    certificate: &[u8],
+    from: IpAddr,
+    spawn_blocking: &SpawnBlocking,
+) -> Result<(), String> {
     let from = from.to_canonical();
-    let places = Places::of(certificate).ok_or("its certificate cannot be parsed")?;
-    if places.admit(from, &Found::Nothing) {
+    let places = SubjectAltNames::of(certificate).ok_or("its certificate cannot be parsed")?;
+    if places.admit(from, &LookupResult::Nothing) {
         return Ok(());
     }
     // Look up all names concurrently: the peer would time out waiting for a name server that ignores one of
@@ -81,33 +87,33 @@ pub(super) async fn check(certificate: &[u8], from: IpAddr, aside: &Aside) -> Re
         lookups.push(forward(name.clone()));
     }
     if !places.names.is_empty() {
-        lookups.push(reverse(from, aside));
+        lookups.push(reverse(from, spawn_blocking));
     }
     while let Some(found) = lookups.next().await {
         if places.admit(from, &found) {
             return Ok(());
         }
     }
-    let Places { addresses, names } = places;
+    let SubjectAltNames { addresses, names } = places;
     Err(format!(
         "its certificate is for the addresses {addresses:?} and the names {names:?} \
          (--peer-skip-client-san-verification skips this check)"
     ))
 }
 
-fn forward(name: String) -> BoxFuture<'static, Found> {
+fn forward(name: String) -> BoxFuture<'static, LookupResult> {
     Box::pin(async move {
         match tokio::net::lookup_host((name, 0u16)).await {
-            Ok(all) => Found::Addresses(all.map(|one| one.ip()).collect()),
-            Err(_) => Found::Nothing,
+            Ok(all) => LookupResult::Addresses(all.map(|one| one.ip()).collect()),
+            Err(_) => LookupResult::Nothing,
         }
     })
 }
 
-fn reverse(address: IpAddr, aside: &Aside) -> BoxFuture<'static, Found> {
+fn reverse(address: IpAddr, spawn_blocking: &SpawnBlocking) -> BoxFuture<'static, LookupResult> {
     let (tell, told) = oneshot::channel::<Option<String>>();
-    aside(Box::new(move || drop(tell.send(linux::resolver::name_of(address)))));
-    told.map(|name| name.ok().flatten().map_or(Found::Nothing, Found::Name)).boxed()
+    spawn_blocking(Box::new(move || drop(tell.send(linux::resolver::name_of(address)))));
+    told.map(|name| name.ok().flatten().map_or(LookupResult::Nothing, LookupResult::Name)).boxed()
 }
 
 #[cfg(test)]
@@ -115,18 +121,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_let_in() {
-        let name = |name: &str| Found::Name(name.to_owned());
-        let at = |address: &str| Found::Addresses(vec![address.parse().unwrap()]);
+    fn which_peers_are_admitted() {
+        let name = |name: &str| LookupResult::Name(name.to_owned());
+        let at = |address: &str| LookupResult::Addresses(vec![address.parse().unwrap()]);
         for (named, from, found, expect) in [
-            ("", "10.0.0.1", Found::Nothing, true),
-            ("10.0.0.2 10.0.0.1", "10.0.0.1", Found::Nothing, true),
-            ("10.0.0.2", "10.0.0.1", Found::Nothing, false),
-            ("10.0.0.1", "::ffff:10.0.0.1", Found::Nothing, true),
-            ("fd00::1", "fd00::1", Found::Nothing, true),
-            ("fd00::1", "fd00::2", Found::Nothing, false),
-            ("10.0.0.1 a.example", "10.0.0.1", Found::Nothing, true),
-            ("a.example", "10.0.0.1", Found::Nothing, false),
+            ("", "10.0.0.1", LookupResult::Nothing, true),
+            ("10.0.0.2 10.0.0.1", "10.0.0.1", LookupResult::Nothing, true),
+            ("10.0.0.2", "10.0.0.1", LookupResult::Nothing, false),
+            ("10.0.0.1", "::ffff:10.0.0.1", LookupResult::Nothing, true),
+            ("fd00::1", "fd00::1", LookupResult::Nothing, true),
+            ("fd00::1", "fd00::2", LookupResult::Nothing, false),
+            ("10.0.0.1 a.example", "10.0.0.1", LookupResult::Nothing, true),
+            ("a.example", "10.0.0.1", LookupResult::Nothing, false),
             ("10.0.0.2 a.example", "10.0.0.1", at("10.0.0.1"), true),
             ("a.example", "10.0.0.1", at("10.0.0.2"), false),
             ("a.example", "10.0.0.1", name("a.example."), true),
@@ -139,7 +145,7 @@ mod tests {
         ] {
             let all: Vec<String> = named.split_whitespace().map(str::to_owned).collect();
             let made = rcgen::generate_simple_self_signed(all).unwrap();
-            let places = Places::of(made.cert.der()).unwrap();
+            let places = SubjectAltNames::of(made.cert.der()).unwrap();
             assert_eq!(places.admit(from.parse().unwrap(), &found), expect, "{named} {from} {found:?}");
         }
     }

@@ -5,20 +5,20 @@ use std::time::Duration;
 use raft::SnapshotStatus;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
-use super::inbox::Arrived;
+use super::inbox::InboxItem;
 use super::message::Message;
 use super::reads::Read;
 use super::replica::Replica;
 use super::tail::metadata;
 use super::transfer::Transfer;
-use super::{Outgoing, election};
+use super::{OutgoingMessage, election};
 use crate::error::Error;
 use crate::member::removed_key;
 use crate::mvcc::View;
 
 impl Replica {
     pub(super) fn tell(&mut self, to: u64, message: &Message) {
-        (self.outbox)(Outgoing { to, message: message.write(), snapshot: None });
+        (self.outbox)(OutgoingMessage { to, message: message.write(), snapshot: None });
     }
 
     pub(super) fn send(&mut self, messages: Vec<RaftMessage>) {
@@ -30,20 +30,20 @@ impl Replica {
                 message.mut_snapshot().set_metadata(metadata(standing));
                 Transfer::new(&self.shared, View::clone(&self.shared.view.load()), standing.clone())
             });
-            (self.outbox)(Outgoing { to, message: Message::Raft(message).write(), snapshot });
+            (self.outbox)(OutgoingMessage { to, message: Message::Raft(message).write(), snapshot });
         }
     }
 
-    pub(super) fn receive(&mut self, arrived: Arrived, now: Duration) {
+    pub(super) fn receive(&mut self, arrived: InboxItem, now: Duration) {
         if self.ended.is_some() || self.unwritten.is_some() {
             return;
         }
         match arrived {
-            Arrived::Message(from, message) => {
+            InboxItem::Message(from, message) => {
                 self.hear(from, now);
                 self.take_message(from, message, now);
             }
-            Arrived::Snapshot(from, Message::Raft(message), incoming) => {
+            InboxItem::Snapshot(from, Message::Raft(message), incoming) => {
                 self.hear(from, now);
                 let told = message.get_snapshot().get_metadata();
                 let same = incoming.content().is_some_and(|(_, standing)| *told == metadata(standing));
@@ -59,8 +59,8 @@ impl Replica {
                     }
                 }
             }
-            Arrived::Snapshot(..) => {}
-            Arrived::Sent(to, arrived) => {
+            InboxItem::Snapshot(..) => {}
+            InboxItem::Sent(to, arrived) => {
                 let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.node.report_snapshot(to, status);
             }
@@ -110,12 +110,12 @@ impl Replica {
                 }
             }
             Message::Forward { term, call, request } => self.take_call(from, term, call, request, now),
-            Message::Answer { call, index, answer } => {
+            Message::Reply { call, index, answer } => {
                 if call.session == self.session
-                    && let Some(asker) = self.calls.remove(&call.number)
+                    && let Some(caller) = self.calls.remove(&call.number)
                 {
                     // A later read on this member must see the write.
-                    self.reads.catch_up(Read { asker, answer, after: index, term: 0 });
+                    self.reads.catch_up(Read { caller, answer, after: index, term: 0 });
                     self.release();
                 }
             }

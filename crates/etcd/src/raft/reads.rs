@@ -11,25 +11,25 @@ use super::message::Call;
 use crate::error::Error;
 use crate::mvcc::sequence::Reply;
 
-pub(super) type Answer = Result<Reply, Error>;
+pub(super) type ReplyResult = Result<Reply, Error>;
 
 /// A caller that waits for a reply, and its deadline.
-pub(super) struct Asker {
+pub(super) struct Caller {
     pub reply: ReplyTo,
     pub deadline: Duration,
 }
 
 pub(super) enum ReplyTo {
-    Local(oneshot::Sender<Answer>),
+    Local(oneshot::Sender<ReplyResult>),
     /// The request was forwarded by this member.
     Member(u64, Call),
-    Nobody,
+    Discard,
 }
 
 /// A reply that is being held back.
 pub(super) struct Read {
-    pub asker: Asker,
-    pub answer: Answer,
+    pub caller: Caller,
+    pub answer: ReplyResult,
     /// The reply is valid once this index has been applied locally.
     pub after: u64,
     /// The term of the leader that computed the reply from possibly uncommitted state, or 0 if that is not
@@ -65,14 +65,14 @@ impl Reads {
 
     /// The context of the read index request to send now, if any. An unanswered round is retried, because its
     /// recipient may be down.
-    pub(super) fn ask(&mut self, session: u64, now: Duration, patience: Duration) -> Option<Vec<u8>> {
+    pub(super) fn ask(&mut self, session: u64, now: Duration, retry_after: Duration) -> Option<Vec<u8>> {
         if self.round.is_none() && !self.waiting.is_empty() {
             self.rounds += 1;
             let context = [session.to_le_bytes(), self.rounds.to_le_bytes()].concat();
             self.round = Some(Round { context, reads: std::mem::take(&mut self.waiting), retry: now });
         }
         let round = self.round.as_mut().filter(|round| round.retry <= now)?;
-        round.retry = now.saturating_add(patience);
+        round.retry = now.saturating_add(retry_after);
         Some(round.context.clone())
     }
 

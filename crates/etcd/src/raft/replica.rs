@@ -8,35 +8,35 @@ use raft::RawNode;
 use raft::eraftpb::HardState;
 
 use super::inbox::Mailbox;
-use super::leading::{Leading, Outcome};
+use super::leader::{LeaderState, Outcome};
 use super::message::Call;
-use super::reads::{Answer, Asker, Reads, ReplyTo};
+use super::reads::{Caller, Reads, ReplyResult, ReplyTo};
 use super::tail::Tail;
-use super::transfer::Incoming;
-use super::{Config, Outgoing, Start, election};
+use super::transfer::IncomingSnapshot;
+use super::{Config, OutgoingMessage, Start, election};
 use crate::disk::Disk;
 use crate::error::{Error, OpenError};
-use crate::log::recovery::{self, Recovered};
-use crate::log::replicated::{Remembered, Standing};
+use crate::log::raft_records::{AppliedState, RecoveredRaftLog};
+use crate::log::recovery::{self, RecoveredState};
 use crate::log::{Log, no_space};
 use crate::member::{self, Member, Status};
 use crate::mvcc::sequence::{Core, Request};
 use crate::queue::Proposal;
 use crate::snapshot::{Content, SnapshotWriter};
-use crate::store::{self, Shared, Store, Tidied};
-use crate::upkeep::{Point, Upkeep};
+use crate::store::{self, Store, StoreInner, UpkeepProgress};
+use crate::upkeep::{SnapshotPoint, Upkeep};
 
 /// The maximum number of requests, and of bytes, per batch.
 const MAX_BATCH: usize = 4096;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The number of upkeep steps to run while no commit is pending.
-const PIECES: usize = 16;
+const UPKEEP_STEPS: usize = 16;
 
 /// A cluster member. Run it on a dedicated thread, or step it manually. When it is dropped, all pending
 /// requests get [`Error::Stopped`].
 pub struct Replica {
     pub(super) id: u64,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<StoreInner>,
     pub(super) config: Config,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) node: RawNode<Tail>,
@@ -44,20 +44,20 @@ pub struct Replica {
     pub(super) core: Core,
     pub(super) log: Log,
     pub(super) upkeep: Upkeep,
-    pub(super) outbox: Box<dyn FnMut(Outgoing) + Send>,
+    pub(super) outbox: Box<dyn FnMut(OutgoingMessage) + Send>,
     pub(super) mailbox: Mailbox,
     pub(super) random: Random,
     /// Identifies this start of the process, in forwarded requests and read index rounds.
     pub(super) session: u64,
     /// 0 while there is no leader.
     pub(super) leader: u64,
-    pub(super) leading: Option<Leading>,
+    pub(super) leading: Option<LeaderState>,
     /// The target of a leadership transfer, and the caller that waits for it to complete.
-    pub(super) moved: Option<(u64, Asker)>,
+    pub(super) moved: Option<(u64, Caller)>,
     /// Requests that have been neither sequenced nor forwarded.
-    pub(super) waiting: VecDeque<(Request, Asker)>,
+    pub(super) waiting: VecDeque<(Request, Caller)>,
     /// Requests forwarded to the leader, by number.
-    pub(super) calls: BTreeMap<u64, Asker>,
+    pub(super) calls: BTreeMap<u64, Caller>,
     pub(super) next_call: u64,
     /// Replies to requests that this member sequenced as leader, and that may still be committed.
     pub(super) outcomes: VecDeque<Outcome>,
@@ -65,9 +65,9 @@ pub struct Replica {
     /// For each peer, the start of its continuous contact, and its last contact.
     pub(super) heard: BTreeMap<u64, (Duration, Duration)>,
     /// A received snapshot that is being handed to Raft.
-    pub(super) incoming: Option<Incoming>,
+    pub(super) incoming: Option<IncomingSnapshot>,
     /// A write that ran out of disk space, and when to retry it.
-    pub(super) unwritten: Option<super::applying::Unwritten>,
+    pub(super) unwritten: Option<super::apply::PendingWrite>,
     pub(super) retry: Duration,
     /// An index at or after the last configuration change.
     pub(super) conf_index: u64,
@@ -114,7 +114,7 @@ impl Replica {
         config: store::Config,
         cluster: Config,
         disk: Arc<dyn Disk>,
-        outbox: impl FnMut(Outgoing) + Send + 'static,
+        outbox: impl FnMut(OutgoingMessage) + Send + 'static,
     ) -> Result<(Store, Replica), OpenError> {
         let mut recovered = recovery::open(&*disk, config.cluster_id)?;
         let remembered = recovered.raft.take();
@@ -140,7 +140,7 @@ impl Replica {
             leads: false,
             is_learner: false,
         };
-        let shared = Arc::new(Shared::new(&recovered, config, Some(status)));
+        let shared = Arc::new(StoreInner::new(&recovered, config, Some(status)));
         let election = cluster.election.max(2) as usize;
         let raft = raft::Config {
             id,
@@ -309,12 +309,12 @@ impl Replica {
     fn take_requests(&mut self, now: Duration) {
         let mut proposals = Vec::new();
         self.shared.queue.take(MAX_BATCH, MAX_BATCH_BYTES, &mut proposals);
-        let deadline = now.saturating_add(self.config.patience);
+        let deadline = now.saturating_add(self.config.request_timeout);
         for Proposal { request, reply } in proposals {
-            let asker = Asker { reply: ReplyTo::Local(reply), deadline };
+            let caller = Caller { reply: ReplyTo::Local(reply), deadline };
             match self.refusal() {
-                Some(error) => self.answer(asker, Err(error), 0),
-                None => self.waiting.push_back((request, asker)),
+                Some(error) => self.answer(caller, Err(error), 0),
+                None => self.waiting.push_back((request, caller)),
             }
         }
     }
@@ -386,8 +386,9 @@ impl Replica {
                 expect: vec![(key.clone(), Some(known.clone()))],
                 changes: vec![(key, Some(wanted.write()))],
             };
-            let asker = Asker { reply: ReplyTo::Nobody, deadline: now.saturating_add(self.config.patience) };
-            self.waiting.push_back((Request::Set(change), asker));
+            let caller =
+                Caller { reply: ReplyTo::Discard, deadline: now.saturating_add(self.config.request_timeout) };
+            self.waiting.push_back((Request::Set(change), caller));
         }
     }
 
@@ -400,51 +401,57 @@ impl Replica {
         let (log, node) = (&self.log, &self.node);
         let point = || {
             let tail = node.store();
-            let raft = Standing { hard: node.raft.hard_state(), ..tail.standing.clone() };
-            Point { end: tail.unapplied().unwrap_or_else(|| log.end()), raft: Some(raft) }
+            let raft = AppliedState { hard: node.raft.hard_state(), ..tail.standing.clone() };
+            SnapshotPoint { end: tail.unapplied().unwrap_or_else(|| log.end()), raft: Some(raft) }
         };
-        let pieces = if self.upkeep.is_writing() { 1 } else { PIECES };
+        let pieces = if self.upkeep.is_writing() { 1 } else { UPKEEP_STEPS };
         (0..pieces).all(|_| self.upkeep.step(&self.shared, &mut self.core, log, point, now))
     }
 
     /// Times out the requests that are past their deadline.
     fn expire(&mut self, now: Duration) {
-        let mut late: Vec<Asker> = Vec::new();
+        let mut late: Vec<Caller> = Vec::new();
         late.extend(
-            extract(&mut self.waiting, |(_, asker)| asker.deadline <= now)
+            extract(&mut self.waiting, |(_, caller)| caller.deadline <= now)
                 .into_iter()
-                .map(|(_, asker)| asker),
+                .map(|(_, caller)| caller),
         );
-        late.extend(self.calls.extract_if(.., |_, asker| asker.deadline <= now).map(|(_, asker)| asker));
-        late.extend(self.reads.remove(|read| read.asker.deadline <= now).into_iter().map(|read| read.asker));
+        late.extend(self.calls.extract_if(.., |_, caller| caller.deadline <= now).map(|(_, caller)| caller));
+        late.extend(
+            self.reads.remove(|read| read.caller.deadline <= now).into_iter().map(|read| read.caller),
+        );
         let groups = self.leading.iter_mut().flat_map(|leading| &mut leading.groups);
         let groups = groups.map(|group| &mut group.answers);
         for answers in groups.chain(self.outcomes.iter_mut().map(|outcome| &mut outcome.answers)) {
-            late.extend(answers.extract_if(.., |(asker, _)| asker.deadline <= now).map(|(asker, _)| asker));
+            late.extend(
+                answers.extract_if(.., |(caller, _)| caller.deadline <= now).map(|(caller, _)| caller),
+            );
         }
         if let Some(leading) = &mut self.leading {
-            let changes = extract(&mut leading.changes, |(_, asker)| asker.deadline <= now);
-            late.extend(changes.into_iter().map(|(_, asker)| asker));
-            late.extend(leading.moving.take_if(|(_, asker)| asker.deadline <= now).map(|(_, asker)| asker));
+            let changes = extract(&mut leading.changes, |(_, caller)| caller.deadline <= now);
+            late.extend(changes.into_iter().map(|(_, caller)| caller));
+            late.extend(
+                leading.moving.take_if(|(_, caller)| caller.deadline <= now).map(|(_, caller)| caller),
+            );
         }
-        late.extend(self.moved.take_if(|(_, asker)| asker.deadline <= now).map(|(_, asker)| asker));
-        late.into_iter().for_each(|asker| self.answer(asker, Err(Error::Timeout), 0));
+        late.extend(self.moved.take_if(|(_, caller)| caller.deadline <= now).map(|(_, caller)| caller));
+        late.into_iter().for_each(|caller| self.answer(caller, Err(Error::Timeout), 0));
     }
 
     /// Sends a reply, which is valid on a member that has applied `index`.
-    pub(super) fn answer(&mut self, asker: Asker, answer: Answer, index: u64) {
-        match asker.reply {
+    pub(super) fn answer(&mut self, caller: Caller, answer: ReplyResult, index: u64) {
+        match caller.reply {
             ReplyTo::Local(reply) => {
                 // The caller may have stopped waiting.
                 let _ = reply.send(answer);
             }
             ReplyTo::Member(from, call) => self.reply(from, call, index, answer),
-            ReplyTo::Nobody => {}
+            ReplyTo::Discard => {}
         }
     }
 
-    fn reply(&mut self, to: u64, call: Call, index: u64, answer: Answer) {
-        self.tell(to, &super::message::Message::Answer { call, index, answer });
+    fn reply(&mut self, to: u64, call: Call, index: u64, answer: ReplyResult) {
+        self.tell(to, &super::message::Message::Reply { call, index, answer });
     }
 
     pub(super) fn tell_status(&self) {
@@ -472,7 +479,7 @@ impl Replica {
         self.shared.queue.close(error.clone());
         let waiting: Vec<_> = self.waiting.drain(..).collect();
         self.ended = Some(error.clone());
-        waiting.into_iter().for_each(|(_, asker)| self.answer(asker, Err(error.clone()), 0));
+        waiting.into_iter().for_each(|(_, caller)| self.answer(caller, Err(error.clone()), 0));
     }
 }
 
@@ -481,7 +488,7 @@ impl Drop for Replica {
         self.shared.queue.close(Error::Stopped);
         self.shared.hub.stop();
         self.shared.visible.send_replace(i64::MAX);
-        self.shared.tidied.send_replace(Tidied { trimmed: i64::MAX, snapshots: u64::MAX });
+        self.shared.tidied.send_replace(UpkeepProgress { trimmed: i64::MAX, snapshots: u64::MAX });
     }
 }
 
@@ -501,15 +508,15 @@ fn ids(members: &[Member]) -> BTreeSet<u64> {
 
 /// Initializes a member from an empty directory or a standalone store's.
 fn begin(
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredState,
     start: &Start,
     disk: &dyn Disk,
     log: &Log,
-) -> Result<Remembered, OpenError> {
+) -> Result<RecoveredRaftLog, OpenError> {
     let written = recovered.chain.next_seq > 1;
     let is_new = !written && recovered.snapshot.is_none();
     let members = match start {
-        Start::Join if is_new => return Ok(Remembered::default()),
+        Start::Join if is_new => return Ok(RecoveredRaftLog::default()),
         Start::Bootstrap(members) if !written || members.len() == 1 => members,
         // The directory was restored for this cluster, with history. The other members' directories hold the
         // same.
@@ -528,7 +535,7 @@ fn begin(
     let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
     voters.sort_unstable();
     let index = recovered.chain.next_seq;
-    let standing = Standing {
+    let standing = AppliedState {
         index,
         term: 1,
         conf: raft::eraftpb::ConfState { voters, ..Default::default() },
@@ -555,5 +562,5 @@ fn begin(
         source,
     })?;
     recovered.snapshot = Some(log.end().next_seq);
-    Ok(Remembered::new(standing))
+    Ok(RecoveredRaftLog::new(standing))
 }

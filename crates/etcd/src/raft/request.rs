@@ -13,8 +13,8 @@ use crate::member::MemberChange;
 use crate::mvcc::sequence::{Reply, Request};
 use crate::settings::SettingsChange;
 use crate::txn::{
-    Compare, DeleteResponse, Keep, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation, Target,
-    Txn, TxnResponse,
+    Compare, DeleteResponse, KeptFields, Op, OpResponse, Put, PutResponse, Range, RangeResponse, Relation,
+    Target, Txn, TxnResponse,
 };
 
 fn put_list<T>(into: &mut Vec<u8>, list: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
@@ -100,7 +100,7 @@ fn read_compare(reader: &mut Reader<'_>) -> Option<Compare> {
 
 /// The maximum nesting depth of transactions. A client cannot exceed it, because of the limit on operations
 /// per transaction.
-const DEPTH: usize = 256;
+const MAX_TXN_DEPTH: usize = 256;
 
 fn put_txn(into: &mut Vec<u8>, txn: &Txn) {
     put_list(into, &txn.compare, put_compare);
@@ -146,7 +146,7 @@ fn put_op(into: &mut Vec<u8>, op: &Op) {
 fn read_op(reader: &mut Reader<'_>, depth: usize) -> Option<Op> {
     Some(match reader.byte()? {
         0 => {
-            let keep = Keep { value: reader.byte()? != 0, lease: reader.byte()? != 0 };
+            let keep = KeptFields { value: reader.byte()? != 0, lease: reader.byte()? != 0 };
             Op::Put(Put { key: reader.bytes()?, value: reader.bytes()?, lease: reader.number()?, keep })
         }
         3 => Op::Txn(read_txn(reader, depth)?),
@@ -254,7 +254,7 @@ pub(super) fn read_request(reader: &mut Reader<'_>) -> Option<Request> {
 
 fn read_plain(reader: &mut Reader<'_>, kind: u8) -> Option<Request> {
     Some(match kind {
-        0 => Request::Txn(read_txn(reader, DEPTH)?),
+        0 => Request::Txn(read_txn(reader, MAX_TXN_DEPTH)?),
         1 => Request::Grant { id: reader.number()?, ttl: reader.number()? },
         2 => Request::Set(SettingsChange {
             expect: read_list(reader, read_setting)?,
@@ -454,7 +454,7 @@ pub(super) fn read_answer(reader: &mut Reader<'_>) -> Option<Result<Reply, Error
         return read_error(reader).map(Err);
     }
     let reply = match reader.byte()? {
-        0 => Reply::Txn(read_txn_response(reader, DEPTH)?),
+        0 => Reply::Txn(read_txn_response(reader, MAX_TXN_DEPTH)?),
         1 => Reply::Grant(LeaseGrantResponse { id: reader.number()?, ttl: reader.number()? }),
         2 => Reply::KeepAlive(reader.number()?),
         3 => Reply::TimeToLive(LeaseTimeToLiveResponse {

@@ -6,42 +6,42 @@ use raft::eraftpb::{Entry, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use crate::log::Position;
-use crate::log::replicated::{Logged, Remembered, Standing, carried};
+use crate::log::raft_records::{AppliedState, LoggedEntry, RecoveredRaftLog, carried};
 use crate::snapshot::LogEnd;
 
 /// The bytes to keep of entries that all members have.
-const KEEP: usize = 8 << 20;
+const RETAINED_BYTES: usize = 8 << 20;
 /// The bytes to keep of entries that some member still lacks. A member that is further behind gets a
 /// snapshot.
-const KEEP_FOR_OTHERS: usize = 128 << 20;
+const RETAINED_BYTES_FOR_LAGGING: usize = 128 << 20;
 
 pub(super) struct Tail {
     /// The state as of the last applied entry.
-    pub standing: Standing,
+    pub standing: AppliedState,
     /// Index and term of the entry before the first one here.
     before: (u64, u64),
-    entries: VecDeque<Logged>,
+    entries: VecDeque<LoggedEntry>,
     bytes: usize,
 }
 
-fn size(logged: &Logged) -> usize {
-    carried(&logged.entry).len() + size_of::<Logged>()
+fn size(logged: &LoggedEntry) -> usize {
+    carried(&logged.entry).len() + size_of::<LoggedEntry>()
 }
 
 impl Tail {
-    pub(super) fn new(remembered: Remembered) -> Self {
-        let Remembered { standing, tail, .. } = remembered;
+    pub(super) fn new(remembered: RecoveredRaftLog) -> Self {
+        let RecoveredRaftLog { standing, tail, .. } = remembered;
         let bytes = tail.iter().map(size).sum();
         Tail { before: (standing.index, standing.term), standing, entries: tail.into(), bytes }
     }
 
-    fn get(&self, index: u64) -> Option<&Logged> {
+    fn get(&self, index: u64) -> Option<&LoggedEntry> {
         let at = usize::try_from(index.checked_sub(self.before.0 + 1)?).ok()?;
         self.entries.get(at)
     }
 
     /// Appends durable entries, replacing any with the same or later indexes.
-    pub(super) fn append(&mut self, logged: Vec<Logged>) {
+    pub(super) fn append(&mut self, logged: Vec<LoggedEntry>) {
         if let Some(first) = logged.first() {
             let keep = first.entry.index.saturating_sub(self.before.0 + 1) as usize;
             self.bytes -=
@@ -52,8 +52,8 @@ impl Tail {
     }
 
     /// Resets the tail after a snapshot from another member.
-    pub(super) fn replace(&mut self, standing: Standing) {
-        *self = Tail::new(Remembered::new(standing));
+    pub(super) fn replace(&mut self, standing: AppliedState) {
+        *self = Tail::new(RecoveredRaftLog::new(standing));
     }
 
     /// The log positions of the store entries in the Raft entry at `index`.
@@ -70,7 +70,8 @@ impl Tail {
     pub(super) fn trim(&mut self, needed: u64) {
         while let Some(first) = self.entries.front()
             && first.entry.index <= self.standing.index
-            && self.bytes > if first.entry.index <= needed { KEEP } else { KEEP_FOR_OTHERS }
+            && self.bytes
+                > if first.entry.index <= needed { RETAINED_BYTES } else { RETAINED_BYTES_FOR_LAGGING }
         {
             self.bytes -= size(first);
             self.before = (first.entry.index, first.entry.term);
@@ -101,7 +102,7 @@ impl Storage for Tail {
         }
         let max = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
-        let within = |logged: &&Logged| {
+        let within = |logged: &&LoggedEntry| {
             let first = bytes == 0;
             bytes += size(logged) as u64;
             first || bytes <= max
@@ -138,7 +139,7 @@ impl Storage for Tail {
     }
 }
 
-pub(super) fn metadata(standing: &Standing) -> SnapshotMetadata {
+pub(super) fn metadata(standing: &AppliedState) -> SnapshotMetadata {
     let mut metadata =
         SnapshotMetadata { index: standing.index, term: standing.term, ..SnapshotMetadata::default() };
     metadata.set_conf_state(standing.conf.clone());

@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::log::codec::{Reader, put_bytes, put_entry, put_number};
+use crate::log::raft_records::{AppliedState, parts};
 use crate::log::record::{Chain, FileHeader, FileKind};
-use crate::log::replicated::{Standing, parts};
 use crate::log::segments::Positions;
 use crate::log::{Position, record};
 use crate::mvcc::View;
 use crate::snapshot::{Content, Decoder, Encoder, LogEnd};
-use crate::store::Shared;
+use crate::store::StoreInner;
 
 /// The bytes of entries per chunk.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 const HEADER: u8 = 0;
 const BLOCK: u8 = 1;
@@ -25,7 +25,7 @@ const END: u8 = 3;
 
 /// An iterator over the chunks to send. An error ends it, and the recipient then needs a new transfer.
 pub struct Transfer {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
     header: Option<FileHeader>,
     encoder: Option<Encoder>,
     /// The next and the last revision whose entries are sent.
@@ -35,7 +35,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    pub(super) fn new(shared: &Arc<Shared>, view: View, standing: Standing) -> Self {
+    pub(super) fn new(shared: &Arc<StoreInner>, view: View, standing: AppliedState) -> Self {
         let first = {
             let positions = shared.segments.positions();
             if positions.list.is_empty() { view.revision + 1 } else { positions.first }
@@ -53,7 +53,7 @@ impl Transfer {
         put_number(piece, self.next);
         let mut cursor = self.shared.segments.cursor();
         let mut entry = Vec::new();
-        while self.next <= self.last && piece.len() < PIECE {
+        while self.next <= self.last && piece.len() < CHUNK_BYTES {
             let found =
                 cursor.entry(self.next)?.ok_or_else(|| Error::History("compacted meanwhile".into()))?;
             entry.clear();
@@ -95,7 +95,7 @@ impl Iterator for Transfer {
 
 /// Reassembles a snapshot from its chunks.
 #[derive(Default)]
-pub struct Incoming {
+pub struct IncomingSnapshot {
     chain: Option<Chain>,
     decoder: Option<Decoder>,
     /// The revision of the first entry in `entries`.
@@ -105,7 +105,7 @@ pub struct Incoming {
     complete: bool,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Adds the next chunk. Returns false if it is malformed, in which case the whole snapshot must be
     /// resent.
     pub fn push(&mut self, piece: &[u8]) -> bool {
@@ -127,7 +127,7 @@ impl Incoming {
             }
             BLOCK => {
                 let (header, payload) = self.chain.as_mut()?.next(rest)?;
-                debug_assert!(rest.len() == record::room(header.len));
+                debug_assert!(rest.len() == record::encoded_len(header.len));
                 self.decoder.as_mut()?.block(header.kind, payload)?;
             }
             ENTRIES => {
@@ -145,7 +145,7 @@ impl Incoming {
     }
 
     /// The view and its Raft state, or `None` if the snapshot is incomplete.
-    pub(super) fn content(&self) -> Option<(&View, &Standing)> {
+    pub(super) fn content(&self) -> Option<(&View, &AppliedState)> {
         let content = self.decoder.as_ref().filter(|_| self.complete)?.content();
         Some((&content.view, content.raft.as_ref()?))
     }

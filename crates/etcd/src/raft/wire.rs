@@ -27,10 +27,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Outgoing;
+use super::OutgoingMessage;
 use super::inbox::Mailbox;
-use super::origin::{self, Aside};
-use super::transfer::{Incoming, Transfer};
+use super::origin::{self, SpawnBlocking};
+use super::transfer::{IncomingSnapshot, Transfer};
 use crate::server::Tls;
 use crate::store::Store;
 use crate::sync::Mutex;
@@ -46,23 +46,23 @@ const FROM: &str = "x-server-from";
 const PEER_URLS: &str = "x-peerurls";
 
 /// The maximum chunk size, far above a group commit with the largest transaction.
-const MAX_PIECE: usize = 64 << 20;
+const MAX_CHUNK_BYTES: usize = 64 << 20;
 /// The maximum number of queued messages per member. Further ones are dropped.
-const WAITING: usize = 4096;
+const MAX_QUEUED_MESSAGES: usize = 4096;
 /// The maximum number of self-reported peer addresses, which is above any real cluster size.
-const MOST_MET: usize = 64;
-const CONNECT: Duration = Duration::from_secs(1);
+const MAX_REPORTED_PEERS: usize = 64;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that is unresponsive for this long is closed.
-const SILENCE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a connection that may carry a snapshot. On a slow link pings queue behind the data, and
 /// each attempt starts from the beginning.
-const LONG_SILENCE: Duration = Duration::from_secs(120);
-const AGAIN: Duration = Duration::from_millis(100);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the TLS configuration for the next connection to a peer.
 pub type ClientTls = Arc<dyn Fn() -> Arc<rustls::ClientConfig> + Send + Sync>;
 
-type Sent = UnsyncBoxBody<Bytes, Infallible>;
+type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
 
 /// Sends a [`super::Replica`]'s messages to its peers, and receives theirs.
 #[derive(Clone)]
@@ -74,11 +74,11 @@ pub struct Wire {
     /// member list.
     met: Arc<Mutex<BTreeMap<u64, Vec<String>>>>,
     /// Runs the DNS lookups for SAN verification. If `None`, peers may connect from any address.
-    origins: Option<Aside>,
+    origins: Option<SpawnBlocking>,
 }
 
 /// A transport error, which is only reported.
-type Lost = Box<dyn std::error::Error + Send + Sync>;
+type TransportError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Wire {
     pub fn new(store: Store, mailbox: Mailbox, tls: Option<ClientTls>) -> Self {
@@ -86,21 +86,25 @@ impl Wire {
     }
 
     /// Requires a peer whose certificate has SANs to connect from one of them.
-    pub fn checking_origins(self, aside: Aside) -> Self {
-        Wire { origins: Some(aside), ..self }
+    pub fn with_san_verification(self, spawn_blocking: SpawnBlocking) -> Self {
+        Wire { origins: Some(spawn_blocking), ..self }
     }
 
     /// Sends the messages from `outgoing`, until `shutdown`.
     #[inline(never)]
     pub fn send(
         self,
-        outgoing: mpsc::UnboundedReceiver<Outgoing>,
+        outgoing: mpsc::UnboundedReceiver<OutgoingMessage>,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(self.distribute(outgoing, shutdown))
     }
 
-    async fn distribute(self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>, shutdown: CancellationToken) {
+    async fn distribute(
+        self,
+        mut outgoing: mpsc::UnboundedReceiver<OutgoingMessage>,
+        shutdown: CancellationToken,
+    ) {
         let mut others: BTreeMap<u64, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
         loop {
             let next = tokio::select! {
@@ -108,7 +112,7 @@ impl Wire {
                 () = shutdown.cancelled() => return,
                 next = outgoing.recv() => next,
             };
-            let Some(Outgoing { to, message, snapshot }) = next else { return };
+            let Some(OutgoingMessage { to, message, snapshot }) = next else { return };
             if let Some(transfer) = snapshot {
                 let wire = self.clone();
                 tokio::spawn(async move {
@@ -121,7 +125,7 @@ impl Wire {
                 continue;
             }
             let other = others.entry(to).or_insert_with(|| {
-                let (sender, messages) = mpsc::channel(WAITING);
+                let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
                 let (wire, shutdown) = (self.clone(), shutdown.clone());
                 tokio::spawn(
                     async move { shutdown.run_until_cancelled(wire.keep_sending(to, messages)).await },
@@ -146,12 +150,16 @@ impl Wire {
             if messages.is_closed() {
                 return;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn send_messages(&self, to: u64, messages: &mut mpsc::Receiver<Vec<u8>>) -> Result<(), Lost> {
-        let connection = self.connect(to, SILENCE).await?;
+    async fn send_messages(
+        &self,
+        to: u64,
+        messages: &mut mpsc::Receiver<Vec<u8>>,
+    ) -> Result<(), TransportError> {
+        let connection = self.connect(to, PEER_TIMEOUT).await?;
         let (body, pieces) = mpsc::channel::<Bytes>(16);
         let pieces = futures::stream::unfold(pieces, |mut pieces| async move {
             let piece = pieces.recv().await?;
@@ -171,7 +179,7 @@ impl Wire {
                     }
                     let mut piece = BytesMut::with_capacity(waiting.iter().map(|message| message.len() + 4).sum());
                     waiting.drain(..).for_each(|message| put(&mut piece, &message));
-                    if timeout(SILENCE, body.send(piece.freeze())).await.is_err() {
+                    if timeout(PEER_TIMEOUT, body.send(piece.freeze())).await.is_err() {
                         return Err("timed out sending to the peer".into());
                     }
                 }
@@ -179,8 +187,13 @@ impl Wire {
         }
     }
 
-    async fn send_snapshot(&self, to: u64, message: Vec<u8>, transfer: Transfer) -> Result<(), Lost> {
-        let connection = self.connect(to, LONG_SILENCE).await?;
+    async fn send_snapshot(
+        &self,
+        to: u64,
+        message: Vec<u8>,
+        transfer: Transfer,
+    ) -> Result<(), TransportError> {
+        let connection = self.connect(to, SNAPSHOT_TIMEOUT).await?;
         let mut first = BytesMut::new();
         put(&mut first, &message);
         let pieces = transfer.map_while(|piece| match piece {
@@ -202,7 +215,7 @@ impl Wire {
         if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string().into()) }
     }
 
-    fn request(&self, path: &str, body: Sent) -> Result<Request<Sent>, http::Error> {
+    fn request(&self, path: &str, body: RequestBody) -> Result<Request<RequestBody>, http::Error> {
         let status = self.store.status();
         Request::builder()
             .method(Method::POST)
@@ -213,13 +226,13 @@ impl Wire {
             .body(body)
     }
 
-    async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<Sent>, Lost> {
+    async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<RequestBody>, TransportError> {
         let members = self.store.members();
         let listed = members.into_iter().find(|member| member.id == to).map(|member| member.peer_urls);
         let urls = listed.or_else(|| self.met.lock().get(&to).cloned());
-        let mut lost: Lost = "the peer has no known URL".into();
+        let mut lost: TransportError = "the peer has no known URL".into();
         for url in urls.unwrap_or_default() {
-            match timeout(CONNECT, connect(&url, self.tls.as_ref(), silence)).await {
+            match timeout(CONNECT_TIMEOUT, connect(&url, self.tls.as_ref(), silence)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => lost = error,
                 Err(_) => lost = format!("{url} does not respond").into(),
@@ -248,7 +261,7 @@ impl Wire {
             };
             let Ok((stream, from)) = accepted else {
                 // Out of file descriptors or the like.
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             };
             let _ = stream.set_nodelay(true);
@@ -257,7 +270,7 @@ impl Wire {
                 let served = async {
                     match config {
                         None => wire.drive(stream).await,
-                        Some(config) => match timeout(CONNECT, tls::accept(&config, stream)).await {
+                        Some(config) => match timeout(CONNECT_TIMEOUT, tls::accept(&config, stream)).await {
                             Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
                             Ok(Err(error)) => tracing::warn!(%error, "peer TLS handshake failed"),
                             Err(_) => {}
@@ -273,8 +286,8 @@ impl Wire {
         // Without a CA, as with self-signed peer certificates, no client certificate is requested.
         let shown =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|own| own.to_vec());
-        if let (Some(certificate), Some(aside)) = (&shown, &self.origins)
-            && let Err(why) = origin::check(certificate, from, aside).await
+        if let (Some(certificate), Some(spawn_blocking)) = (&shown, &self.origins)
+            && let Err(why) = origin::check(certificate, from, spawn_blocking).await
         {
             tracing::warn!(%from, "peer rejected: {why}");
             return;
@@ -291,8 +304,8 @@ impl Wire {
             .max_frame_size(1 << 20)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
-            .keep_alive_interval(SILENCE)
-            .keep_alive_timeout(LONG_SILENCE);
+            .keep_alive_interval(PEER_TIMEOUT)
+            .keep_alive_timeout(SNAPSHOT_TIMEOUT);
         let service = service_fn(move |request| {
             let wire = self.clone();
             async move { Ok::<_, Infallible>(wire.answer(request).await) }
@@ -347,13 +360,13 @@ impl Wire {
 
     fn meet(&self, from: u64, urls: &str) {
         let mut met = self.met.lock();
-        if met.len() < MOST_MET || met.contains_key(&from) {
+        if met.len() < MAX_REPORTED_PEERS || met.contains_key(&from) {
             met.insert(from, urls.split(',').map(str::to_owned).collect());
         }
     }
 
-    async fn take_messages(&self, from: u64, body: Body) -> Result<(), Lost> {
-        let mut pieces = Pieces { body, there: BytesMut::new() };
+    async fn take_messages(&self, from: u64, body: Body) -> Result<(), TransportError> {
+        let mut pieces = ChunkReader { body, there: BytesMut::new() };
         while let Some(piece) = pieces.next().await? {
             if !self.mailbox.deliver(from, &piece) {
                 return Err("malformed message".into());
@@ -362,10 +375,10 @@ impl Wire {
         Ok(())
     }
 
-    async fn take_snapshot(&self, from: u64, body: Body) -> Result<(), Lost> {
-        let mut pieces = Pieces { body, there: BytesMut::new() };
+    async fn take_snapshot(&self, from: u64, body: Body) -> Result<(), TransportError> {
+        let mut pieces = ChunkReader { body, there: BytesMut::new() };
         let message = pieces.next().await?.ok_or("empty snapshot request")?;
-        let mut incoming = Incoming::default();
+        let mut incoming = IncomingSnapshot::default();
         while let Some(piece) = pieces.next().await? {
             if !incoming.push(&piece) {
                 return Err("malformed snapshot chunk".into());
@@ -385,16 +398,16 @@ fn put(into: &mut BytesMut, piece: &[u8]) {
 }
 
 /// Splits a body into the chunks that [`put`] wrote.
-struct Pieces {
+struct ChunkReader {
     body: Body,
     there: BytesMut,
 }
 
-impl Pieces {
-    async fn next(&mut self) -> Result<Option<Bytes>, Lost> {
+impl ChunkReader {
+    async fn next(&mut self) -> Result<Option<Bytes>, TransportError> {
         loop {
             if let Some(len) = self.there.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
-                if len > MAX_PIECE {
+                if len > MAX_CHUNK_BYTES {
                     return Err("chunk is too long".into());
                 }
                 if self.there.len() >= len + 4 {
@@ -430,7 +443,7 @@ fn members(store: &Store) -> String {
 }
 
 /// Opens an HTTP/2 connection to a peer URL. It is closed if a ping gets no response within `silence`.
-async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, Lost>
+async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, TransportError>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
@@ -450,13 +463,13 @@ where
 async fn handshake<B>(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     silence: Duration,
-) -> Result<Http2<B>, Lost>
+) -> Result<Http2<B>, TransportError>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
     let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .keep_alive_interval(SILENCE / 2)
+        .keep_alive_interval(PEER_TIMEOUT / 2)
         .keep_alive_timeout(silence)
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
@@ -465,14 +478,20 @@ where
 }
 
 /// Asks an existing member for the cluster ID, and for the ID of the member with the peer URLs `own`.
-pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Result<(u64, u64), Lost> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
+pub async fn introduce(
+    url: &str,
+    tls: Option<&ClientTls>,
+    own: &[String],
+) -> Result<(u64, u64), TransportError> {
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
     let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
-    let response = timeout(CONNECT, connection.send(request)).await?.map_err(|failure| failure.error)?;
+    let response =
+        timeout(CONNECT_TIMEOUT, connection.send(request)).await?.map_err(|failure| failure.error)?;
     let cluster = response.headers().get(CLUSTER).ok_or("the response has no cluster ID")?.to_str()?;
     let cluster = u64::from_str_radix(cluster, 16)?;
     let body =
-        timeout(CONNECT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect()).await??;
+        timeout(CONNECT_TIMEOUT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect())
+            .await??;
     let members: Vec<serde_json::Value> = serde_json::from_slice(&body.to_bytes())?;
     let is_own = |member: &&serde_json::Value| {
         let urls = member["peerURLs"].as_array().into_iter().flatten();
@@ -483,8 +502,13 @@ pub async fn introduce(url: &str, tls: Option<&ClientTls>, own: &[String]) -> Re
 }
 
 /// Asks the member at `url` to run [`Store::member_replace`], and returns the new ID.
-pub async fn replace(url: &str, tls: Option<&ClientTls>, cluster: u64, member: u64) -> Result<u64, Lost> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT, connect(url, tls, SILENCE)).await??;
+pub async fn replace(
+    url: &str,
+    tls: Option<&ClientTls>,
+    cluster: u64,
+    member: u64,
+) -> Result<u64, TransportError> {
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
     let request = Request::post(format!("http://member{REPLACE}"))
         .header(CLUSTER, format!("{cluster:x}"))
         .header(FROM, format!("{member:x}"));

@@ -11,14 +11,14 @@ use hyper::body::Incoming;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Peer;
-use super::grpc::{Answers, Body, Code, Messages, Status, encode};
+use super::grpc::{Body, Code, Messages, ResponseStream, Status, encode};
 use super::{Caller, Config, Server, errors, grpc, operations};
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, request_op};
 
 /// The allowance for gRPC overhead on top of the maximum request size: etcd's `grpcOverheadBytes`.
 const OVERHEAD: usize = 512 << 10;
 /// Requests with up to this many keys or operations are not worth a separate task.
-const FEW: i64 = 16;
+const MAX_INLINE_OPERATIONS: i64 = 16;
 
 /// A gRPC method.
 pub struct Call {
@@ -51,22 +51,22 @@ macro_rules! calls {
         /// An index into [`CALLS`].
         #[allow(non_camel_case_types, reason = "variants are named after their handlers")]
         #[derive(Clone, Copy)]
-        pub enum Place { $($($name,)*)* }
+        pub enum MethodIndex { $($($name,)*)* }
 
         pub const CALLS: &[Call] =
             &[$($(Call { service: $service, method: $method, kind: stringify!($kind) },)*)*];
 
-        pub fn place(path: &str) -> Option<Place> {
+        pub fn place(path: &str) -> Option<MethodIndex> {
             match path {
-                $($(concat!("/", $service, "/", $method) => Some(Place::$name),)*)*
+                $($(concat!("/", $service, "/", $method) => Some(MethodIndex::$name),)*)*
                 _ => None,
             }
         }
 
         impl Server {
-            async fn dispatch(&self, place: Place, caller: Caller, mut messages: Messages) -> Result<Body, Status> {
+            async fn dispatch(&self, place: MethodIndex, caller: Caller, mut messages: Messages) -> Result<Body, Status> {
                 match place {
-                    $($(Place::$name => calls!(@$kind self $name caller messages $($request)?),)*)*
+                    $($(MethodIndex::$name => calls!(@$kind self $name caller messages $($request)?),)*)*
                 }
             }
         }
@@ -75,27 +75,27 @@ macro_rules! calls {
         let request: $request = $messages.only_if($self.metrics(), |bytes| $request::fits(bytes, $self.config())).await?;
         if request.takes_long() {
             let server = $self.clone();
-            return aside(async move { Ok(encode(&server.$name(&$caller, request).await?)) }).await;
+            return on_own_task(async move { Ok(encode(&server.$name(&$caller, request).await?)) }).await;
         }
-        Ok(Body::Answer(Some(encode(&$self.$name(&$caller, request).await?))))
+        Ok(Body::Unary(Some(encode(&$self.$name(&$caller, request).await?))))
     }};
     // Boxed, to keep the future of the common calls small.
     (@unary $self:ident $name:ident $caller:ident $messages:ident) => {
         Box::pin(async move {
             let request = $messages.only($self.metrics()).await?;
-            Ok(Body::Answer(Some(encode(&$self.$name(&$caller, request).await?))))
+            Ok(Body::Unary(Some(encode(&$self.$name(&$caller, request).await?))))
         })
         .await
     };
     (@server_stream $self:ident $name:ident $caller:ident $messages:ident) => {
         Box::pin(async move {
             let request = $messages.only($self.metrics()).await?;
-            Ok(Body::Answers($self.$name(&$caller, request)?))
+            Ok(Body::Stream($self.$name(&$caller, request)?))
         })
         .await
     };
     (@bidi_stream $self:ident $name:ident $caller:ident $messages:ident) => {
-        Ok(Body::Answers($self.$name($caller, $messages)))
+        Ok(Body::Stream($self.$name($caller, $messages)))
     };
 }
 
@@ -189,7 +189,7 @@ impl Cost for PutRequest {
 
 impl Cost for RangeRequest {
     fn takes_long(&self) -> bool {
-        !self.range_end.is_empty() && !self.count_only && !(1..=FEW).contains(&self.limit)
+        !self.range_end.is_empty() && !self.count_only && !(1..=MAX_INLINE_OPERATIONS).contains(&self.limit)
     }
 }
 
@@ -199,7 +199,7 @@ impl Cost for TxnRequest {
     }
 
     fn takes_long(&self) -> bool {
-        self.success.len().max(self.failure.len()) > FEW as usize
+        self.success.len().max(self.failure.len()) > MAX_INLINE_OPERATIONS as usize
             || self.success.iter().chain(&self.failure).any(|op| match &op.request {
                 Some(request_op::Request::RequestRange(range)) => range.takes_long(),
                 Some(request_op::Request::RequestTxn(_)) => true,
@@ -209,9 +209,11 @@ impl Cost for TxnRequest {
 }
 
 /// Computes the response on a separate task, which is cancelled with the request.
-async fn aside(answer: impl Future<Output = Result<Bytes, Status>> + Send + 'static) -> Result<Body, Status> {
+async fn on_own_task(
+    answer: impl Future<Output = Result<Bytes, Status>> + Send + 'static,
+) -> Result<Body, Status> {
     match AbortOnDropHandle::new(tokio::spawn(answer)).await {
-        Ok(answer) => Ok(Body::Answer(Some(answer?))),
+        Ok(answer) => Ok(Body::Unary(Some(answer?))),
         Err(error) => Err(Status::with(Code::Internal, error.to_string())),
     }
 }
@@ -229,8 +231,8 @@ fn unknown(path: &str) -> Status {
 impl Server {
     pub(super) async fn answer(self, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        if peer.only_pages || !grpc::is_call(&parts.headers) {
-            return Box::pin(self.answer_plainly(parts, body, peer.only_pages)).await;
+        if peer.only_health_and_metrics || !grpc::is_call(&parts.headers) {
+            return Box::pin(self.answer_plainly(parts, body, peer.only_health_and_metrics)).await;
         }
         let path = parts.uri.path();
         let Some(place) = place(path) else { return grpc::response(Err(unknown(path))) };
@@ -240,13 +242,18 @@ impl Server {
     }
 
     /// Serves a request that is not gRPC.
-    async fn answer_plainly(self, parts: Parts, body: Incoming, only_pages: bool) -> Response<Body> {
+    async fn answer_plainly(
+        self,
+        parts: Parts,
+        body: Incoming,
+        only_health_and_metrics: bool,
+    ) -> Response<Body> {
         // Over HTTP/2, hyper sends a body even in response to HEAD, and clients then reset the stream.
         let headless = parts.method == Method::HEAD && parts.version == Version::HTTP_2;
-        let mut answer = if only_pages {
+        let mut answer = if only_health_and_metrics {
             self.page(&parts.method, &parts.uri).await
         } else if let Some(v2) = self.v2().filter(|_| parts.uri.path().starts_with("/v2/")) {
-            v2.answer_to(Request::from_parts(parts, body)).await.map(Body::V2)
+            v2.read_and_handle(Request::from_parts(parts, body)).await.map(Body::V2)
         } else if self.has_gateway(parts.uri.path()) {
             self.through_gateway(parts, body).await
         } else {
@@ -264,7 +271,12 @@ impl Server {
     }
 
     /// Serves a call, and records its metrics.
-    pub(super) async fn call(self, place: Place, caller: Caller, messages: Messages) -> Result<Body, Status> {
+    pub(super) async fn call(
+        self,
+        place: MethodIndex,
+        caller: Caller,
+        messages: Messages,
+    ) -> Result<Body, Status> {
         let call = place as usize;
         self.metrics().started(call);
         let answer = match self.admit(&caller.headers, call) {
@@ -272,8 +284,8 @@ impl Server {
             Err(status) => Err(status),
         };
         match answer {
-            Ok(Body::Answers(answers)) => {
-                Ok(Body::Answers(Box::pin(Counted { server: self, call, answers: Some(answers) })))
+            Ok(Body::Stream(answers)) => {
+                Ok(Body::Stream(Box::pin(CountingStream { server: self, call, answers: Some(answers) })))
             }
             Ok(answer) => {
                 self.metrics().sent(call, 1, answer.len());
@@ -306,14 +318,14 @@ impl Server {
 }
 
 /// A response stream that records metrics.
-struct Counted {
+struct CountingStream {
     server: Server,
     call: usize,
     /// `None` once the stream has ended.
-    answers: Option<Answers>,
+    answers: Option<ResponseStream>,
 }
 
-impl Counted {
+impl CountingStream {
     fn end(&mut self, code: Code) {
         if self.answers.take().is_some() {
             self.server.metrics().handled(self.call, code);
@@ -321,7 +333,7 @@ impl Counted {
     }
 }
 
-impl Stream for Counted {
+impl Stream for CountingStream {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -341,7 +353,7 @@ impl Stream for Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountingStream {
     fn drop(&mut self) {
         self.end(Code::Cancelled);
     }

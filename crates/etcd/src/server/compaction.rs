@@ -20,7 +20,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadRetention {
+pub enum RetentionError {
     #[error("unknown compaction mode {0:?}: use periodic or revision")]
     Mode(String),
     #[error("{0:?} is neither a number nor a duration")]
@@ -32,17 +32,18 @@ impl Compaction {
     /// off.
     ///
     /// # Errors
-    /// See [`BadRetention`].
-    pub fn parse(mode: &str, retention: &str) -> Result<Option<Compaction>, BadRetention> {
+    /// See [`RetentionError`].
+    pub fn parse(mode: &str, retention: &str) -> Result<Option<Compaction>, RetentionError> {
         let number = if retention.is_empty() { Some(0) } else { retention.parse::<u32>().ok() };
-        let period = || go::parse_duration(retention).map_err(|_| BadRetention::Retention(retention.into()));
+        let period =
+            || go::parse_duration(retention).map_err(|_| RetentionError::Retention(retention.into()));
         let compaction = match (mode, number) {
             ("periodic", Some(hours)) => Compaction::Periodic(HOUR * hours),
             ("periodic", None) => Compaction::Periodic(period()?),
             ("revision", Some(revisions)) => Compaction::Revisions(revisions.into()),
             // etcd also accepts a duration here, and takes its nanoseconds as the count.
-            ("revision", None) => return Err(BadRetention::Retention(retention.into())),
-            (mode, _) => return Err(BadRetention::Mode(mode.into())),
+            ("revision", None) => return Err(RetentionError::Retention(retention.into())),
+            (mode, _) => return Err(RetentionError::Mode(mode.into())),
         };
         let none = matches!(compaction, Compaction::Periodic(Duration::ZERO) | Compaction::Revisions(0));
         Ok(Some(compaction).filter(|_| !none))
@@ -139,9 +140,9 @@ mod tests {
             ("periodic", "5m", Ok(Some(Compaction::Periodic(Duration::from_secs(300))))),
             ("revision", "1000", Ok(Some(Compaction::Revisions(1000)))),
             ("revision", "0", Ok(None)),
-            ("revision", "5m", Err(BadRetention::Retention("5m".into()))),
-            ("periodic", "-1", Err(BadRetention::Retention("-1".into()))),
-            ("", "1", Err(BadRetention::Mode("".into()))),
+            ("revision", "5m", Err(RetentionError::Retention("5m".into()))),
+            ("periodic", "-1", Err(RetentionError::Retention("-1".into()))),
+            ("", "1", Err(RetentionError::Mode("".into()))),
         ] {
             assert_eq!(Compaction::parse(mode, retention), expect, "{mode} {retention}");
         }

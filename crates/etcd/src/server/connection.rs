@@ -19,17 +19,17 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::Server;
 use super::grpc::Body;
-use super::pings::Gathering;
+use super::pings::PingCoalescer;
 use http_plumbing::server::{Begun, Pool, Turns, Wire};
 
 /// The timeout for a TLS handshake, and for the headers of an HTTP/1.1 request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Flow-control windows that fit a request of the usual maximum size, without a round trip every 64 KiB.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// How long calls in flight may run after shutdown starts.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the TLS configuration for the next handshake, so that certificates can be rotated at any time.
 pub type Tls = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
@@ -40,7 +40,7 @@ pub struct Peer {
     /// See [`super::Caller`].
     pub common_name: Option<Arc<str>>,
     /// The client connected to a port that serves only health and metrics.
-    pub only_pages: bool,
+    pub only_health_and_metrics: bool,
 }
 
 impl Peer {
@@ -49,7 +49,10 @@ impl Peer {
         let name = certificate
             .as_ref()
             .and_then(|(_, certificate)| certificate.subject().iter_common_name().last()?.as_str().ok());
-        Peer { common_name: name.filter(|name| !name.is_empty()).map(Arc::from), only_pages: false }
+        Peer {
+            common_name: name.filter(|name| !name.is_empty()).map(Arc::from),
+            only_health_and_metrics: false,
+        }
     }
 }
 
@@ -87,14 +90,14 @@ impl Listener {
 }
 
 /// A request handler, and the place for its futures.
-struct Answers<F> {
+struct Handler<F> {
     begin: fn(Server, Arc<Peer>, Request<Incoming>) -> F,
     pool: Pool<F>,
-    only_pages: bool,
+    only_health_and_metrics: bool,
 }
 
-trait Answer: Future<Output = Response<Body>> + Send + 'static {}
-impl<F: Future<Output = Response<Body>> + Send + 'static> Answer for F {}
+trait ResponseFuture: Future<Output = Response<Body>> + Send + 'static {}
+impl<F: Future<Output = Response<Body>> + Send + 'static> ResponseFuture for F {}
 
 /// Returns a boxed future, so that it is compiled in this crate, optimized for speed
 /// (docs/decisions/0009-size.md).
@@ -103,21 +106,21 @@ pub fn serve(
     server: Server,
     listener: Listener,
     tls: Option<Tls>,
-    only_pages: bool,
+    only_health_and_metrics: bool,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(server, listener, tls, only_pages, shutdown))
+    Box::pin(accept(server, listener, tls, only_health_and_metrics, shutdown))
 }
 
 async fn accept(
     server: Server,
     listener: Listener,
     tls: Option<Tls>,
-    only_pages: bool,
+    only_health_and_metrics: bool,
     shutdown: CancellationToken,
 ) {
     let connections = TaskTracker::new();
-    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default(), only_pages });
+    let answers = Arc::new(Handler { begin: Server::answer, pool: Pool::default(), only_health_and_metrics });
     loop {
         let accepted = tokio::select! {
             biased;
@@ -139,14 +142,14 @@ async fn accept(
     }
     drop(listener);
     connections.close();
-    if timeout(DRAIN, connections.wait()).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
         tracing::debug!(connections = connections.len(), "connections still open at the end of the drain");
     }
 }
 
-async fn connection<F: Answer>(
+async fn connection<F: ResponseFuture>(
     server: Server,
-    answers: Arc<Answers<F>>,
+    answers: Arc<Handler<F>>,
     stream: Stream,
     tls: Option<Arc<rustls::ServerConfig>>,
     shutdown: CancellationToken,
@@ -159,7 +162,7 @@ async fn connection<F: Answer>(
     let Some(tls) = tls else {
         return drive(server, answers, stream, Peer::default(), shutdown).await;
     };
-    match timeout(PATIENCE, tls::accept(&tls, stream)).await {
+    match timeout(HANDSHAKE_TIMEOUT, tls::accept(&tls, stream)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer =
@@ -177,20 +180,21 @@ pub async fn serve_one(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     shutdown: CancellationToken,
 ) {
-    let answers = Arc::new(Answers { begin: Server::answer, pool: Pool::default(), only_pages: false });
+    let answers =
+        Arc::new(Handler { begin: Server::answer, pool: Pool::default(), only_health_and_metrics: false });
     drive(server, answers, stream, Peer::default(), shutdown).await;
 }
 
-async fn drive<F: Answer>(
+async fn drive<F: ResponseFuture>(
     server: Server,
-    answers: Arc<Answers<F>>,
+    answers: Arc<Handler<F>>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: Peer,
     shutdown: CancellationToken,
 ) {
-    let (wire, begun) = (Wire::new(Gathering::new(stream)), Begun::default());
+    let (wire, begun) = (Wire::new(PingCoalescer::new(stream)), Begun::default());
     let mut builder = auto::Builder::new(begun.clone());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -202,7 +206,7 @@ async fn drive<F: Answer>(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(server.config().keep_alive_interval)
         .keep_alive_timeout(server.config().keep_alive_timeout);
-    let peer = Arc::new(Peer { only_pages: answers.only_pages, ..peer });
+    let peer = Arc::new(Peer { only_health_and_metrics: answers.only_health_and_metrics, ..peer });
     let service = service_fn(move |request: http::Request<_>| {
         let answer = answers.pool.put((answers.begin)(server.clone(), Arc::clone(&peer), request));
         async { Ok::<_, std::convert::Infallible>(answer.await) }

@@ -236,17 +236,17 @@ pub fn messages(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// A stream of responses, one or more messages per item. An error ends it.
-pub type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+pub type ResponseStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// The body of every response.
 pub enum Body {
     /// A complete body, which may be empty.
     Whole(Option<Bytes>),
     /// The only message of a successful unary call.
-    Answer(Option<Bytes>),
-    Answers(Answers),
+    Unary(Option<Bytes>),
+    Stream(ResponseStream),
     /// Streamed text.
-    Lines(Answers),
+    Lines(ResponseStream),
     /// A body of the v2 API, which does not use gRPC.
     V2(crate::v2::Body),
     Ended,
@@ -256,7 +256,7 @@ impl Body {
     /// The body's length in bytes, as far as it is known.
     pub fn len(&self) -> usize {
         match self {
-            Body::Whole(Some(bytes)) | Body::Answer(Some(bytes)) => bytes.len(),
+            Body::Whole(Some(bytes)) | Body::Unary(Some(bytes)) => bytes.len(),
             _ => 0,
         }
     }
@@ -265,11 +265,11 @@ impl Body {
         let ended = |status: &Status| Some(Frame::trailers(status.trailers()));
         let frame = match self {
             Body::Whole(bytes) => bytes.take().map(Frame::data),
-            Body::Answer(answer) => match answer.take() {
+            Body::Unary(answer) => match answer.take() {
                 Some(bytes) => return Poll::Ready(Some(Frame::data(bytes))),
                 None => ended(&OK),
             },
-            Body::Answers(answers) => match std::task::ready!(answers.as_mut().poll_next(cx)) {
+            Body::Stream(answers) => match std::task::ready!(answers.as_mut().poll_next(cx)) {
                 Some(Ok(bytes)) => return Poll::Ready(Some(Frame::data(bytes))),
                 Some(Err(status)) => ended(&status),
                 None => ended(&OK),

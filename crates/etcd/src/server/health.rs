@@ -7,7 +7,7 @@ use futures::{StreamExt as _, stream};
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 
-use super::grpc::{Answers, Body, Code, Status, encode};
+use super::grpc::{Body, Code, ResponseStream, Status, encode};
 use super::{CLUSTER_VERSION, Caller, Server, VERSION};
 use crate::error::Error;
 use crate::proto::etcdserverpb::AlarmType;
@@ -21,22 +21,22 @@ const JSON: &str = "application/json";
 /// One health check.
 pub struct Check {
     pub name: &'static str,
-    what: What,
+    what: CheckKind,
 }
 
-enum What {
+enum CheckKind {
     NoCorruption,
     LocalRead,
     AgreedRead,
     HasVote,
 }
 
-const LIVEZ: &[Check] = &[Check { name: "serializable_read", what: What::LocalRead }];
+const LIVEZ: &[Check] = &[Check { name: "serializable_read", what: CheckKind::LocalRead }];
 const READYZ: &[Check] = &[
-    Check { name: "data_corruption", what: What::NoCorruption },
-    Check { name: "serializable_read", what: What::LocalRead },
-    Check { name: "linearizable_read", what: What::AgreedRead },
-    Check { name: "non_learner", what: What::HasVote },
+    Check { name: "data_corruption", what: CheckKind::NoCorruption },
+    Check { name: "serializable_read", what: CheckKind::LocalRead },
+    Check { name: "linearizable_read", what: CheckKind::AgreedRead },
+    Check { name: "non_learner", what: CheckKind::HasVote },
 ];
 
 fn answer(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
@@ -123,13 +123,13 @@ impl Server {
         let (mut text, mut well) = (String::new(), true);
         for check in checks.iter().filter(|check| values(query, "exclude").all(|name| name != check.name)) {
             let fault = match check.what {
-                What::NoCorruption => {
+                CheckKind::NoCorruption => {
                     let corrupt = self.rules().has_alarm(AlarmType::Corrupt);
                     corrupt.then(|| "alarm activated: CORRUPT".to_owned())
                 }
-                What::LocalRead => self.readable(true).await.err().map(|error| error.to_string()),
-                What::AgreedRead => self.readable(false).await.err().map(|error| error.to_string()),
-                What::HasVote => {
+                CheckKind::LocalRead => self.readable(true).await.err().map(|error| error.to_string()),
+                CheckKind::AgreedRead => self.readable(false).await.err().map(|error| error.to_string()),
+                CheckKind::HasVote => {
                     let learner = self.store().status().is_learner;
                     learner.then(|| "not supported for learner".to_owned())
                 }
@@ -188,7 +188,11 @@ impl Server {
         HealthCheckResponse { status: status.into() }
     }
 
-    pub(super) fn health_watch(&self, _: &Caller, request: HealthCheckRequest) -> Result<Answers, Status> {
+    pub(super) fn health_watch(
+        &self,
+        _: &Caller,
+        request: HealthCheckRequest,
+    ) -> Result<ResponseStream, Status> {
         let first = match request.service.as_str() {
             "" => self.serving(),
             _ => HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() },
@@ -199,7 +203,7 @@ impl Server {
             let _ = server.store().wait_for(i64::MAX).await;
             Ok(encode(&server.serving()))
         };
-        let later: Answers = match request.service.as_str() {
+        let later: ResponseStream = match request.service.as_str() {
             "" => Box::pin(stream::once(news)),
             _ => Box::pin(stream::pending()),
         };

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use super::auth::{Rules, Who};
+use super::auth::{Identity, Rules};
 use super::grpc::Status;
 use super::{Caller, Server, errors, txn};
 use crate::error::Error;
@@ -12,7 +12,7 @@ use crate::proto::etcdserverpb::*;
 use crate::txn::{DeleteResponse, Op, OpResponse, Txn, TxnResponse as Done};
 
 /// The number of attempts at a request whose authorization was invalidated by a concurrent auth change.
-const TRIES: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 impl Server {
     pub(super) async fn range(
@@ -30,7 +30,7 @@ impl Server {
             self.metrics().range.add(1);
             self.store().linearizable().await?;
         }
-        let permitted = |rules: &Rules, who: Option<&Who>| rules.may_read(who, &read.keys);
+        let permitted = |rules: &Rules, who: Option<&Identity>| rules.may_read(who, &read.keys);
         let found = self.read(caller, permitted, |view, load| range::page(view, &read, load))?;
         let revision = found.revision;
         let mut response = txn::read_response(&request, found);
@@ -42,11 +42,11 @@ impl Server {
     fn read<T>(
         &self,
         caller: &Caller,
-        permitted: impl Fn(&Rules, Option<&Who>) -> Result<(), Status>,
+        permitted: impl Fn(&Rules, Option<&Identity>) -> Result<(), Status>,
         read: impl Fn(&crate::mvcc::View, crate::mvcc::Load<'_>) -> Result<T, Error>,
     ) -> Result<T, Status> {
         let shared = self.store().shared();
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let rules = self.rules();
             permitted(&rules, self.who(caller, &rules)?.as_ref())?;
             let found =
@@ -64,7 +64,7 @@ impl Server {
         self.require_size(request.encoded_len())?;
         let lease = put.lease;
         let change = Txn { success: vec![Op::Put(put)], ..Txn::default() };
-        let permitted = |rules: &Rules, who: Option<&Who>| {
+        let permitted = |rules: &Rules, who: Option<&Identity>| {
             txn::may_put(&request, rules, who)?;
             // A lease's keys are deleted with it, so attaching a key requires permission to revoke the lease.
             self.may_end(lease, rules, who)
@@ -87,7 +87,7 @@ impl Server {
         let keys = txn::delete(&request)?;
         self.require_size(request.encoded_len())?;
         let change = Txn { success: vec![Op::Delete(keys)], ..Txn::default() };
-        let permitted = |rules: &Rules, who: Option<&Who>| txn::may_delete(&request, rules, who);
+        let permitted = |rules: &Rules, who: Option<&Identity>| txn::may_delete(&request, rules, who);
         let mut done = self.change(caller, change, false, permitted).await?;
         let deleted = match done.responses.pop() {
             Some(OpResponse::Delete(deleted)) => deleted,
@@ -104,7 +104,7 @@ impl Server {
         let cost = txn::cost(&request);
         self.require_space(cost).await?;
         let change = txn::transaction(&request, self.config().max_txn_ops)?;
-        let permitted = |rules: &Rules, who: Option<&Who>| {
+        let permitted = |rules: &Rules, who: Option<&Identity>| {
             if !rules.enabled {
                 return Ok(());
             }
@@ -153,10 +153,10 @@ impl Server {
         caller: &Caller,
         change: Txn,
         adds: bool,
-        permitted: impl Fn(&Rules, Option<&Who>) -> Result<(), Status>,
+        permitted: impl Fn(&Rules, Option<&Identity>) -> Result<(), Status>,
     ) -> Result<Done, Status> {
         let mut change = Some(change);
-        for last in (0..TRIES).rev() {
+        for last in (0..MAX_ATTEMPTS).rev() {
             let rules = self.rules();
             let who = self.who(caller, &rules)?;
             rules.refuse_by_alarm(adds)?;

@@ -2,8 +2,8 @@
 
 use futures::stream;
 
-use super::auth::{Rules, Who};
-use super::grpc::{Answers, Messages, Status, encode};
+use super::auth::{Identity, Rules};
+use super::grpc::{Messages, ResponseStream, Status, encode};
 use super::{Caller, Server, errors};
 use crate::error::Error;
 use crate::kv::KeyRange;
@@ -22,7 +22,7 @@ fn keys(view: &View, id: i64) -> impl Iterator<Item = KeyRange> {
 
 impl Server {
     /// Checks permission to revoke a lease, which deletes its keys.
-    pub(super) fn may_end(&self, id: i64, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
+    pub(super) fn may_end(&self, id: i64, rules: &Rules, who: Option<&Identity>) -> Result<(), Status> {
         if !rules.enabled || id == 0 || rules.admin(who).is_ok() {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Server {
     }
 
     /// Checks read permission on all keys attached to these leases.
-    fn may_see(&self, ids: &[i64], rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
+    fn may_see(&self, ids: &[i64], rules: &Rules, who: Option<&Identity>) -> Result<(), Status> {
         if !rules.enabled || rules.admin(who).is_ok() {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Server {
         Ok(LeaseLeasesResponse { header: self.header(), leases })
     }
 
-    pub(super) fn lease_keep_alive(&self, caller: Caller, messages: Messages) -> Answers {
+    pub(super) fn lease_keep_alive(&self, caller: Caller, messages: Messages) -> ResponseStream {
         let state = Some((self.clone(), caller, messages));
         Box::pin(stream::unfold(state, |state| async {
             let (server, caller, mut messages) = state?;

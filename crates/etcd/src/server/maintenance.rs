@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::stream;
 use tokio::sync::mpsc;
 
-use super::grpc::{Answers, Code, Status, encode};
+use super::grpc::{Code, ResponseStream, Status, encode};
 use super::{CLUSTER_VERSION, Caller, Server, VERSION, errors};
 use crate::bbolt::Snapshot;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -59,11 +59,11 @@ impl Server {
     }
 
     /// Streams a snapshot in the format that upstream's tools restore.
-    pub(super) fn snapshot(&self, caller: &Caller, _: SnapshotRequest) -> Result<Answers, Status> {
+    pub(super) fn snapshot(&self, caller: &Caller, _: SnapshotRequest) -> Result<ResponseStream, Status> {
         self.admin(caller)?;
         let (pieces, receiver) = mpsc::channel(PIECES);
         let store = self.store().clone();
-        (self.world().aside)(Box::new(move || {
+        (self.world().spawn_blocking)(Box::new(move || {
             let written = Snapshot::new(&store).and_then(|snapshot| {
                 let mut pipe = Pipe { pieces: pieces.clone(), left: snapshot.size(), piece: Vec::new() };
                 snapshot.write(&mut pipe)

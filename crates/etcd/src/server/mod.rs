@@ -38,8 +38,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-pub use auth::{BadTokens, Tokens};
-pub use compaction::{BadRetention, Compaction};
+pub use auth::{TokenConfigError, Tokens};
+pub use compaction::{Compaction, RetentionError};
 pub use config::Config;
 pub use connection::{Listener, Tls};
 pub use metrics::TimedDisk;
@@ -59,7 +59,7 @@ pub const CLUSTER_VERSION: &str = "3.6.0";
 /// etcd's default `--election-timeout`.
 const ELECTION: Duration = Duration::from_secs(1);
 /// After this many election timeouts without a leader, streams that require one are closed.
-const PATIENCE: u32 = 3;
+const MAX_ELECTIONS_WITHOUT_LEADER: u32 = 3;
 
 /// The server's wall clock, randomness and blocking threads.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ pub struct World {
     /// Fills a buffer with random bytes, which are used as secrets.
     pub random: Arc<Random>,
     /// Runs slow work on a blocking thread.
-    pub aside: Arc<dyn Fn(Work) + Send + Sync>,
+    pub spawn_blocking: Arc<dyn Fn(Work) + Send + Sync>,
 }
 
 pub type Work = Box<dyn FnOnce() + Send>;
@@ -80,7 +80,7 @@ impl World {
     async fn wait<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // The caller may have stopped waiting.
-        (self.aside)(Box::new(move || drop(sender.send(work()))));
+        (self.spawn_blocking)(Box::new(move || drop(sender.send(work()))));
         receiver.await.ok()
     }
 }
@@ -127,12 +127,17 @@ impl Server {
 
     /// Like [`Server::serve`], but serves only health, metrics and the version, because such a port is often
     /// unauthenticated.
-    pub async fn serve_pages(&self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
+    pub async fn serve_health_and_metrics(
+        &self,
+        listener: TcpListener,
+        tls: Option<Tls>,
+        shutdown: CancellationToken,
+    ) {
         connection::serve(self.clone(), listener.into(), tls, true, shutdown).await;
     }
 
     /// Serves one connection that the caller has accepted, like those of [`Server::serve`] without TLS.
-    pub async fn converse(
+    pub async fn serve_connection(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         shutdown: CancellationToken,
@@ -211,7 +216,8 @@ impl Server {
             let leader = self.store().status().leader;
             missed = if leader == 0 { missed + 1 } else { 0 };
             self.0.leaderless.send_if_modified(|leaderless| {
-                std::mem::replace(leaderless, missed >= PATIENCE) != (missed >= PATIENCE)
+                std::mem::replace(leaderless, missed >= MAX_ELECTIONS_WITHOUT_LEADER)
+                    != (missed >= MAX_ELECTIONS_WITHOUT_LEADER)
             });
             if leader != 0 && leader != last {
                 self.metrics().leader_changes.add(1);

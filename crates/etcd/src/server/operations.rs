@@ -7,13 +7,13 @@ use super::grpc::Status;
 use crate::error::Error;
 
 /// The total compares and operations allowed, including nested ones, as a multiple of the limit per branch.
-const NESTED: usize = 256;
+const NESTING_FACTOR: usize = 256;
 /// The field number of a nested transaction in an operation.
 const TXN: u32 = 4;
 
 /// Rejects an encoded `TxnRequest` with far too many operations. Malformed input is left to the decoder.
 pub fn limit(txn: &[u8], max_txn_ops: usize) -> Result<(), Status> {
-    let mut left = max_txn_ops.saturating_mul(NESTED);
+    let mut left = max_txn_ops.saturating_mul(NESTING_FACTOR);
     if txn.len() / 2 <= left {
         return Ok(());
     }

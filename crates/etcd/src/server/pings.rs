@@ -13,25 +13,25 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// The maximum delay of an acknowledgement.
-const PATIENCE: Duration = Duration::from_millis(1);
+const MAX_DELAY: Duration = Duration::from_millis(1);
 /// The start of a PING acknowledgement frame: length 8, type PING, flag ACK.
-const ANSWER: &[u8] = &[0, 0, 8, 6, 1];
-const LENGTH: usize = 17;
+const PING_ACK_PREFIX: &[u8] = &[0, 0, 8, 6, 1];
+const PING_ACK_LEN: usize = 17;
 /// The maximum bytes of delayed acknowledgements. A client sends its next ping only after the last was
 /// acknowledged.
-const HELD: usize = 4 * LENGTH;
+const MAX_DELAYED_BYTES: usize = 4 * PING_ACK_LEN;
 /// The maximum number of buffers in one vectored write.
-const PIECES: usize = 16;
+const MAX_IO_SLICES: usize = 16;
 
-pub struct Gathering<S> {
+pub struct PingCoalescer<S> {
     stream: S,
     held: Vec<u8>,
     until: Pin<Box<Sleep>>,
 }
 
-impl<S: AsyncWrite + Unpin> Gathering<S> {
+impl<S: AsyncWrite + Unpin> PingCoalescer<S> {
     pub fn new(stream: S) -> Self {
-        Gathering { stream, held: Vec::new(), until: Box::pin(sleep(Duration::ZERO)) }
+        PingCoalescer { stream, held: Vec::new(), until: Box::pin(sleep(Duration::ZERO)) }
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -46,7 +46,7 @@ impl<S: AsyncWrite + Unpin> Gathering<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathering<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PingCoalescer<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -56,7 +56,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gathering<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PingCoalescer<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -67,17 +67,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathering<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if let [one] = bytes
-            && one.len() == LENGTH
-            && one.starts_with(ANSWER)
-            && self.held.len() < HELD
+            && one.len() == PING_ACK_LEN
+            && one.starts_with(PING_ACK_PREFIX)
+            && self.held.len() < MAX_DELAYED_BYTES
         {
             self.held.extend_from_slice(one);
-            self.until.as_mut().reset(Instant::now() + PATIENCE);
-            return Poll::Ready(Ok(LENGTH));
+            self.until.as_mut().reset(Instant::now() + MAX_DELAY);
+            return Poll::Ready(Ok(PING_ACK_LEN));
         }
         let this = &mut *self;
         while !this.held.is_empty() {
-            let mut pieces = [IoSlice::new(&[]); PIECES];
+            let mut pieces = [IoSlice::new(&[]); MAX_IO_SLICES];
             let all = std::iter::once(&*this.held).chain(bytes.iter().map(|piece| &**piece));
             for (piece, bytes) in pieces.iter_mut().zip(all) {
                 *piece = IoSlice::new(bytes);
@@ -119,13 +119,13 @@ mod tests {
     use super::*;
 
     fn answer() -> Vec<u8> {
-        [ANSWER, &[7; LENGTH - ANSWER.len()]].concat()
+        [PING_ACK_PREFIX, &[7; PING_ACK_LEN - PING_ACK_PREFIX.len()]].concat()
     }
 
     #[tokio::test(start_paused = true)]
     async fn answers_go_with_the_next_word() {
         let (near, mut far) = tokio::io::duplex(20);
-        let mut stream = Gathering::new(near);
+        let mut stream = PingCoalescer::new(near);
         let mut got = vec![0; 100];
         stream.write_all(&answer()).await.unwrap();
         assert!(futures::poll!(std::pin::pin!(stream.flush())).is_pending());
@@ -136,12 +136,15 @@ mod tests {
             stream.flush().await.unwrap();
             stream
         };
-        let mut both = vec![0; LENGTH + 4];
+        let mut both = vec![0; PING_ACK_LEN + 4];
         let (mut stream, read) = tokio::join!(writing, far.read_exact(&mut both));
-        assert_eq!((read.unwrap(), both), (LENGTH + 4, [&answer()[..], b"word"].concat()));
+        assert_eq!((read.unwrap(), both), (PING_ACK_LEN + 4, [&answer()[..], b"word"].concat()));
         // The acknowledgement goes out alone if no other write follows.
         stream.write_all(&answer()).await.unwrap();
         let (flushed, read) = tokio::join!(stream.flush(), far.read(&mut got));
-        assert_eq!((flushed.is_ok(), read.unwrap(), &got[..LENGTH]), (true, LENGTH, &answer()[..]));
+        assert_eq!(
+            (flushed.is_ok(), read.unwrap(), &got[..PING_ACK_LEN]),
+            (true, PING_ACK_LEN, &answer()[..])
+        );
     }
 }

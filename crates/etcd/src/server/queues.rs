@@ -5,14 +5,14 @@
 use bytes::Bytes;
 use futures::stream;
 
-use super::grpc::{Answers, Code, Status, encode};
+use super::grpc::{Code, ResponseStream, Status, encode};
 use super::{Caller, Server, errors};
 use crate::kv::KeyRange;
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::*;
 use crate::proto::v3electionpb::*;
 use crate::proto::v3lockpb::*;
-use crate::recipes::{self, Place};
+use crate::recipes::{self, QueueEntry};
 use crate::watch::{EventKind, Watch, WatchStream};
 
 /// The TTL in seconds of the lease for a client that supplies none. Clients' sessions use the same.
@@ -25,14 +25,14 @@ const NOT_LEADER: Status = Status::new(Code::Unknown, "election: not leader");
 const NO_KEY: Status = Status::new(Code::Unknown, r#""leader" field must be provided"#);
 
 /// A guard that leaves the queue when dropped, because the client disconnected or was refused.
-struct Waiting<'a> {
+struct QueueGuard<'a> {
     server: &'a Server,
     caller: &'a Caller,
     /// `None` once the entry is to be kept.
-    place: Option<Place>,
+    place: Option<QueueEntry>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         // Without a runtime the process is exiting, and the key expires with its lease.
         if let Some(place) = self.place.take()
@@ -64,12 +64,12 @@ impl Server {
         name: &Bytes,
         value: Bytes,
         lease: i64,
-    ) -> Result<(Place, Option<ResponseHeader>), Status> {
-        let key = Place::key(name, lease);
-        let answer = self.txn(caller, Place::take(key.clone(), value.clone(), lease)).await?;
+    ) -> Result<(QueueEntry, Option<ResponseHeader>), Status> {
+        let key = QueueEntry::key(name, lease);
+        let answer = self.txn(caller, QueueEntry::take(key.clone(), value.clone(), lease)).await?;
         let mut header = answer.header;
-        let (place, there) = Place::taken(key, answer);
-        let mut waiting = Waiting { server: self, caller, place: Some(place.clone()) };
+        let (place, there) = QueueEntry::taken(key, answer);
+        let mut waiting = QueueGuard { server: self, caller, place: Some(place.clone()) };
         if there.is_some_and(|there| there.value != value) {
             header = self.proclaimed(caller, &place, value, lease).await?;
         }
@@ -126,7 +126,7 @@ impl Server {
     async fn proclaimed(
         &self,
         caller: &Caller,
-        place: &Place,
+        place: &QueueEntry,
         value: Bytes,
         lease: i64,
     ) -> Result<Option<ResponseHeader>, Status> {
@@ -142,7 +142,7 @@ impl Server {
     ) -> Result<ProclaimResponse, Status> {
         let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(NO_KEY)?;
         let lease = self.session(caller, lease).await?;
-        let place = Place { key, created: rev };
+        let place = QueueEntry { key, created: rev };
         Ok(ProclaimResponse { header: self.proclaimed(caller, &place, request.value, lease).await? })
     }
 
@@ -152,7 +152,7 @@ impl Server {
         request: ResignRequest,
     ) -> Result<ResignResponse, Status> {
         let LeaderKey { key, rev, .. } = request.leader.ok_or(NO_KEY)?;
-        let answer = self.txn(caller, Place { key, created: rev }.leave()).await?;
+        let answer = self.txn(caller, QueueEntry { key, created: rev }.leave()).await?;
         Ok(ResignResponse { header: answer.header })
     }
 
@@ -166,7 +166,7 @@ impl Server {
         Ok(LeaderResponse { header: answer.header, kv: Some(kv) })
     }
 
-    pub(super) fn observe(&self, caller: &Caller, request: LeaderRequest) -> Result<Answers, Status> {
+    pub(super) fn observe(&self, caller: &Caller, request: LeaderRequest) -> Result<ResponseStream, Status> {
         let observer =
             Observer { server: self.clone(), caller: caller.clone(), name: request.name, leader: None };
         Ok(Box::pin(stream::unfold(Some(observer), |observer| async {

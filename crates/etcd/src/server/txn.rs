@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::auth::{Rules, Who, range};
+use super::auth::{Identity, Rules, range};
 use super::errors;
 use super::grpc::Status;
 use crate::bbolt::schema::key_value;
@@ -17,7 +17,7 @@ use crate::proto::etcdserverpb::{
     request_op::Request, response_op::Response,
 };
 use crate::proto::mvccpb;
-use crate::txn::{self, Keep, Op, OpResponse, Relation, Target};
+use crate::txn::{self, KeptFields, Op, OpResponse, Relation, Target};
 
 /// Headers inside a transaction have only the revision.
 fn revision(revision: i64) -> Option<ResponseHeader> {
@@ -111,7 +111,7 @@ pub fn put(request: &PutRequest) -> Result<txn::Put, Status> {
         key: Bytes::copy_from_slice(&request.key),
         value: Bytes::copy_from_slice(&request.value),
         lease: request.lease,
-        keep: Keep { value: request.ignore_value, lease: request.ignore_lease },
+        keep: KeptFields { value: request.ignore_value, lease: request.ignore_lease },
     })
 }
 
@@ -214,7 +214,7 @@ pub fn transaction_response(request: &TxnRequest, done: txn::TxnResponse) -> Txn
 
 /// Authorizes both branches of a transaction. A put that returns the previous value needs read permission,
 /// also inside a transaction, which etcd checks only since 3.6.11.
-pub fn may(request: &TxnRequest, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
+pub fn may(request: &TxnRequest, rules: &Rules, who: Option<&Identity>) -> Result<(), Status> {
     for compare in &request.compare {
         rules.may_read(who, &range(&compare.key, &compare.range_end))?;
     }
@@ -244,13 +244,13 @@ pub fn leases(request: &TxnRequest) -> BTreeSet<i64> {
     found
 }
 
-pub fn may_put(request: &PutRequest, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
+pub fn may_put(request: &PutRequest, rules: &Rules, who: Option<&Identity>) -> Result<(), Status> {
     let key = range(&request.key, &Bytes::new());
     rules.may_write(who, &key)?;
     if request.prev_kv { rules.may_read(who, &key) } else { Ok(()) }
 }
 
-pub fn may_delete(request: &DeleteRangeRequest, rules: &Rules, who: Option<&Who>) -> Result<(), Status> {
+pub fn may_delete(request: &DeleteRangeRequest, rules: &Rules, who: Option<&Identity>) -> Result<(), Status> {
     let keys = range(&request.key, &request.range_end);
     rules.may_write(who, &keys)?;
     if request.prev_kv { rules.may_read(who, &keys) } else { Ok(()) }

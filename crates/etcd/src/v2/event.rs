@@ -18,7 +18,7 @@ pub enum Action {
 /// A node as clients see it at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Shown {
+pub struct NodeExtern {
     /// Empty for the root.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key: String,
@@ -33,7 +33,7 @@ pub struct Shown {
     #[serde(skip_serializing_if = "is_zero")]
     pub ttl: i64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<Shown>,
+    pub nodes: Vec<NodeExtern>,
     #[serde(skip_serializing_if = "is_zero")]
     pub modified_index: u64,
     #[serde(skip_serializing_if = "is_zero")]
@@ -50,9 +50,9 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 pub struct Event {
     pub action: Action,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<Shown>,
+    pub node: Option<NodeExtern>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub prev_node: Option<Shown>,
+    pub prev_node: Option<NodeExtern>,
     /// Only the TTL was renewed, so watchers are not notified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
@@ -99,10 +99,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_told() {
+    fn which_watchers_are_notified() {
         let event = |action, key: &str, dir| Event {
             action,
-            node: Some(Shown { key: key.into(), dir, ..Shown::default() }),
+            node: Some(NodeExtern { key: key.into(), dir, ..NodeExtern::default() }),
             prev_node: None,
             refresh: false,
         };

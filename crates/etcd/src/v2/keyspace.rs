@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::error::{Code, Error};
-use super::event::{Action, Event, Shown};
+use super::event::{Action, Event, NodeExtern};
 use crate::mvcc::tree::Tree;
 use crate::settings::SettingsChange;
 
@@ -66,12 +66,12 @@ pub(super) struct Write {
 
 /// The preconditions of a change. An empty value or index 0 matches anything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Expected {
+pub(super) struct Precondition {
     pub value: String,
     pub index: u64,
 }
 
-type Answer = Result<Event, Error>;
+type EventResult = Result<Event, Error>;
 
 fn name(path: &str) -> Bytes {
     [NODE, path].concat().into()
@@ -166,9 +166,9 @@ impl Keyspace {
     }
 
     /// A node's wire form, without its children.
-    fn show(&self, path: &str, node: &Node) -> Shown {
+    fn show(&self, path: &str, node: &Node) -> NodeExtern {
         let left = node.expiration - self.now;
-        Shown {
+        NodeExtern {
             key: if path == "/" { String::new() } else { path.to_owned() },
             value: (!node.dir).then(|| node.value.clone()),
             dir: node.dir,
@@ -185,7 +185,7 @@ impl Keyspace {
     }
 
     /// The nodes in a directory, without hidden ones.
-    fn children(&self, directory: &str, recursive: bool) -> Vec<Shown> {
+    fn children(&self, directory: &str, recursive: bool) -> Vec<NodeExtern> {
         let mut shown = Vec::new();
         let mut from = [NODE, directory.trim_end_matches('/'), "/"].concat();
         let prefix = from.clone();
@@ -213,7 +213,7 @@ impl Keyspace {
         shown
     }
 
-    pub(super) fn get(&self, path: &str, recursive: bool) -> Answer {
+    pub(super) fn get(&self, path: &str, recursive: bool) -> EventResult {
         let node = self.find(path)?;
         let mut shown = self.show(path, &node);
         if node.dir {
@@ -223,7 +223,7 @@ impl Keyspace {
     }
 
     /// Completes a change by recording its event under the next index.
-    fn done(&mut self, event: Event) -> Answer {
+    fn done(&mut self, event: Event) -> EventResult {
         self.index += 1;
         self.change(Bytes::from_static(INDEX), Some(Bytes::copy_from_slice(&self.index.to_be_bytes())));
         let json = serde_json::to_vec(&event);
@@ -236,7 +236,13 @@ impl Keyspace {
     }
 
     /// Creates a node and its parent directories.
-    fn make(&mut self, path: &str, write: &Write, action: Action, prev_node: Option<Shown>) -> Answer {
+    fn make(
+        &mut self,
+        path: &str,
+        write: &Write,
+        action: Action,
+        prev_node: Option<NodeExtern>,
+    ) -> EventResult {
         let next = self.index + 1;
         let mut missing = Vec::new();
         let mut above = parent(path);
@@ -263,7 +269,7 @@ impl Keyspace {
         self.done(Event { action, node: Some(shown), prev_node, refresh: write.refresh })
     }
 
-    pub(super) fn create(&mut self, path: &str, write: &Write) -> Answer {
+    pub(super) fn create(&mut self, path: &str, write: &Write) -> EventResult {
         self.writable(path)?;
         match self.find(path) {
             Ok(_) => Err(self.error(Code::NodeExist, path)),
@@ -275,12 +281,12 @@ impl Keyspace {
     }
 
     /// Creates a node that is named by the next index, so that a directory's names sort in creation order.
-    pub(super) fn create_in_order(&mut self, directory: &str, write: &Write) -> Answer {
+    pub(super) fn create_in_order(&mut self, directory: &str, write: &Write) -> EventResult {
         let path = format!("{}/{:020}", directory.trim_end_matches('/'), self.index + 1);
         self.create(&path, write)
     }
 
-    pub(super) fn set(&mut self, path: &str, write: &Write) -> Answer {
+    pub(super) fn set(&mut self, path: &str, write: &Write) -> EventResult {
         let old = match self.find(path) {
             Ok(old) => Some(old),
             Err(error) if error.error_code == Code::KeyNotFound as u16 && !write.refresh => None,
@@ -299,7 +305,7 @@ impl Keyspace {
     }
 
     /// Updates an existing node. For a directory, only the TTL can change.
-    pub(super) fn update(&mut self, path: &str, write: &Write) -> Answer {
+    pub(super) fn update(&mut self, path: &str, write: &Write) -> EventResult {
         self.writable(path)?;
         let old = self.find(path)?;
         if old.dir && !write.value.is_empty() {
@@ -308,13 +314,18 @@ impl Keyspace {
         self.replace(path, old, write, Action::Update)
     }
 
-    pub(super) fn compare_and_swap(&mut self, path: &str, expected: &Expected, write: &Write) -> Answer {
+    pub(super) fn compare_and_swap(
+        &mut self,
+        path: &str,
+        expected: &Precondition,
+        write: &Write,
+    ) -> EventResult {
         self.writable(path)?;
         let old = self.compare(path, expected)?;
         self.replace(path, old, write, Action::CompareAndSwap)
     }
 
-    fn replace(&mut self, path: &str, old: Node, write: &Write, action: Action) -> Answer {
+    fn replace(&mut self, path: &str, old: Node, write: &Write, action: Action) -> EventResult {
         let prev = self.show(path, &old);
         let next = self.index + 1;
         let node = Node {
@@ -324,11 +335,11 @@ impl Keyspace {
             ..old
         };
         self.put(path, &node);
-        let shown = Shown { modified_index: next, ..self.show(path, &node) };
+        let shown = NodeExtern { modified_index: next, ..self.show(path, &node) };
         self.done(Event { action, node: Some(shown), prev_node: Some(prev), refresh: write.refresh })
     }
 
-    fn compare(&self, path: &str, expected: &Expected) -> Result<Node, Error> {
+    fn compare(&self, path: &str, expected: &Precondition) -> Result<Node, Error> {
         let node = self.find(path)?;
         if node.dir {
             return Err(self.error(Code::NotFile, path));
@@ -346,7 +357,7 @@ impl Keyspace {
     }
 
     /// `dir` allows deleting an empty directory, and `recursive` a directory with its contents.
-    pub(super) fn delete(&mut self, path: &str, dir: bool, recursive: bool) -> Answer {
+    pub(super) fn delete(&mut self, path: &str, dir: bool, recursive: bool) -> EventResult {
         self.writable(path)?;
         let node = self.find(path)?;
         if node.dir && !dir && !recursive {
@@ -358,20 +369,20 @@ impl Keyspace {
         self.take_away(path, &node, Action::Delete)
     }
 
-    pub(super) fn compare_and_delete(&mut self, path: &str, expected: &Expected) -> Answer {
+    pub(super) fn compare_and_delete(&mut self, path: &str, expected: &Precondition) -> EventResult {
         let node = self.compare(path, expected)?;
         self.take_away(path, &node, Action::CompareAndDelete)
     }
 
-    fn take_away(&mut self, path: &str, node: &Node, action: Action) -> Answer {
+    fn take_away(&mut self, path: &str, node: &Node, action: Action) -> EventResult {
         let prev_node = Some(self.show(path, node));
         self.remove(path);
-        let shown = Shown {
+        let shown = NodeExtern {
             key: path.to_owned(),
             dir: node.dir,
             modified_index: self.index + 1,
             created_index: node.created,
-            ..Shown::default()
+            ..NodeExtern::default()
         };
         self.done(Event { action, node: Some(shown), prev_node, refresh: false })
     }

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::member::Member;
 
 #[derive(Deserialize)]
-struct Wanted {
+struct MemberRequest {
     #[serde(rename = "peerURLs", default)]
     peer_urls: Vec<String>,
 }
@@ -79,7 +79,8 @@ fn urls(request: &Request<bytes::Bytes>) -> Result<Vec<String>, (StatusCode, Str
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
     let bad = |text: String| (StatusCode::BAD_REQUEST, text);
-    let wanted: Wanted = serde_json::from_slice(request.body()).map_err(|error| bad(error.to_string()))?;
+    let wanted: MemberRequest =
+        serde_json::from_slice(request.body()).map_err(|error| bad(error.to_string()))?;
     if wanted.peer_urls.is_empty() {
         return Err(bad("no valid URLs given".into()));
     }

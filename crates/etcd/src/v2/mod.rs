@@ -1,20 +1,20 @@
 //! The v2 API, as etcd 3.4 serves it with `--enable-v2`: `/v2/keys`, `/v2/members`, `/v2/machines` and
 //! `/v2/stats`.
 //!
-//! Start with [`V2::answer`]. As in upstream, its keys are separate from those of v3. They are nodes in
+//! Start with [`V2::handle`]. As in upstream, its keys are separate from those of v3. They are nodes in
 //! directories, kept in the store's settings, so they are logged, replicated and backed up with everything
 //! else, although the store knows nothing about them. `keyspace` has the operations (pure), `request` parses
-//! requests, and `members` and `about` describe the cluster.
+//! requests, and `members` and `stats` describe the cluster.
 //!
 //! There is no authentication: any client that can reach the port may do everything. Unlike in upstream, a
 //! directory's nodes are always sorted, and `/v2/stats/leader` has no follower statistics.
 
-mod about;
 pub mod error;
 pub mod event;
 mod keyspace;
 mod members;
 mod request;
+mod stats;
 mod time;
 
 use std::convert::Infallible;
@@ -29,31 +29,31 @@ use hyper::body::Frame;
 use tokio_util::sync::CancellationToken;
 
 use crate::store::Store;
-use about::{Count, Stats};
 use error::Error;
-use event::{Action as Did, Event};
+use event::{Action as EventAction, Event};
 use keyspace::Keyspace;
 use request::{Action, Request};
+use stats::{Count, Stats};
 
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// A watch without events ends after this time, as in upstream.
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval between checks for expired nodes.
 const EXPIRY: Duration = Duration::from_millis(500);
 
 /// The clock: nanoseconds since 1970.
-pub type Now = Arc<dyn Fn() -> i64 + Send + Sync>;
+pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 /// One member's v2 API. Clones share it.
 #[derive(Clone)]
 pub struct V2 {
-    shared: Arc<Shared>,
+    shared: Arc<V2Inner>,
 }
 
-struct Shared {
+struct V2Inner {
     store: Store,
-    now: Now,
+    now: Clock,
     started: i64,
     /// Serializes this member's changes, because each is planned on the result of the previous one.
     turn: tokio::sync::Mutex<()>,
@@ -61,10 +61,10 @@ struct Shared {
 }
 
 impl V2 {
-    pub fn new(store: Store, now: Now) -> Self {
+    pub fn new(store: Store, now: Clock) -> Self {
         let started = now();
         let turn = tokio::sync::Mutex::new(());
-        V2 { shared: Arc::new(Shared { store, now, started, turn, stats: Stats::default() }) }
+        V2 { shared: Arc::new(V2Inner { store, now, started, turn, stats: Stats::default() }) }
     }
 
     /// Deletes expired nodes, until `shutdown`. Run it for every [`V2`]; only the leader's acts.
@@ -103,8 +103,8 @@ impl V2 {
         Keyspace::new(view.settings.clone(), (self.shared.now)())
     }
 
-    /// Like [`V2::answer`], for a request whose body has not been read.
-    pub async fn answer_to<B>(&self, request: http::Request<B>) -> Response<Body>
+    /// Like [`V2::handle`], for a request whose body has not been read.
+    pub async fn read_and_handle<B>(&self, request: http::Request<B>) -> Response<Body>
     where
         B: hyper::body::Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -112,14 +112,14 @@ impl V2 {
         let (parts, body) = request.into_parts();
         let limit = self.shared.store.shared().config.max_txn_bytes;
         match Limited::new(body, limit).collect().await {
-            Ok(body) => self.answer(http::Request::from_parts(parts, body.to_bytes())).await,
+            Ok(body) => self.handle(http::Request::from_parts(parts, body.to_bytes())).await,
             // Or the client has disconnected, and will not see the error.
             Err(_) => failed(&crate::Error::TooLarge.into()),
         }
     }
 
     /// Serves a request under `/v2/` whose body has been read. The response to a watch is streamed.
-    pub async fn answer(&self, request: http::Request<Bytes>) -> Response<Body> {
+    pub async fn handle(&self, request: http::Request<Bytes>) -> Response<Body> {
         let path = request.uri().path();
         let mut response = match path.strip_prefix("/v2/keys") {
             Some(key) if key.is_empty() || key.starts_with('/') => self.keys(&request, key).await,
@@ -127,7 +127,7 @@ impl V2 {
                 Some(member) if member.is_empty() || member.starts_with('/') => {
                     members::answer(self, &request, member).await
                 }
-                _ => return about::answer(self, request.method(), path),
+                _ => return stats::answer(self, request.method(), path),
             },
         };
         let id = format!("{:x}", self.shared.store.status().cluster_id);
@@ -166,7 +166,12 @@ impl V2 {
         }
         let (mut event, index) = done?;
         let status = if event.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
-        if no_value && matches!(event.action, Did::Set | Did::CompareAndSwap | Did::Create | Did::Update) {
+        if no_value
+            && matches!(
+                event.action,
+                EventAction::Set | EventAction::CompareAndSwap | EventAction::Create | EventAction::Update
+            )
+        {
             (event.node, event.prev_node) = (None, None);
         }
         // The refresh flag is only for watchers.
@@ -214,14 +219,14 @@ impl V2 {
         let from = if from == 0 { began + 1 } else { from };
         let first = keyspace.event(&path, recursive, from, began)?;
         let watch = Watch { v2: self.clone(), path, recursive, all, from, began, first };
-        let end = tokio::time::Instant::now() + LONGEST_WAIT;
+        let end = tokio::time::Instant::now() + WATCH_TIMEOUT;
         let events = stream::unfold(Some(watch), move |watch| async move {
             let mut watch = watch?;
             let event = tokio::time::timeout_at(end, watch.next()).await.ok()??;
             let rest = watch.all.then_some(watch);
             Some((Ok(Frame::data(to_json(&event))), rest))
         });
-        let counted = Counted(self.clone());
+        let counted = WatcherGuard(self.clone());
         counted.0.shared.stats.watchers(1);
         let events = events.inspect(move |_| {
             let _until_the_end = &counted;
@@ -244,9 +249,9 @@ impl V2 {
 }
 
 /// Counts a watcher in the statistics until it is dropped.
-struct Counted(V2);
+struct WatcherGuard(V2);
 
-impl Drop for Counted {
+impl Drop for WatcherGuard {
     fn drop(&mut self) {
         self.0.shared.stats.watchers(-1);
     }

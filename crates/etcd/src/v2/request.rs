@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use http::Method;
 
 use super::error::{Code, Error};
-use super::keyspace::{Expected, Write, clean};
+use super::keyspace::{Precondition, Write, clean};
 
 /// Longer paths are refused, so that every one can be a key in a backup.
-const LONGEST: usize = 32_000;
+const MAX_PATH_BYTES: usize = 32_000;
 
 /// A request for one path.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,12 +36,12 @@ pub(super) enum Action {
     CreateInOrder(Write),
     Set(Write),
     Update(Write),
-    CompareAndSwap(Expected, Write),
+    CompareAndSwap(Precondition, Write),
     Delete {
         dir: bool,
         recursive: bool,
     },
-    CompareAndDelete(Expected),
+    CompareAndDelete(Precondition),
 }
 
 /// The fields of a query or of a posted form; of several with one name the first counts.
@@ -130,8 +130,8 @@ pub(super) fn parse(
     fields.read(form)?;
     fields.read(query)?;
     let path = clean(&unescape(path, false)?);
-    if path.len() > LONGEST {
-        return Err(fault(Code::InvalidField, format!("the key is longer than {LONGEST} bytes")));
+    if path.len() > MAX_PATH_BYTES {
+        return Err(fault(Code::InvalidField, format!("the key is longer than {MAX_PATH_BYTES} bytes")));
     }
     let index = fields.number("prevIndex", Code::IndexNotANumber)?;
     let from = fields.number("waitIndex", Code::IndexNotANumber)?;
@@ -172,8 +172,8 @@ pub(super) fn parse(
         expiration: ttl.map_or(0, |ttl| now.saturating_add(nanos(ttl))),
         refresh,
     };
-    let expected = Expected { value, index };
-    let compares = expected != Expected::default();
+    let expected = Precondition { value, index };
+    let compares = expected != Precondition::default();
     let action = match *method {
         Method::POST => Action::CreateInOrder(write),
         Method::PUT => match exists {
@@ -212,7 +212,7 @@ mod tests {
         check(Method::PUT, "/a", "value=b", "value=a+b%26c", Action::Set(write("a b&c")));
         check(Method::PUT, "/a", "prevExist=false", "value=x", Action::Create(write("x")));
         check(Method::PUT, "/a", "prevExist=true", "value=x", Action::Update(write("x")));
-        let expected = Expected { value: "y".into(), index: 3 };
+        let expected = Precondition { value: "y".into(), index: 3 };
         let swap = Action::CompareAndSwap(expected.clone(), write("x"));
         check(Method::PUT, "/a", "prevExist=true&prevValue=y&prevIndex=3", "value=x", swap);
         check(Method::DELETE, "/a", "prevValue=y&prevIndex=3", "", Action::CompareAndDelete(expected));
@@ -238,7 +238,7 @@ mod tests {
         check(Method::PUT, "refresh=true&value=x&ttl=1", 211, "A value was provided on a refresh");
         check(Method::PUT, "refresh=true", 212, "No TTL value set");
         check(Method::PUT, "value=%zz", 210, "invalid URL escape \"%zz\"");
-        let long = format!("/{}", "k".repeat(LONGEST));
+        let long = format!("/{}", "k".repeat(MAX_PATH_BYTES));
         let error = parse(&Method::GET, &long, "", "", 0).expect_err("too long");
         assert_eq!(error.cause, "the key is longer than 32000 bytes");
         check(Method::PUT, "value=%2", 210, "invalid URL escape \"%2\"");

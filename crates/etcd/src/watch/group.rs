@@ -21,13 +21,13 @@ struct State {
     /// `batches` holds everything in the range from this revision on.
     complete_from: i64,
     /// One per stream.
-    places: Vec<Place>,
+    places: Vec<Slot>,
     /// The slots of streams that have left.
     free: Vec<usize>,
 }
 
 #[derive(Default)]
-struct Place {
+struct Slot {
     /// Set while the stream waits.
     waker: Option<Waker>,
     /// The revision of the batch that last woke the stream. It has missed nothing before that, however long
@@ -36,7 +36,7 @@ struct Place {
 }
 
 /// The result of polling a group.
-pub(super) enum Ready {
+pub(super) enum GroupPoll {
     /// Batches were returned. They cover every event in the range before this revision.
     Batches(i64),
     /// There are no events. The waker, if given, has been registered.
@@ -61,7 +61,7 @@ impl Group {
     pub(super) fn enter(&self) -> usize {
         let mut state = self.state.lock();
         state.free.pop().unwrap_or_else(|| {
-            state.places.push(Place::default());
+            state.places.push(Slot::default());
             state.places.len() - 1
         })
     }
@@ -70,7 +70,7 @@ impl Group {
     pub(super) fn leave(&self, place: usize) -> bool {
         let mut state = self.state.lock();
         if let Some(left) = state.places.get_mut(place) {
-            *left = Place::default();
+            *left = Slot::default();
             state.free.push(place);
         }
         state.free.len() == state.places.len()
@@ -124,12 +124,12 @@ impl Group {
         max: usize,
         into: &mut VecDeque<Arc<Batch>>,
         waker: Option<(usize, &Waker)>,
-    ) -> Ready {
+    ) -> GroupPoll {
         let mut state = self.state.lock();
         if next < state.complete_from {
             let place = waker.and_then(|(place, _)| state.places.get(place));
             let from = place.map_or(next, |place| next.max(place.woken_by));
-            return Ready::Behind { from, to: state.complete_from - 1 };
+            return GroupPoll::Behind { from, to: state.complete_from - 1 };
         }
         // Most watchers are at most one batch behind.
         let behind = state.batches.iter().rev().take(2).take_while(|batch| batch.revision >= next).count();
@@ -144,12 +144,12 @@ impl Group {
             {
                 kept.waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
             }
-            return Ready::Nothing;
+            return GroupPoll::Nothing;
         }
         let end = here.min(at + max);
         into.extend(state.batches.range(at..end).cloned());
         let last = if end > at { state.batches.get(end - 1).map(|batch| batch.revision) } else { None };
-        Ready::Batches(match last {
+        GroupPoll::Batches(match last {
             Some(last) if end == here => published.max(last) + 1,
             Some(last) => last + 1,
             None => next,

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_wakes_who_waits_for_a_commit() {
+    fn a_snapshot_wakes_commit_waiters() {
         let (store, _writer) = Store::open(Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
         let commit = store.shared().hub.next_commit();
         store.shared().replace(crate::mvcc::View::clone(&store.view()), Default::default());
@@ -369,7 +369,7 @@ mod tests {
         let world = server::World {
             seconds: Arc::new(|| 0),
             random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
-            aside: Arc::new(|work: Work| work()),
+            spawn_blocking: Arc::new(|work: Work| work()),
         };
         let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
         let served = Server::new(store, server::Config::default(), tokens, world);

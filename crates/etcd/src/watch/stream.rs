@@ -7,14 +7,14 @@ use std::task::{Context, Poll};
 
 use futures::{FutureExt as _, Stream};
 
-use super::group::{Group, Ready};
+use super::group::{Group, GroupPoll};
 use super::{Batch, Watch};
 use crate::error::Error;
-use crate::store::Shared;
+use crate::store::StoreInner;
 use crate::transform::Transformer;
 
 /// The number of batches fetched at once.
-const TAKE: usize = 64;
+const BATCHES_PER_FETCH: usize = 64;
 
 /// The events of a [`Watch`], revision by revision.
 ///
@@ -22,7 +22,7 @@ const TAKE: usize = 64;
 /// is very far behind, its next revision) has been compacted (but see [`Watch::beyond_compaction`]),
 /// [`Error::Stopped`] when the store stops.
 pub struct WatchStream {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
     transformer: Option<Arc<dyn Transformer>>,
     group: Arc<Group>,
     /// The stream's slot in the group.
@@ -38,7 +38,11 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    pub(crate) fn new(shared: Arc<Shared>, transformer: Option<Arc<dyn Transformer>>, watch: &Watch) -> Self {
+    pub(crate) fn new(
+        shared: Arc<StoreInner>,
+        transformer: Option<Arc<dyn Transformer>>,
+        watch: &Watch,
+    ) -> Self {
         let (place, group, revision) = shared.hub.join(&watch.keys);
         let next = if watch.start_revision > 0 { watch.start_revision } else { revision + 1 };
         WatchStream {
@@ -73,7 +77,7 @@ impl WatchStream {
         }
         let published = self.shared.hub.revision();
         // Only check for events, without taking any.
-        if let Ready::Nothing = self.group.take(self.next, published, 0, &mut self.ready, None) {
+        if let GroupPoll::Nothing = self.group.take(self.next, published, 0, &mut self.ready, None) {
             self.next = self.next.max(published + 1);
         }
         (self.next - 1).min(published)
@@ -101,28 +105,28 @@ impl WatchStream {
         let stopped = self.shared.hub.stopped();
         let published = self.shared.hub.revision();
         let waker = Some((self.place, cx.waker()));
-        match self.group.take(self.next, published, TAKE, &mut self.ready, waker) {
-            Ready::Batches(next) => {
+        match self.group.take(self.next, published, BATCHES_PER_FETCH, &mut self.ready, waker) {
+            GroupPoll::Batches(next) => {
                 self.next = next;
                 Ok(true)
             }
-            Ready::Nothing if stopped => Err(Error::Stopped),
+            GroupPoll::Nothing if stopped => Err(Error::Stopped),
             // The store has just stopped, possibly before the waker was registered, so poll once more.
-            Ready::Nothing if self.shared.hub.stopped() => Ok(true),
-            Ready::Nothing => {
+            GroupPoll::Nothing if self.shared.hub.stopped() => Ok(true),
+            GroupPoll::Nothing => {
                 self.next = self.next.max(published + 1);
                 Ok(false)
             }
             // Yield between chunks. Otherwise a consumer that filters out most events would scan the whole
             // log without a pause.
-            Ready::Behind { .. } if self.has_read => {
+            GroupPoll::Behind { .. } if self.has_read => {
                 self.has_read = false;
                 cx.waker().wake_by_ref();
                 Ok(false)
             }
-            Ready::Behind { from, to } => {
+            GroupPoll::Behind { from, to } => {
                 let (batches, next) =
-                    match self.shared.events(&self.group.range, from, to, TAKE, self.prev_kv) {
+                    match self.shared.events(&self.group.range, from, to, BATCHES_PER_FETCH, self.prev_kv) {
                         Err(error @ Error::Compacted { .. }) => (Vec::new(), self.skip(from).ok_or(error)?),
                         read => read?,
                     };

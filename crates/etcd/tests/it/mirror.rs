@@ -268,13 +268,13 @@ async fn the_past_has_a_limit() {
 
 /// Stores values reversed, and reads only those that it has prepared for, which takes a while.
 #[derive(Default)]
-struct Backwards(std::sync::Arc<std::sync::Mutex<Vec<bytes::Bytes>>>);
+struct ReversingTransformer(std::sync::Arc<std::sync::Mutex<Vec<bytes::Bytes>>>);
 
-impl Transformer for Backwards {
+impl Transformer for ReversingTransformer {
     fn read(&self, stored: &KeyValue) -> Option<std::sync::Arc<KeyValue>> {
         assert!(self.0.lock().unwrap().contains(&stored.value), "{stored:?} came unprepared");
         let value = stored.value.iter().rev().copied().collect();
-        Some(KeyValue { key: stored.key.clone(), value, derived: Derived::default(), ..*stored }.into())
+        Some(KeyValue { key: stored.key.clone(), value, derived: DerivedCache::default(), ..*stored }.into())
     }
 
     fn write(&self, _: &[u8], value: bytes::Bytes) -> Result<bytes::Bytes, String> {
@@ -295,10 +295,10 @@ impl Transformer for Backwards {
 }
 
 #[tokio::test]
-async fn a_transformer_is_prepared_before_anybody_reads() {
+async fn a_transformer_is_prepared_before_any_read() {
     let Some(etcd) = Etcd::start() else { return };
     let (stored, _mirror) = etcd.mirror(1 << 20).await;
-    let store = stored.transformed(std::sync::Arc::new(Backwards::default()));
+    let store = stored.transformed(std::sync::Arc::new(ReversingTransformer::default()));
     let mut watch = store.watch(Watch::new(KeyRange::prefix("/registry/")));
     put(&etcd.client(), "/registry/a", "eno").await;
     assert_eq!(next(&mut watch).await.unwrap().events[0].kv.value, "one");

@@ -31,7 +31,7 @@ pub enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum Reply {
     Txn(TxnResponse),
     Grant(LeaseGrantResponse),
     KeepAlive(i64),
@@ -117,9 +117,9 @@ impl Model {
         })
     }
 
-    pub fn apply(&mut self, request: &Request, now: Duration) -> Result<Answer, Error> {
+    pub fn apply(&mut self, request: &Request, now: Duration) -> Result<Reply, Error> {
         match request {
-            Request::Txn(txn) => self.txn(txn).map(Answer::Txn),
+            Request::Txn(txn) => self.txn(txn).map(Reply::Txn),
             Request::Grant(id, ttl) => {
                 let mut id = *id;
                 if id == 0 {
@@ -134,7 +134,7 @@ impl Model {
                 }
                 let ttl = *ttl.max(&1);
                 self.leases.insert(id, (ttl, now + Duration::from_secs(ttl as u64)));
-                Ok(Answer::Grant(LeaseGrantResponse { id, ttl }))
+                Ok(Reply::Grant(LeaseGrantResponse { id, ttl }))
             }
             Request::Revoke(id) => {
                 self.leases.remove(id).ok_or(Error::LeaseNotFound)?;
@@ -142,12 +142,12 @@ impl Model {
                     self.newest().values().filter(|kv| kv.lease == *id).map(|kv| Op::delete(kv.key.clone()));
                 let txn = Txn { success: ops.collect(), ..Txn::default() };
                 self.txn(&txn)?;
-                Ok(Answer::Done(self.revision()))
+                Ok(Reply::Done(self.revision()))
             }
             Request::KeepAlive(id) => {
                 let (ttl, deadline) = self.leases.get_mut(id).ok_or(Error::LeaseNotFound)?;
                 *deadline = now + Duration::from_secs(*ttl as u64);
-                Ok(Answer::KeepAlive(*ttl))
+                Ok(Reply::KeepAlive(*ttl))
             }
             Request::Compact(revision) => {
                 if *revision <= self.compact_revision {
@@ -157,7 +157,7 @@ impl Model {
                     return Err(Error::FutureRevision { revision: *revision });
                 }
                 self.compact_revision = *revision;
-                Ok(Answer::Done(self.revision()))
+                Ok(Reply::Done(self.revision()))
             }
         }
     }
@@ -183,7 +183,7 @@ impl Model {
     fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Error> {
         touched(&txn.success)?;
         touched(&txn.failure)?;
-        let mut done = Done { state: self.newest().clone(), events: Vec::new() };
+        let mut done = TxnProgress { state: self.newest().clone(), events: Vec::new() };
         let response = self.run(txn, &mut done)?;
         if !done.events.is_empty() {
             self.states.push(Rc::new(done.state));
@@ -193,10 +193,10 @@ impl Model {
     }
 
     /// Compares see the state before the whole transaction.
-    fn run(&self, txn: &Txn, done: &mut Done) -> Result<TxnResponse, Error> {
+    fn run(&self, txn: &Txn, done: &mut TxnProgress) -> Result<TxnResponse, Error> {
         let succeeded = txn.compare.iter().all(|compare| self.compare(compare));
         let before = self.revision();
-        let revision = |done: &Done| before + i64::from(!done.events.is_empty());
+        let revision = |done: &TxnProgress| before + i64::from(!done.events.is_empty());
         let mut responses = Vec::new();
         for op in if succeeded { &txn.success } else { &txn.failure } {
             responses.push(match op {
@@ -250,7 +250,7 @@ impl Model {
 }
 
 /// What a transaction has done so far.
-struct Done {
+struct TxnProgress {
     state: State,
     events: Vec<Event>,
 }

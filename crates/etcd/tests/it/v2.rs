@@ -33,7 +33,7 @@ async fn ask(v2: &V2, line: &str) -> Response<v2::Body> {
     let [method, path, form] = [(); 3].map(|()| parts.next().unwrap_or_default());
     let request = Request::builder().method(method).uri(path);
     let request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-    v2.answer_to(request.body(Full::<Bytes>::from(form.to_owned())).expect("a request")).await
+    v2.read_and_handle(request.body(Full::<Bytes>::from(form.to_owned())).expect("a request")).await
 }
 
 fn index(response: &Response<v2::Body>) -> String {

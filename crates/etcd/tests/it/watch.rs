@@ -117,7 +117,7 @@ fn without_a_pause(stream: &mut WatchStream, waker: &Waker) -> usize {
 }
 
 #[test]
-fn who_catches_up_lets_others_run() {
+fn a_watcher_yields_while_catching_up() {
     let (store, mut writer) = open(500);
     let mut slow = store.watch(Watch::new(KeyRange::all()));
     for n in 0..300 {
@@ -131,7 +131,7 @@ fn who_catches_up_lets_others_run() {
 }
 
 #[test]
-fn who_catches_up_holds_few_of_the_versions_before() {
+fn catching_up_holds_few_previous_versions() {
     let config = Config { window_bytes: 500, ..Config::default() };
     let (store, mut writer) = Store::open(config, Arc::new(SimDisk::new())).expect("an empty disk opens");
     for n in 0..8 {
@@ -198,7 +198,7 @@ fn a_watcher_that_is_too_late_is_told() {
 }
 
 #[test]
-fn who_has_waited_through_a_compaction_is_not_too_late() {
+fn a_waiting_watcher_survives_a_compaction() {
     let (store, mut writer) = open(500);
     let mut waiting = store.watch(Watch::new(KeyRange::key("/a")));
     let _neighbour = store.watch(Watch::new(KeyRange::key("/a")));
@@ -251,7 +251,7 @@ fn all_events_of_a_revision_come_together() {
 }
 
 #[test]
-fn when_the_store_stops_everybody_is_told() {
+fn all_watchers_get_an_error_when_the_store_stops() {
     let (store, mut writer) = open(1 << 20);
     let mut stream = store.watch(Watch::new(KeyRange::all()));
     put(&store, &mut writer, "/a", "1").expect("put");

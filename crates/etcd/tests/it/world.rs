@@ -12,10 +12,10 @@ use etcd::disk::{Faults, SimDisk};
 use etcd::*;
 use futures::Stream;
 
-use super::model::{Answer, Model, Request};
+use super::model::{Model, Reply, Request};
 use super::random::Random;
 
-pub type Asked = Pin<Box<dyn Future<Output = Result<Answer, Error>>>>;
+pub type PendingRequest = Pin<Box<dyn Future<Output = Result<Reply, Error>>>>;
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)*) => {
@@ -61,15 +61,15 @@ pub fn poll<T>(future: &mut Pin<Box<dyn Future<Output = T>>>) -> Option<T> {
     }
 }
 
-pub fn ask(store: &Store, request: &Request) -> Asked {
+pub fn ask(store: &Store, request: &Request) -> PendingRequest {
     let (store, request) = (store.clone(), request.clone());
     Box::pin(async move {
         match request {
-            Request::Txn(txn) => store.txn(txn).await.map(Answer::Txn),
-            Request::Grant(id, ttl) => store.lease_grant(id, ttl).await.map(Answer::Grant),
-            Request::Revoke(id) => store.lease_revoke(id).await.map(Answer::Done),
-            Request::KeepAlive(id) => store.lease_keep_alive(id).await.map(Answer::KeepAlive),
-            Request::Compact(revision) => store.compact(revision).await.map(Answer::Done),
+            Request::Txn(txn) => store.txn(txn).await.map(Reply::Txn),
+            Request::Grant(id, ttl) => store.lease_grant(id, ttl).await.map(Reply::Grant),
+            Request::Revoke(id) => store.lease_revoke(id).await.map(Reply::Done),
+            Request::KeepAlive(id) => store.lease_keep_alive(id).await.map(Reply::KeepAlive),
+            Request::Compact(revision) => store.compact(revision).await.map(Reply::Done),
         }
     })
 }
@@ -155,7 +155,7 @@ impl World {
                 if random.one_in(4) {
                     put.lease = random.below(5) as i64;
                 }
-                put.keep = Keep { value: random.one_in(9), lease: random.one_in(9) };
+                put.keep = KeptFields { value: random.one_in(9), lease: random.one_in(9) };
                 Op::Put(put)
             }
             5 => Op::Delete(keys(random)),
@@ -327,7 +327,7 @@ impl World {
             all.kvs.retain(|kv| wanted(kv));
             let more = limit > 0 && all.kvs.len() > limit;
             all.kvs.truncate(if more { limit } else { usize::MAX });
-            etcd::Selected {
+            etcd::SelectResponse {
                 revision: if revision > 0 { revision } else { all.revision },
                 kvs: all.kvs,
                 more,

@@ -14,8 +14,8 @@ use rustls::sign::SigningKey;
 use serde::Deserialize;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
-use super::rules::Who;
-use super::tokens::BadTokens;
+use super::rules::Identity;
+use super::tokens::TokenConfigError;
 use crate::go;
 
 /// etcd's `DefaultTTL`, in seconds.
@@ -92,24 +92,27 @@ struct Claims {
 
 impl Jwt {
     /// `options` are `sign-method`, `priv-key`, `pub-key` and `ttl`.
-    pub(super) fn new(options: &HashMap<&str, &str>) -> Result<Jwt, BadTokens> {
+    pub(super) fn new(options: &HashMap<&str, &str>) -> Result<Jwt, TokenConfigError> {
         let known = ["sign-method", "priv-key", "pub-key", "ttl"];
         if let Some(unknown) = options.keys().find(|name| !known.contains(name)) {
-            return Err(BadTokens::Option((*unknown).into()));
+            return Err(TokenConfigError::Option((*unknown).into()));
         }
         let given = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
         let name = given("sign-method").unwrap_or_default();
         let method = METHODS
             .iter()
             .find(|method| method.name == name)
-            .ok_or_else(|| BadTokens::Method(name.into()))?;
+            .ok_or_else(|| TokenConfigError::Method(name.into()))?;
         let read = |name: &str| {
-            let file =
-                |path: &str| fs::read(path).map_err(|source| BadTokens::File { path: path.into(), source });
+            let file = |path: &str| {
+                fs::read(path).map_err(|source| TokenConfigError::File { path: path.into(), source })
+            };
             given(name).map(file).transpose()
         };
         let ttl = match given("ttl") {
-            Some(text) => go::parse_duration(text).map_err(|_| BadTokens::Duration(text.into()))?.as_secs(),
+            Some(text) => {
+                go::parse_duration(text).map_err(|_| TokenConfigError::Duration(text.into()))?.as_secs()
+            }
             None => TTL,
         };
         Ok(Jwt { method, key: Key::new(&method.algorithm, read("priv-key")?, read("pub-key")?)?, ttl })
@@ -138,7 +141,7 @@ impl Jwt {
         }
     }
 
-    pub(super) fn check(&self, token: &str, now: u64) -> Option<Who> {
+    pub(super) fn check(&self, token: &str, now: u64) -> Option<Identity> {
         let (text, signature) = token.rsplit_once('.')?;
         let (header, claims) = text.split_once('.')?;
         let header: Header = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
@@ -148,7 +151,7 @@ impl Jwt {
         }
         let claims: Claims = serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()?;
         let lives = claims.exp.is_none_or(|at| at > now as f64);
-        lives.then_some(Who { user: claims.username, revision: claims.revision as u64 })
+        lives.then_some(Identity { user: claims.username, revision: claims.revision as u64 })
     }
 
     fn is_signed(&self, text: &[u8], signature: &[u8]) -> bool {
@@ -167,10 +170,10 @@ impl Key {
         algorithm: &Algorithm,
         private: Option<Vec<u8>>,
         public: Option<Vec<u8>>,
-    ) -> Result<Key, BadTokens> {
+    ) -> Result<Key, TokenConfigError> {
         let scheme = match algorithm {
             Algorithm::Shared(algorithm) => {
-                let secret = private.ok_or(BadTokens::Key("priv-key is missing"))?;
+                let secret = private.ok_or(TokenConfigError::Key("priv-key is missing"))?;
                 return Ok(Key::Shared(hmac::Key::new(*algorithm, &secret)));
             }
             Algorithm::Pair(scheme, ..) => *scheme,
@@ -181,36 +184,36 @@ impl Key {
         let given = match public {
             Some(pem) => {
                 let key = SubjectPublicKeyInfoDer::from_pem_slice(&pem)
-                    .map_err(|_| BadTokens::Key("pub-key contains no PEM public key"))?;
+                    .map_err(|_| TokenConfigError::Key("pub-key contains no PEM public key"))?;
                 Some(bits(&key)?)
             }
             None => None,
         };
         match (own, given) {
             (Some(own), Some(given)) if own != given => {
-                Err(BadTokens::Key("pub-key does not match priv-key"))
+                Err(TokenConfigError::Key("pub-key does not match priv-key"))
             }
             (Some(public), _) | (None, Some(public)) => Ok(Key::Pair { private, public }),
-            (None, None) => Err(BadTokens::Key("priv-key and pub-key are missing")),
+            (None, None) => Err(TokenConfigError::Key("priv-key and pub-key are missing")),
         }
     }
 }
 
-fn signing_key(pem: &[u8], scheme: SignatureScheme) -> Result<Arc<dyn SigningKey>, BadTokens> {
+fn signing_key(pem: &[u8], scheme: SignatureScheme) -> Result<Arc<dyn SigningKey>, TokenConfigError> {
     let key = PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| BadTokens::Key("priv-key contains no PEM private key"))?;
+        .map_err(|_| TokenConfigError::Key("priv-key contains no PEM private key"))?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key)
-        .map_err(|_| BadTokens::Key("priv-key has an unsupported key type"))?;
+        .map_err(|_| TokenConfigError::Key("priv-key has an unsupported key type"))?;
     match key.choose_scheme(&[scheme]) {
         Some(_) => Ok(key),
-        None => Err(BadTokens::Key("priv-key does not match the signing method")),
+        None => Err(TokenConfigError::Key("priv-key does not match the signing method")),
     }
 }
 
 /// Extracts the raw public key from a SubjectPublicKeyInfo.
-fn bits(key: &SubjectPublicKeyInfoDer<'_>) -> Result<Vec<u8>, BadTokens> {
+fn bits(key: &SubjectPublicKeyInfoDer<'_>) -> Result<Vec<u8>, TokenConfigError> {
     let (_, info) = SubjectPublicKeyInfo::from_der(key.as_ref())
-        .map_err(|_| BadTokens::Key("the public key is malformed"))?;
+        .map_err(|_| TokenConfigError::Key("the public key is malformed"))?;
     Ok(info.subject_public_key.data.to_vec())
 }
 

@@ -14,5 +14,5 @@ mod rules;
 mod service;
 mod tokens;
 
-pub use rules::{Rules, Who, range};
-pub use tokens::{BadTokens, Tokens};
+pub use rules::{Identity, Rules, range};
+pub use tokens::{TokenConfigError, Tokens};

@@ -4,14 +4,14 @@
 use bcrypt::Version;
 
 /// The maximum password length that bcrypt uses.
-const LONGEST: usize = 72;
+const MAX_PASSWORD_BYTES: usize = 72;
 /// etcd's default cost, which it also uses in place of an invalid one.
 const COST: u32 = 10;
 
 /// `cost` is etcd's `--bcrypt-cost`, from 4 to 31; each step doubles the work. Returns `None` if the password
 /// is too long.
 pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Option<String> {
-    if password.len() > LONGEST {
+    if password.len() > MAX_PASSWORD_BYTES {
         return None;
     }
     let hashed = bcrypt::hash_with_salt(password, cost, salt);

@@ -17,7 +17,7 @@ pub const ROOT: &str = "root";
 
 /// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Who {
+pub struct Identity {
     pub user: String,
     /// The auth revision of its token. An outdated one is refused, and the client authenticates again.
     pub revision: u64,
@@ -77,7 +77,7 @@ impl Rules {
     }
 
     /// Requires the role `root`.
-    pub fn admin(&self, who: Option<&Who>) -> Result<(), Status> {
+    pub fn admin(&self, who: Option<&Identity>) -> Result<(), Status> {
         if !self.enabled {
             return Ok(());
         }
@@ -89,15 +89,20 @@ impl Rules {
         }
     }
 
-    pub fn may_read(&self, who: Option<&Who>, keys: &KeyRange) -> Result<(), Status> {
+    pub fn may_read(&self, who: Option<&Identity>, keys: &KeyRange) -> Result<(), Status> {
         self.may(who, keys, |grants| &grants.read)
     }
 
-    pub fn may_write(&self, who: Option<&Who>, keys: &KeyRange) -> Result<(), Status> {
+    pub fn may_write(&self, who: Option<&Identity>, keys: &KeyRange) -> Result<(), Status> {
         self.may(who, keys, |grants| &grants.write)
     }
 
-    fn may(&self, who: Option<&Who>, keys: &KeyRange, kind: fn(&Grants) -> &Ranges) -> Result<(), Status> {
+    fn may(
+        &self,
+        who: Option<&Identity>,
+        keys: &KeyRange,
+        kind: fn(&Grants) -> &Ranges,
+    ) -> Result<(), Status> {
         if !self.enabled {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use http::HeaderMap;
 
 use super::manage::{Command, plan};
 use super::password;
-use super::rules::{ROOT, Rules, Who};
+use super::rules::{Identity, ROOT, Rules};
 use crate::proto::authpb::{Permission, permission::Type};
 use crate::proto::etcdserverpb::*;
 use crate::server::grpc::Status;
@@ -15,12 +15,12 @@ use crate::server::{Caller, Server, errors};
 use crate::settings::{SECRET, SettingsChange};
 
 /// The number of attempts at a change that conflicts with concurrent ones. After that the client must retry.
-const TRIES: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
 impl Server {
     /// Authenticates the caller. Returns `None` if authentication is off, or if the caller has no
     /// credentials.
-    pub(in crate::server) fn who(&self, caller: &Caller, rules: &Rules) -> Result<Option<Who>, Status> {
+    pub(in crate::server) fn who(&self, caller: &Caller, rules: &Rules) -> Result<Option<Identity>, Status> {
         if !rules.enabled {
             return Ok(None);
         }
@@ -35,7 +35,7 @@ impl Server {
         }
         // A gRPC gateway presents its own certificate on behalf of any client, so that name does not count.
         let name = caller.common_name.as_ref().filter(|_| !caller.headers.contains_key("grpcgateway-accept"));
-        Ok(name.map(|name| Who { user: name.to_string(), revision: rules.revision }))
+        Ok(name.map(|name| Identity { user: name.to_string(), revision: rules.revision }))
     }
 
     /// Requires the caller to be an administrator.
@@ -45,7 +45,7 @@ impl Server {
     }
 
     async fn manage(&self, caller: &Caller, command: Command) -> Result<Option<ResponseHeader>, Status> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let rules = self.rules();
             rules.admin(self.who(caller, &rules)?.as_ref())?;
             let done = match plan(&rules, &command)? {

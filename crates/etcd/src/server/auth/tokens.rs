@@ -12,14 +12,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::hmac;
 
 use super::jwt::Jwt;
-use super::rules::{Rules, Who};
+use super::rules::{Identity, Rules};
 use crate::server::World;
 use crate::settings::SECRET;
 use crate::sync::Mutex;
 
 /// An invalid `--auth-token`.
 #[derive(Debug, thiserror::Error)]
-pub enum BadTokens {
+pub enum TokenConfigError {
     #[error("invalid auth token option {0:?}")]
     Option(String),
     #[error("{0:?} is given twice")]
@@ -42,7 +42,7 @@ pub enum BadTokens {
 
 /// The provider that issues and verifies tokens.
 pub enum Tokens {
-    Simple(Simple),
+    Simple(SimpleTokens),
     Jwt(Jwt),
 }
 
@@ -51,8 +51,8 @@ impl Tokens {
     /// `ttl` applies to simple tokens; zero means etcd's default of five minutes.
     ///
     /// # Errors
-    /// See [`BadTokens`].
-    pub fn parse(text: &str, ttl: Duration) -> Result<Tokens, BadTokens> {
+    /// See [`TokenConfigError`].
+    pub fn parse(text: &str, ttl: Duration) -> Result<Tokens, TokenConfigError> {
         let ttl = if ttl.is_zero() { Duration::from_secs(300) } else { ttl };
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
@@ -61,15 +61,17 @@ impl Tokens {
             let (name, value) = part
                 .split_once('=')
                 .filter(|(_, value)| !value.contains('='))
-                .ok_or_else(|| BadTokens::Option(part.into()))?;
+                .ok_or_else(|| TokenConfigError::Option(part.into()))?;
             if options.insert(name, value).is_some() {
-                return Err(BadTokens::Twice(name.into()));
+                return Err(TokenConfigError::Twice(name.into()));
             }
         }
         match kind {
-            "simple" => Ok(Tokens::Simple(Simple { ttl: ttl.as_secs().max(1), used: Mutex::default() })),
+            "simple" => {
+                Ok(Tokens::Simple(SimpleTokens { ttl: ttl.as_secs().max(1), used: Mutex::default() }))
+            }
             "jwt" => Jwt::new(&options).map(Tokens::Jwt),
-            other => Err(BadTokens::Kind(other.into())),
+            other => Err(TokenConfigError::Kind(other.into())),
         }
     }
 
@@ -86,7 +88,7 @@ impl Tokens {
         }
     }
 
-    pub fn check(&self, token: &str, rules: &Rules, world: &World) -> Option<Who> {
+    pub fn check(&self, token: &str, rules: &Rules, world: &World) -> Option<Identity> {
         let now = (world.seconds)();
         match self {
             Tokens::Simple(simple) => simple.check(token, rules, now),
@@ -95,15 +97,15 @@ impl Tokens {
     }
 }
 
-pub struct Simple {
+pub struct SimpleTokens {
     /// The lifetime in seconds, from the last use.
     ttl: u64,
     /// The expiry times of the tokens that have been used on this member.
     used: Mutex<HashMap<String, u64>>,
 }
 
-impl Simple {
-    fn check(&self, token: &str, rules: &Rules, now: u64) -> Option<Who> {
+impl SimpleTokens {
+    fn check(&self, token: &str, rules: &Rules, now: u64) -> Option<Identity> {
         let (claim, mac) = token.rsplit_once('.')?;
         let (user, expires) = claim.split_once('.')?;
         let user = String::from_utf8(BASE64.decode(user).ok()?).ok()?;
@@ -121,7 +123,7 @@ impl Simple {
             used.retain(|_, until| *until > now);
             used.insert(token.to_owned(), now + self.ttl);
         }
-        Some(Who { user, revision: rules.revision })
+        Some(Identity { user, revision: rules.revision })
     }
 }
 
@@ -168,7 +170,7 @@ mod tests {
         let world = World {
             seconds: Arc::new(move || clock.load(Ordering::Relaxed)),
             random: Arc::new(|bytes| bytes.fill(1)),
-            aside: Arc::new(|work| work()),
+            spawn_blocking: Arc::new(|work| work()),
         };
         let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
         let original = rules("secret", "password");
@@ -195,6 +197,6 @@ mod tests {
     #[test]
     fn no_time_to_live_is_the_default() {
         let tokens = Tokens::parse("simple", Duration::ZERO);
-        assert!(matches!(tokens, Ok(Tokens::Simple(Simple { ttl: 300, .. }))));
+        assert!(matches!(tokens, Ok(Tokens::Simple(SimpleTokens { ttl: 300, .. }))));
     }
 }

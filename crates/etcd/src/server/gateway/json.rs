@@ -100,7 +100,7 @@ impl<'de> Visitor<'de> for Object<'_> {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
-            let given = map.next_value_seed(Given { field, item: false, into: self.into })?;
+            let given = map.next_value_seed(FieldValue { field, item: false, into: self.into })?;
             if given
                 && field.one_of
                 && let Some(other) = chosen.replace(field.name)
@@ -113,14 +113,14 @@ impl<'de> Visitor<'de> for Object<'_> {
 }
 
 /// Reads a field's value, and appends its encoding. Yields false for null.
-struct Given<'a> {
+struct FieldValue<'a> {
     field: &'static Field,
     /// The value is an item of a list.
     item: bool,
     into: &'a mut Vec<u8>,
 }
 
-impl Given<'_> {
+impl FieldValue<'_> {
     fn number<E: Error>(self, number: i128) -> Result<bool, E> {
         let number = match &self.field.kind {
             Kind::Int64 => i64::try_from(number).map(i64::cast_unsigned),
@@ -158,7 +158,7 @@ impl Given<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Given<'_> {
+impl<'de> DeserializeSeed<'de> for FieldValue<'_> {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<bool, D::Error> {
@@ -166,7 +166,7 @@ impl<'de> DeserializeSeed<'de> for Given<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Given<'_> {
+impl<'de> Visitor<'de> for FieldValue<'_> {
     type Value = bool;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -228,7 +228,10 @@ impl<'de> Visitor<'de> for Given<'_> {
         if !self.field.repeated || self.item {
             return Err(self.invalid());
         }
-        while items.next_element_seed(Given { field: self.field, item: true, into: self.into })?.is_some() {}
+        while items
+            .next_element_seed(FieldValue { field: self.field, item: true, into: self.into })?
+            .is_some()
+        {}
         Ok(true)
     }
 

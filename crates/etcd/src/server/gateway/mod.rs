@@ -14,8 +14,8 @@ use http::header::{
 use http::{Method, Response, StatusCode, request};
 use hyper::body::Incoming;
 
-use super::call::{Place, place};
-use super::grpc::{self, Answers, Body, Code, Messages, Status};
+use super::call::{MethodIndex, place};
+use super::grpc::{self, Body, Code, Messages, ResponseStream, Status};
 use super::{Caller, Server};
 
 /// The path of each method. `/v3beta/…` is an alias, as in etcd up to 3.5.
@@ -79,7 +79,7 @@ fn own(path: &str) -> Option<&str> {
 }
 
 /// The method for a path, with its request and response message types.
-fn method(path: &str) -> Option<(Place, usize, usize)> {
+fn method(path: &str) -> Option<(MethodIndex, usize, usize)> {
     let (_, call) = PATHS.iter().find(|(known, _)| *known == path)?;
     let (_, request, answer) = json::METHODS.iter().find(|(known, ..)| known == call)?;
     Some((place(call)?, *request, *answer))
@@ -142,7 +142,7 @@ fn text(message: usize, answers: &Bytes, before: &str, after: &str) -> Result<By
 }
 
 /// Formats a stream as one line per response, and one for a final error.
-fn lines(message: usize, answers: Answers) -> Answers {
+fn lines(message: usize, answers: ResponseStream) -> ResponseStream {
     let line = move |answer: Result<Bytes, Status>| {
         let line = answer.and_then(|answer| text(message, &answer, r#"{"result":"#, "}\n"));
         Ok(line.unwrap_or_else(|status| {
@@ -195,10 +195,10 @@ impl Server {
         let caller = Caller { headers: metadata(&parts.headers), common_name: None };
         let messages = Messages::json(Json::new(request), body, self.message_limit(), place as usize);
         let body = match self.call(place, caller, messages).await {
-            Ok(Body::Answer(Some(bytes))) => {
+            Ok(Body::Unary(Some(bytes))) => {
                 text(answer, &bytes, "", "").map(|bytes| Body::Whole(Some(bytes)))
             }
-            Ok(Body::Answers(answers)) => Ok(Body::Lines(lines(answer, answers))),
+            Ok(Body::Stream(answers)) => Ok(Body::Lines(lines(answer, answers))),
             Ok(body) => Ok(body),
             Err(status) => Err(status),
         };

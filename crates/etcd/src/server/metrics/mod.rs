@@ -17,7 +17,7 @@ use crate::sync::Mutex;
 use exposition::Samples;
 
 /// The maximum number of distinct client versions tracked. Clients can send any string.
-const VERSIONS: usize = 32;
+const MAX_CLIENT_VERSIONS: usize = 32;
 
 #[derive(Default)]
 pub struct Counter(AtomicU64);
@@ -56,11 +56,11 @@ pub struct Metrics {
     pub unhealthy: Counter,
     pub leader_changes: Counter,
     /// Keyed by endpoint and check name.
-    checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
+    checks: Mutex<BTreeMap<(&'static str, &'static str), CheckResults>>,
 }
 
 /// A check's last result, and its counts of successes and failures.
-type Checked = (bool, [u64; 2]);
+type CheckResults = (bool, [u64; 2]);
 
 #[derive(Default)]
 struct PerCall {
@@ -127,7 +127,7 @@ impl Metrics {
     /// Records the API version that a client declares.
     pub fn client(&self, version: &str, stream: bool) {
         let mut versions = self.versions.lock();
-        let known = versions.len() < VERSIONS || versions.contains_key(version);
+        let known = versions.len() < MAX_CLIENT_VERSIONS || versions.contains_key(version);
         let name = if known { version } else { "other" };
         if !versions.contains_key(name) {
             versions.insert(name.to_owned(), [0; 2]);

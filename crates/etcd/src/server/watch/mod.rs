@@ -4,7 +4,7 @@
 //! read holds no memory here, because watches that fall behind read from the log. `wakers` tracks which
 //! watches are ready.
 
-mod bells;
+mod wakers;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use futures::{FutureExt as _, stream};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::call::wants_leader;
-use super::grpc::{Answers, Messages, Status, append};
+use super::grpc::{Messages, ResponseStream, Status, append};
 use super::{Caller, Server, errors};
 use crate::error::Error;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::*;
-use bells::Bells;
-use watcher::{Last, Watcher};
+use wakers::WakerSet;
+use watcher::{LastEventCache, Watcher};
 
 /// The watch ID in responses that concern no watch, or all of them.
 const NO_WATCH: i64 = -1;
@@ -29,7 +29,7 @@ const NO_WATCH: i64 = -1;
 const MIN_PROGRESS: Duration = Duration::from_millis(100);
 /// Responses are batched to about this many bytes, because an HTTP/2 frame per event and watch costs more
 /// than the event.
-const TOGETHER: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// A stream of watches.
 struct Watches {
@@ -39,11 +39,11 @@ struct Watches {
     /// The client has closed its side. Its watches continue.
     asked_all: bool,
     watchers: BTreeMap<i64, Watcher>,
-    bells: Bells,
+    wakers: WakerSet,
     next_id: i64,
     /// The encoded responses to send, each with its prefix.
     answers: Vec<u8>,
-    last: Last,
+    last: LastEventCache,
     /// The status that ends the stream, after the buffered responses.
     ended: Option<Status>,
     /// The client has requested a progress notification for all its watches.
@@ -53,15 +53,15 @@ struct Watches {
 }
 
 /// What wakes a stream.
-enum News {
+enum StreamEvent {
     Asked(Option<WatchRequest>),
-    Rung(i64),
+    Woken(i64),
     Tick,
     NoLeader,
 }
 
 impl Server {
-    pub(super) fn watch(&self, caller: Caller, messages: Messages) -> Answers {
+    pub(super) fn watch(&self, caller: Caller, messages: Messages) -> ResponseStream {
         let interval = self.config().progress_interval.max(MIN_PROGRESS);
         let mut progress = tokio::time::interval_at(Instant::now() + interval, interval);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -73,10 +73,10 @@ impl Server {
             messages,
             asked_all: false,
             watchers: BTreeMap::new(),
-            bells: Bells::default(),
+            wakers: WakerSet::default(),
             next_id: 0,
             answers: Vec::new(),
-            last: Last::default(),
+            last: LastEventCache::default(),
             ended: None,
             progress_wanted: false,
             progress,
@@ -96,7 +96,7 @@ impl Watches {
     /// The next batch of responses.
     async fn next(&mut self) -> Result<Bytes, Status> {
         // A stream that always has events never waits, but must still read its client's requests.
-        if !self.asked_all && self.ended.is_none() && self.bells.rings() {
+        if !self.asked_all && self.ended.is_none() && self.wakers.has_woken() {
             let asked = self.messages.next::<WatchRequest>(self.server.metrics()).now_or_never();
             match asked.transpose()? {
                 Some(Some(request)) => self.request(request),
@@ -106,18 +106,18 @@ impl Watches {
         }
         loop {
             // Poll each watch once: one that is catching up wakes again at once.
-            let mut turns = self.bells.count();
+            let mut turns = self.wakers.count();
             while turns > 0
-                && self.answers.len() < TOGETHER
+                && self.answers.len() < BATCH_BYTES
                 && self.ended.is_none()
-                && let Some(id) = self.bells.rung()
+                && let Some(id) = self.wakers.rung()
             {
                 turns -= 1;
                 self.take(id);
             }
             // An idle stream caches nothing.
-            self.last = Last::default();
-            if self.progress_wanted && !self.bells.rings() {
+            self.last = LastEventCache::default();
+            if self.progress_wanted && !self.wakers.has_woken() {
                 self.tell_progress();
             }
             if !self.answers.is_empty() {
@@ -126,20 +126,20 @@ impl Watches {
             if let Some(status) = self.ended.take() {
                 return Err(status);
             }
-            if self.bells.rings() {
+            if self.wakers.has_woken() {
                 tokio::task::yield_now().await;
             }
             match self.news().await? {
-                News::Asked(Some(request)) => self.request(request),
-                News::Asked(None) => self.asked_all = true,
-                News::Rung(id) => self.take(id),
-                News::Tick => self.tick(),
-                News::NoLeader => return Err(errors::NO_LEADER),
+                StreamEvent::Asked(Some(request)) => self.request(request),
+                StreamEvent::Asked(None) => self.asked_all = true,
+                StreamEvent::Woken(id) => self.take(id),
+                StreamEvent::Tick => self.tick(),
+                StreamEvent::NoLeader => return Err(errors::NO_LEADER),
             }
         }
     }
 
-    async fn news(&mut self) -> Result<News, Status> {
+    async fn news(&mut self) -> Result<StreamEvent, Status> {
         let metrics = self.server.metrics();
         let no_leader = async {
             let lost = match &mut self.leaderless {
@@ -152,10 +152,10 @@ impl Watches {
         };
         tokio::select! {
             biased;
-            request = self.messages.next(metrics), if !self.asked_all => request.map(News::Asked),
-            id = self.bells.next() => Ok(News::Rung(id)),
-            _ = self.progress.tick() => Ok(News::Tick),
-            () = no_leader => Ok(News::NoLeader),
+            request = self.messages.next(metrics), if !self.asked_all => request.map(StreamEvent::Asked),
+            id = self.wakers.next() => Ok(StreamEvent::Woken(id)),
+            _ = self.progress.tick() => Ok(StreamEvent::Tick),
+            () = no_leader => Ok(StreamEvent::NoLeader),
         }
     }
 
@@ -166,8 +166,8 @@ impl Watches {
     /// Queues a response with events.
     fn tell(&mut self, revision: i64, response: WatchResponse, events: &[Bytes]) {
         let header = self.server.header_at(revision);
-        if !events.is_empty() && self.answers.is_empty() && self.bells.rings() {
-            self.answers.reserve(TOGETHER + TOGETHER / 4);
+        if !events.is_empty() && self.answers.is_empty() && self.wakers.has_woken() {
+            self.answers.reserve(BATCH_BYTES + BATCH_BYTES / 4);
         }
         append(&mut self.answers, &WatchResponse { header, ..response }, events);
     }
@@ -226,7 +226,7 @@ impl Watches {
             }
             id => id,
         };
-        let watcher = Watcher::new(self.server.store().watch(watch), &request, self.bells.bell(id));
+        let watcher = Watcher::new(self.server.store().watch(watch), &request, self.wakers.waker_for(id));
         self.watchers.insert(id, watcher);
         self.server.metrics().watchers.add(1);
         Ok(id)

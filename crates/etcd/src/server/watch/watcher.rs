@@ -25,13 +25,13 @@ const FIELD: u32 = 11;
 
 /// Caches the last encoded event. A stream's watches often have the same range, and so get the same events.
 #[derive(Default)]
-pub struct Last {
+pub struct LastEventCache {
     of: Option<Arc<KeyValue>>,
     prev_kv: bool,
     bytes: Bytes,
 }
 
-impl Last {
+impl LastEventCache {
     /// Encodes an event as a field of a response.
     fn write(&mut self, event: &Event, prev_kv: bool) -> Bytes {
         let same = self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, &event.kv));
@@ -48,7 +48,7 @@ impl Last {
             };
             let mut bytes = BytesMut::with_capacity(prost::encoding::message::encoded_len(FIELD, &written));
             prost::encoding::message::encode(FIELD, &written, &mut bytes);
-            *self = Last { of: Some(Arc::clone(&event.kv)), prev_kv, bytes: bytes.freeze() };
+            *self = LastEventCache { of: Some(Arc::clone(&event.kv)), prev_kv, bytes: bytes.freeze() };
         }
         self.bytes.clone()
     }
@@ -97,7 +97,7 @@ impl Watcher {
 
     /// The next encoded events and the revision that they reach. If there are none, the watch is woken when
     /// there are more.
-    pub fn take(&mut self, last: &mut Last) -> Result<Option<(i64, Vec<Bytes>)>, Error> {
+    pub fn take(&mut self, last: &mut LastEventCache) -> Result<Option<(i64, Vec<Bytes>)>, Error> {
         if let Some(error) = self.ended.take() {
             return Err(error);
         }

@@ -19,7 +19,7 @@ use stores::World;
 use tonic::Status;
 
 /// Only ends tests that hang. It is not a performance limit.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 macro_rules! cases {
     ($($case:ident)*) => {
@@ -58,16 +58,16 @@ fn key(text: &str) -> Bytes {
 
 async fn put(client: &Client, name: &str, value: impl Into<Bytes>) -> Result<i64, Status> {
     let request = pb::PutRequest { key: key(name), value: value.into(), ..Default::default() };
-    let answer = within(PATIENCE, client.kv().put(request)).await?;
+    let answer = within(TIMEOUT, client.kv().put(request)).await?;
     Ok(answer.header.expect("a header").revision)
 }
 
 async fn read(client: &Client, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-    within(PATIENCE, client.kv().range(request)).await
+    within(TIMEOUT, client.kv().range(request)).await
 }
 
 async fn txn(client: &Client, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-    within(PATIENCE, client.kv().txn(request)).await
+    within(TIMEOUT, client.kv().txn(request)).await
 }
 
 fn one(name: &str) -> pb::RangeRequest {
@@ -89,7 +89,7 @@ async fn versions(world: &World) {
         revisions.push(put(client, "v", value).await.expect("puts"));
     }
     let range = pb::DeleteRangeRequest { key: key("v"), ..Default::default() };
-    let gone = within(PATIENCE, client.kv().delete_range(range)).await.expect("deletes");
+    let gone = within(TIMEOUT, client.kv().delete_range(range)).await.expect("deletes");
     assert_eq!(gone.deleted, 1);
     revisions.push(gone.header.expect("a header").revision);
     revisions.push(put(client, "v", "3").await.expect("puts"));
@@ -240,13 +240,13 @@ async fn events(world: &World) {
         put(client, "other", "1").await.expect("puts");
     }
     for revision in &expect {
-        let next = tokio::time::timeout(PATIENCE, watch.next()).await.expect("in time").expect("an event");
+        let next = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("in time").expect("an event");
         assert_eq!(next.expect("a watch that goes on").revision, *revision);
     }
     for watcher in &mut watchers {
         let mut seen: Vec<mvccpb::Event> = Vec::new();
         while seen.len() < expect.len() {
-            let next = tokio::time::timeout(PATIENCE, watcher.next()).await.expect("in time");
+            let next = tokio::time::timeout(TIMEOUT, watcher.next()).await.expect("in time");
             seen.extend(next.expect("a watch that goes on").events);
         }
         for (n, (event, revision)) in seen.iter().zip(&expect).enumerate() {
@@ -287,7 +287,7 @@ async fn leases(world: &World) {
     let left = store.lease_time_to_live(long).await.expect("alive");
     assert_eq!((left.granted_ttl, left.keys), (600, vec![key("l/a")]));
     // Both keys expire together, and not early.
-    let gone = tokio::time::timeout(PATIENCE, watch.next()).await.expect("in time").expect("an event");
+    let gone = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("in time").expect("an event");
     let gone = gone.expect("a watch that goes on");
     assert!(begun.elapsed() >= Duration::from_secs(SECONDS as u64));
     let names: BTreeSet<Bytes> = gone.events.iter().map(|event| event.kv.key.clone()).collect();
@@ -304,7 +304,7 @@ async fn compaction(world: &World) {
     let old = put(client, "o", "1").await.expect("puts");
     let new = put(client, "o", "2").await.expect("puts");
     let request = pb::CompactionRequest { revision: new, physical: true };
-    within(PATIENCE, client.kv().compact(request)).await.expect("compacts");
+    within(TIMEOUT, client.kv().compact(request)).await.expect("compacts");
     let text = "etcdserver: mvcc: required revision has been compacted";
     for client in &world.clients {
         refused(read(client, pb::RangeRequest { revision: old, ..one("o") }).await, text);
@@ -313,7 +313,7 @@ async fn compaction(world: &World) {
         let request = pb::WatchCreateRequest { key: key("o"), start_revision: old, ..Default::default() };
         let mut watcher = client.watch_keys(request);
         let told = loop {
-            let next = tokio::time::timeout(PATIENCE, watcher.next()).await.expect("in time");
+            let next = tokio::time::timeout(TIMEOUT, watcher.next()).await.expect("in time");
             let next = next.expect("an answer");
             if next.canceled {
                 break next.compact_revision;
@@ -321,7 +321,7 @@ async fn compaction(world: &World) {
         };
         assert_eq!(told, new);
     }
-    refused(within(PATIENCE, client.kv().compact(request)).await, text);
+    refused(within(TIMEOUT, client.kv().compact(request)).await, text);
 }
 
 async fn limits(world: &World) {
@@ -336,5 +336,5 @@ async fn limits(world: &World) {
     world.store.linearizable().await.expect("the newest");
     assert!(world.store.get(&key("s")).expect("the key").value == large);
     let without = pb::PutRequest::default();
-    refused(within(PATIENCE, client.kv().put(without)).await, "etcdserver: key is not provided");
+    refused(within(TIMEOUT, client.kv().put(without)).await, "etcdserver: key is not provided");
 }

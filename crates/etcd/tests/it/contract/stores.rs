@@ -42,7 +42,7 @@ fn serve(store: &Store, listener: TcpListener, shutdown: &CancellationToken) {
     let world = server::World {
         seconds: Arc::new(|| SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())),
         random: Arc::new(|bytes| bytes.fill(7)),
-        aside: Arc::new(|work| drop(std::thread::spawn(work))),
+        spawn_blocking: Arc::new(|work| drop(std::thread::spawn(work))),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).expect("simple tokens");
     let server = Server::new(store.clone(), server::Config::default(), tokens, world);

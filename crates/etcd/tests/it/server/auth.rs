@@ -23,19 +23,19 @@ async fn user(client: &mut Client, name: &str, role: &str) {
     client.auth.user_grant_role(grant).await.expect("grants a role");
 }
 
-async fn sign_in(served: &mut Served, name: &str) -> Client {
+async fn sign_in(served: &mut TestServer, name: &str) -> Client {
     sign_in_with(served, name, "secret").await
 }
 
-async fn sign_in_with(served: &mut Served, name: &str, password: &str) -> Client {
+async fn sign_in_with(served: &mut TestServer, name: &str, password: &str) -> Client {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     let token = served.client.auth.authenticate(request).await.expect("a token").into_inner().token;
     Client::connect(served.address, &token).await
 }
 
 /// A server with root, and with ann, who may read a/ and write a/w.
-async fn guarded() -> Served {
-    let mut served = Served::new(config()).await;
+async fn guarded() -> TestServer {
+    let mut served = TestServer::new(config()).await;
     let client = &mut served.client;
     client.auth.role_add(pb::AuthRoleAddRequest { name: "reader".into() }).await.expect("adds a role");
     for (key, range_end, kind) in [("a/", "a0", Type::Read), ("a/w", "", Type::Write)] {
@@ -65,35 +65,38 @@ async fn what_users_may_do() {
         ann.kv.range(request).await.expect("may read");
     }
     for request in [get("b", ""), get("a/", "b"), get("a/", "\0")] {
-        assert_eq!(fault(ann.kv.range(request.clone()).await), denied(), "{request:?}");
+        assert_eq!(error_of(ann.kv.range(request.clone()).await), denied(), "{request:?}");
     }
     let put = |key: &str| pb::PutRequest { key: bytes(key), ..Default::default() };
     ann.kv.put(put("a/w")).await.expect("may write");
-    assert_eq!(fault(ann.kv.put(put("a/x")).await), denied());
+    assert_eq!(error_of(ann.kv.put(put("a/x")).await), denied());
     let within = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("a/x"))) };
     let txn = pb::TxnRequest { failure: vec![within], ..Default::default() };
-    assert_eq!(fault(ann.kv.txn(txn).await), denied(), "whichever branch is taken");
+    assert_eq!(error_of(ann.kv.txn(txn).await), denied(), "whichever branch is taken");
 
     // A lease with another user's keys is protected by their permissions.
     root.lease.lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 100 }).await.expect("grants");
     root.kv.put(pb::PutRequest { lease: 5, ..put("b") }).await.expect("puts");
-    assert_eq!(fault(ann.kv.put(pb::PutRequest { lease: 5, ..put("a/w") }).await), denied());
-    assert_eq!(fault(ann.lease.lease_revoke(pb::LeaseRevokeRequest { id: 5 }).await), denied());
+    assert_eq!(error_of(ann.kv.put(pb::PutRequest { lease: 5, ..put("a/w") }).await), denied());
+    assert_eq!(error_of(ann.lease.lease_revoke(pb::LeaseRevokeRequest { id: 5 }).await), denied());
     let its_keys = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
-    assert_eq!(fault(ann.lease.lease_time_to_live(its_keys).await), denied());
+    assert_eq!(error_of(ann.lease.lease_time_to_live(its_keys).await), denied());
 
-    let nobody = refused(Code::InvalidArgument, "etcdserver: user name is empty");
-    assert_eq!(fault(served.client.kv.range(get("a/x", "")).await), nobody);
-    assert_eq!(fault(served.client.maintenance.status(pb::StatusRequest {}).await), nobody);
-    assert_eq!(fault(served.client.maintenance.alarm(pb::AlarmRequest::default()).await), nobody);
-    assert_eq!(fault(served.client.cluster.member_list(pb::MemberListRequest::default()).await), nobody);
+    let no_user = refused(Code::InvalidArgument, "etcdserver: user name is empty");
+    assert_eq!(error_of(served.client.kv.range(get("a/x", "")).await), no_user);
+    assert_eq!(error_of(served.client.maintenance.status(pb::StatusRequest {}).await), no_user);
+    assert_eq!(error_of(served.client.maintenance.alarm(pb::AlarmRequest::default()).await), no_user);
+    assert_eq!(error_of(served.client.cluster.member_list(pb::MemberListRequest::default()).await), no_user);
     let grant = pb::LeaseGrantRequest { id: 6, ttl: 100 };
-    assert_eq!(fault(served.client.lease.lease_grant(grant).await), nobody);
-    assert_eq!(fault(ann.maintenance.status(pb::StatusRequest {}).await), denied());
-    assert_eq!(fault(ann.kv.compact(pb::CompactionRequest { revision: 1, physical: false }).await), denied());
-    let mut stranger = Client::connect(served.address, "no.such.token").await;
+    assert_eq!(error_of(served.client.lease.lease_grant(grant).await), no_user);
+    assert_eq!(error_of(ann.maintenance.status(pb::StatusRequest {}).await), denied());
+    assert_eq!(
+        error_of(ann.kv.compact(pb::CompactionRequest { revision: 1, physical: false }).await),
+        denied()
+    );
+    let mut bad_token = Client::connect(served.address, "no.such.token").await;
     let invalid = refused(Code::Unauthenticated, "etcdserver: invalid auth token");
-    assert_eq!(fault(stranger.kv.range(get("a/x", "")).await), invalid);
+    assert_eq!(error_of(bad_token.kv.range(get("a/x", "")).await), invalid);
 }
 
 #[tokio::test]
@@ -185,7 +188,7 @@ async fn signing_in() {
     let without = pb::AuthUserAddRequest { name: "card".into(), options, ..Default::default() };
     root.auth.user_add(without).await.expect("adds a user");
     for (name, password) in [("ann", "wrong"), ("ann", ""), ("nobody", "secret"), ("card", "")] {
-        assert_eq!(fault(served.client.auth.authenticate(sign(name, password)).await), failed(), "{name}");
+        assert_eq!(error_of(served.client.auth.authenticate(sign(name, password)).await), failed(), "{name}");
     }
     // A new password revokes the tokens of the old one.
     let mut ann = sign_in(&mut served, "ann").await;
@@ -196,7 +199,7 @@ async fn signing_in() {
     };
     root.auth.user_change_password(change).await.expect("changes");
     let read = pb::RangeRequest { key: bytes("a/x"), ..Default::default() };
-    assert_eq!(fault(ann.kv.range(read.clone()).await).0, Code::Unauthenticated);
+    assert_eq!(error_of(ann.kv.range(read.clone()).await).0, Code::Unauthenticated);
     served.client.auth.authenticate(sign("ann", "new")).await.expect("a token");
 
     let status = root.auth.auth_status(pb::AuthStatusRequest {}).await.expect("tells").into_inner();
@@ -204,7 +207,7 @@ async fn signing_in() {
     root.auth.auth_disable(pb::AuthDisableRequest {}).await.expect("disables");
     served.client.kv.range(read).await.expect("reads need no authentication");
     let not_enabled = refused(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-    assert_eq!(fault(served.client.auth.authenticate(sign("ann", "new")).await), not_enabled);
+    assert_eq!(error_of(served.client.auth.authenticate(sign("ann", "new")).await), not_enabled);
 }
 
 /// A snapshot that etcd 3.5.30 has saved with authentication on: root (root), ann (secret), who may read and write a/,
@@ -216,16 +219,16 @@ async fn users_of_etcds_snapshots_keep_their_passwords() {
     file.write_at(0, include_bytes!("../../data/snapshot-auth-3.5.db")).expect("written");
     let contents = Contents::open(file).expect("sound");
     contents.restore(&(Arc::new(disk.clone()) as Arc<dyn Disk>), Restore::default()).expect("restores");
-    let mut served = Served::over(disk, config()).await;
+    let mut served = TestServer::over(disk, config()).await;
     let mut ann = sign_in(&mut served, "ann").await;
     let mut root = sign_in_with(&mut served, "root", "root").await;
     assert_eq!(ann.put("a/1", "three").await, root.put("b", "four").await - 1);
     let denied = refused(Code::PermissionDenied, "etcdserver: permission denied");
     let put = pb::PutRequest { key: bytes("b"), ..Default::default() };
-    assert_eq!(fault(ann.kv.put(put).await), denied);
+    assert_eq!(error_of(ann.kv.put(put).await), denied);
     let long = pb::AuthUserAddRequest { name: "long".into(), password: "x".repeat(73), ..Default::default() };
     let too_long = refused(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
-    assert_eq!(fault(root.auth.user_add(long).await), too_long);
+    assert_eq!(error_of(root.auth.user_add(long).await), too_long);
 }
 
 /// The API server's user gets only the permissions that it needs.

@@ -7,24 +7,24 @@ use tokio::net::TcpStream;
 
 use super::*;
 
-type Answer = BufReader<TcpStream>;
+type HttpResponse = BufReader<TcpStream>;
 
 /// Sends a request, and returns the response starting with its headers. It uses HTTP/1.0, so the body is not
 /// chunked.
-async fn send(address: SocketAddr, head: &str, body: &str) -> Answer {
+async fn send(address: SocketAddr, head: &str, body: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(address).await.expect("connects");
     let request = format!("{head} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await.expect("sends");
     BufReader::new(stream)
 }
 
-async fn line(answer: &mut Answer) -> String {
+async fn line(answer: &mut HttpResponse) -> String {
     let mut line = String::new();
     answer.read_line(&mut line).await.expect("reads");
     line
 }
 
-async fn status(answer: &mut Answer) -> u16 {
+async fn status(answer: &mut HttpResponse) -> u16 {
     let first = line(answer).await;
     while line(answer).await != "\r\n" {}
     first[9..12].parse().expect("a status")
@@ -38,7 +38,7 @@ fn plain(text: &str) -> Value {
     value
 }
 
-async fn post(served: &Served, path: &str, body: &Value) -> (u16, Value) {
+async fn post(served: &TestServer, path: &str, body: &Value) -> (u16, Value) {
     let mut answer = send(served.address, &format!("POST {path}"), &body.to_string()).await;
     let status = status(&mut answer).await;
     let mut text = String::new();
@@ -49,7 +49,7 @@ async fn post(served: &Served, path: &str, body: &Value) -> (u16, Value) {
 /// The expected texts are from etcd 3.5.30. Its gateway omits `error`, which older ones include.
 #[tokio::test]
 async fn calls_as_json() {
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     let refused = |code: i32, text: &str| json!({"error": text, "code": code, "message": text});
     let foo =
         json!({"key": "Zm9v", "create_revision": "2", "mod_revision": "3", "version": "2", "value": "YmFy"});
@@ -106,13 +106,13 @@ async fn calls_as_json() {
     ] {
         assert_eq!(status(&mut send(served.address, head, body).await).await, expect, "{head} {body}");
     }
-    let without = Served::new(Config { gateway: false, ..Config::default() }).await;
+    let without = TestServer::new(Config { gateway: false, ..Config::default() }).await;
     assert_eq!(status(&mut send(without.address, "POST /v3/maintenance/status", "").await).await, 404);
 }
 
 #[tokio::test]
 async fn users_are_known_by_their_token() {
-    let served = Served::new(Config { bcrypt_cost: 4, ..Config::default() }).await;
+    let served = TestServer::new(Config { bcrypt_cost: 4, ..Config::default() }).await;
     let root = json!({"name": "root", "password": "pw", "user": "root", "role": "root"});
     for path in ["user/add", "role/add", "user/grant", "enable"] {
         assert_eq!(post(&served, &format!("/v3/auth/{path}"), &root).await, (200, json!({})), "{path}");
@@ -135,7 +135,7 @@ async fn users_are_known_by_their_token() {
 
 #[tokio::test]
 async fn streams_as_lines() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     let head = "POST /v3/watch";
     let create = r#"{"create_request": {"key": "YQ=="}} {"create_request": {"watch_id": 0}}"#;
     let mut watch = send(served.address, head, create).await;
@@ -158,7 +158,7 @@ async fn streams_as_lines() {
 /// Waiters get a lock in order, and one that disconnects does not block the others.
 #[tokio::test]
 async fn locks() {
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     let lock = |lease: i64| json!({"name": "bA==", "lease": lease});
     for lease in 1..=3 {
         served.store.lease_grant(lease, 100).await.expect("grants");
@@ -185,7 +185,7 @@ async fn locks() {
 
 #[tokio::test]
 async fn elections() {
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     let name = json!({"name": "ZQ=="});
     let check = async |path: &str, body: &Value, status: u16| {
         let (given, answer) = post(&served, &format!("/v3/election/{path}"), body).await;

@@ -16,7 +16,7 @@ async fn ask(address: SocketAddr, method: &str, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn endpoints() {
-    let mut served = Served::new(Config { quota_bytes: Some(500), ..Config::default() }).await;
+    let mut served = TestServer::new(Config { quota_bytes: Some(500), ..Config::default() }).await;
     let well = r#"{"health":"true","reason":""}"#;
     let verbose =
         "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
@@ -35,7 +35,7 @@ async fn endpoints() {
     check("GET", "/version", 200, r#"{"etcdserver":"3.6.9","etcdcluster":"3.6.0","storage":"3.6.0"}"#).await;
 
     let put = pb::PutRequest { key: bytes("a"), value: bytes(&"x".repeat(500)), ..Default::default() };
-    fault(served.client.kv.put(put).await);
+    error_of(served.client.kv.put(put).await);
     let check = async |path: &str, status: u16, body: &str| {
         assert_eq!(ask(served.address, "GET", path).await, (status, body.to_owned()), "{path}");
     };
@@ -46,9 +46,9 @@ async fn endpoints() {
 
 #[tokio::test]
 async fn metrics() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
-    fault(served.client.kv.put(pb::PutRequest::default()).await);
+    error_of(served.client.kv.put(pb::PutRequest::default()).await);
     let (status, page) = ask(served.address, "GET", "/metrics").await;
     assert_eq!(status, 200);
     for line in [
@@ -67,7 +67,7 @@ async fn metrics() {
 #[tokio::test]
 async fn the_v2_api_is_there_if_asked_for() {
     let check = async |v2: bool, status: u16, body: &str| {
-        let served = Served::new(Config { v2, ..Config::default() }).await;
+        let served = TestServer::new(Config { v2, ..Config::default() }).await;
         assert_eq!(ask(served.address, "PUT", "/v2/keys/a?value=1").await, (status, body.to_owned()));
     };
     check(false, 404, "404 page not found\n").await;
@@ -79,7 +79,7 @@ async fn the_v2_api_is_there_if_asked_for() {
 async fn head_has_no_body_over_http2_either() {
     use http_body_util::{BodyExt as _, Empty};
     use hyper_util::rt::{TokioExecutor, TokioIo};
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     let stream = tokio::net::TcpStream::connect(served.address).await.expect("connects");
     let http2 = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = http2.await.expect("speaks HTTP/2");
@@ -93,7 +93,7 @@ async fn head_has_no_body_over_http2_either() {
 async fn a_full_disk_is_not_healthy() {
     use etcd::disk::Faults;
     let disk = SimDisk::seeded(1);
-    let served = Served::over(disk.clone(), Config::default()).await;
+    let served = TestServer::over(disk.clone(), Config::default()).await;
     let put = |byte: u8| served.store.put(etcd::Put::new("a", vec![byte; 2 << 20]));
     disk.set_faults(Faults { capacity: Some(1), sparse: true, ..Faults::default() });
     let mut refused = false;
@@ -114,7 +114,7 @@ async fn a_full_disk_is_not_healthy() {
 
 #[tokio::test]
 async fn a_connection_is_not_idle_before_its_answer_has_left() {
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     let (near, mut far) = tokio::io::duplex(64);
     tokio::time::pause();
     let slow = async {
@@ -124,5 +124,5 @@ async fn a_connection_is_not_idle_before_its_answer_has_left() {
         far.read_to_string(&mut answer).await.expect("reads");
         assert!(answer.trim_end().ends_with('}'), "{answer}");
     };
-    tokio::join!(served.server.converse(near, CancellationToken::new()), slow);
+    tokio::join!(served.server.serve_connection(near, CancellationToken::new()), slow);
 }

@@ -14,7 +14,7 @@ fn keys(kvs: &[KeyValue]) -> String {
 
 #[tokio::test]
 async fn ranges() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     // Revisions 2 to 6.
     for (key, value) in [("b", "1"), ("a", "3"), ("c", "2"), ("b", "9"), ("d", "0")] {
         served.client.put(key, value).await;
@@ -72,7 +72,7 @@ async fn ranges() {
 
 #[tokio::test]
 async fn what_is_refused() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
     let compact = pb::CompactionRequest { revision: 2, physical: true };
     served.client.kv.compact(compact).await.expect("compacts");
@@ -90,7 +90,7 @@ async fn what_is_refused() {
             refused(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
         ),
     ] {
-        assert_eq!(fault(served.client.kv.range(request.clone()).await), expect, "{request:?}");
+        assert_eq!(error_of(served.client.kv.range(request.clone()).await), expect, "{request:?}");
     }
     let put = || pb::PutRequest { key: bytes("a"), ..Default::default() };
     for (request, expect) in [
@@ -109,30 +109,30 @@ async fn what_is_refused() {
             refused(Code::NotFound, "etcdserver: requested lease not found"),
         ),
     ] {
-        assert_eq!(fault(served.client.kv.put(request.clone()).await), expect, "{request:?}");
+        assert_eq!(error_of(served.client.kv.put(request.clone()).await), expect, "{request:?}");
     }
     let again = pb::CompactionRequest { revision: 2, physical: false };
     let compacted = refused(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
-    assert_eq!(fault(served.client.kv.compact(again).await), compacted);
+    assert_eq!(error_of(served.client.kv.compact(again).await), compacted);
     assert_eq!(served.store.revision(), 2, "nothing has changed");
 }
 
 #[tokio::test]
 async fn a_compaction_at_zero_is_refused_only_after_another() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
     let at = |revision| pb::CompactionRequest { revision, physical: true };
     let compacted = refused(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
-    assert_eq!(fault(served.client.kv.compact(at(-1)).await), compacted);
+    assert_eq!(error_of(served.client.kv.compact(at(-1)).await), compacted);
     let answer = served.client.kv.compact(at(0)).await.expect("does nothing").into_inner();
     assert_eq!(answer.header.expect("a header").revision, 2);
     served.client.kv.compact(at(2)).await.expect("compacts");
-    assert_eq!(fault(served.client.kv.compact(at(0)).await), compacted);
+    assert_eq!(error_of(served.client.kv.compact(at(0)).await), compacted);
 }
 
 #[tokio::test]
 async fn puts_and_deletions() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     let kv = &mut served.client.kv;
     let put = |value: &str| pb::PutRequest { key: bytes("a"), value: bytes(value), ..Default::default() };
     let answer = kv.put(pb::PutRequest { prev_kv: true, ..put("1") }).await.expect("puts").into_inner();
@@ -203,7 +203,7 @@ fn tell(answer: &pb::TxnResponse) -> String {
 
 #[tokio::test]
 async fn transactions() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
     let txn = |compare: Vec<pb::Compare>, success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>| {
         pb::TxnRequest { compare, success, failure }
@@ -268,7 +268,7 @@ async fn transactions() {
         (txn(vec![pb::Compare::default()], vec![], vec![]), "etcdserver: key is not provided"),
     ] {
         let expect = refused(Code::InvalidArgument, expect);
-        assert_eq!(fault(served.client.kv.txn(request.clone()).await), expect, "{request:?}");
+        assert_eq!(error_of(served.client.kv.txn(request.clone()).await), expect, "{request:?}");
     }
     // Two branches of one inner transaction may put the same key.
     let both = txn(vec![], vec![put("k", "")], vec![put("k", "")]);

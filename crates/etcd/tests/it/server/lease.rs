@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn leases() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     let lease = &mut served.client.lease;
     let grant = |id, ttl| pb::LeaseGrantRequest { id, ttl };
     let granted = lease.lease_grant(grant(77, 100)).await.expect("grants").into_inner();
@@ -21,7 +21,7 @@ async fn leases() {
         (grant(77, 5), refused(Code::FailedPrecondition, "etcdserver: lease already exists")),
         (grant(0, 9_000_000_001), refused(Code::OutOfRange, "etcdserver: too large lease TTL")),
     ] {
-        assert_eq!(fault(lease.lease_grant(request).await), expect);
+        assert_eq!(error_of(lease.lease_grant(request).await), expect);
     }
     let put = pb::PutRequest { key: bytes("a"), lease: 77, ..Default::default() };
     served.client.kv.put(put).await.expect("puts");
@@ -45,5 +45,5 @@ async fn leases() {
     lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await.expect("revokes");
     assert!(served.store.get(b"a").is_none());
     let again = lease.lease_revoke(pb::LeaseRevokeRequest { id: 77 }).await;
-    assert_eq!(fault(again), refused(Code::NotFound, "etcdserver: requested lease not found"));
+    assert_eq!(error_of(again), refused(Code::NotFound, "etcdserver: requested lease not found"));
 }

@@ -8,7 +8,7 @@ use super::*;
 
 #[tokio::test]
 async fn status_and_hashes() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
     let maintenance = &mut served.client.maintenance;
     let status = maintenance.status(pb::StatusRequest {}).await.expect("tells").into_inner();
@@ -24,7 +24,7 @@ async fn status_and_hashes() {
     assert_eq!(maintenance.hash_kv(hash(2)).await.expect("tells").into_inner().hash, first.hash);
     assert_ne!(maintenance.hash_kv(hash(3)).await.expect("tells").into_inner().hash, first.hash);
     let future = "etcdserver: mvcc: required revision is a future revision";
-    assert_eq!(fault(maintenance.hash_kv(hash(9)).await), refused(Code::OutOfRange, future));
+    assert_eq!(error_of(maintenance.hash_kv(hash(9)).await), refused(Code::OutOfRange, future));
     maintenance.defragment(pb::DefragmentRequest {}).await.expect("defragments");
     let members = served.client.cluster.member_list(pb::MemberListRequest { linearizable: true }).await;
     assert_eq!(members.expect("lists").into_inner().members.len(), 1);
@@ -32,7 +32,7 @@ async fn status_and_hashes() {
 
 #[tokio::test]
 async fn the_quota() {
-    let mut served = Served::new(Config { quota_bytes: Some(20_000), ..Config::default() }).await;
+    let mut served = TestServer::new(Config { quota_bytes: Some(20_000), ..Config::default() }).await;
     let put = |n: i64| pb::PutRequest {
         key: bytes("a"),
         value: n.to_string().repeat(1000).into(),
@@ -52,7 +52,7 @@ async fn the_quota() {
     assert_eq!(raised.iter().map(|alarm| alarm.alarm()).collect::<Vec<_>>(), [pb::AlarmType::Nospace]);
     // Even writes that would fit are refused, but deletions are not.
     let small = pb::PutRequest { key: bytes("b"), ..Default::default() };
-    assert_eq!(fault(served.client.kv.put(small.clone()).await), full);
+    assert_eq!(error_of(served.client.kv.put(small.clone()).await), full);
     let delete = pb::DeleteRangeRequest { key: bytes("b"), ..Default::default() };
     served.client.kv.delete_range(delete).await.expect("deletes");
 
@@ -69,7 +69,7 @@ async fn the_quota() {
 /// Snapshots have upstream's format. Tests that have upstream's tools check that those restore them.
 #[tokio::test]
 async fn snapshots() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     for n in 0..100 {
         served.client.put(&format!("key {n}"), &"x".repeat(5000)).await;
     }
@@ -100,10 +100,13 @@ async fn snapshots() {
 
 #[tokio::test]
 async fn grpc_health_is_of_the_whole_server() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     let health = &mut served.client.health;
     let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
     let answer = health.check(of("")).await.expect("tells").into_inner();
     assert_eq!(answer.status(), ServingStatus::Serving);
-    assert_eq!(fault(health.check(of("etcdserverpb.KV")).await), refused(Code::NotFound, "unknown service"));
+    assert_eq!(
+        error_of(health.check(of("etcdserverpb.KV")).await),
+        refused(Code::NotFound, "unknown service")
+    );
 }

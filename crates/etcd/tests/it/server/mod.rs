@@ -1,8 +1,8 @@
 //! Tests of the server over a real connection, with stubs generated from the same `.proto` files.
 
 mod auth;
+mod bad_requests;
 mod gateway;
-mod hostile;
 mod http1;
 mod kv;
 mod lease;
@@ -33,7 +33,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 /// A server with its own store, and a client. It stops when dropped.
-pub struct Served {
+pub struct TestServer {
     pub address: SocketAddr,
     pub store: Store,
     pub client: Client,
@@ -43,14 +43,14 @@ pub struct Served {
     _shutdown: DropGuard,
 }
 
-impl Served {
-    pub async fn new(config: Config) -> Served {
-        Served::over(SimDisk::seeded(1), config).await
+impl TestServer {
+    pub async fn new(config: Config) -> TestServer {
+        TestServer::over(SimDisk::seeded(1), config).await
     }
 
     /// Starts a server on an existing disk.
     #[allow(clippy::disallowed_methods, reason = "a test is its own binary and makes its threads")]
-    pub async fn over(disk: SimDisk, config: Config) -> Served {
+    pub async fn over(disk: SimDisk, config: Config) -> TestServer {
         let limits = etcd::Config { cluster_id: 7, max_txn_bytes: 64 << 20, ..etcd::Config::default() };
         let (store, writer) = Store::open(limits, Arc::new(disk)).expect("a sound disk opens");
         tokio::spawn(writer.drive());
@@ -59,7 +59,7 @@ impl Served {
         let world = World {
             seconds: Arc::new(move || clock.load(Ordering::Relaxed)),
             random: Arc::new(|bytes| bytes.fill(7)),
-            aside: Arc::new(|work| drop(std::thread::spawn(work))),
+            spawn_blocking: Arc::new(|work| drop(std::thread::spawn(work))),
         };
         let tokens = Tokens::parse("simple", Duration::from_secs(300)).expect("simple tokens");
         let server = Server::new(store.clone(), config, tokens, world);
@@ -75,23 +75,23 @@ impl Served {
             async move { server.serve(listener, None, shutdown).await }
         });
         let client = Client::connect(address, "").await;
-        Served { address, store, client, server, seconds, _shutdown: shutdown.drop_guard() }
+        TestServer { address, store, client, server, seconds, _shutdown: shutdown.drop_guard() }
     }
 }
 
 /// Every service over one connection.
 #[derive(Clone)]
 pub struct Client {
-    pub kv: KvClient<Way>,
-    pub watch: WatchClient<Way>,
-    pub lease: LeaseClient<Way>,
-    pub cluster: ClusterClient<Way>,
-    pub maintenance: MaintenanceClient<Way>,
-    pub auth: AuthClient<Way>,
-    pub health: HealthClient<Way>,
+    pub kv: KvClient<TokenChannel>,
+    pub watch: WatchClient<TokenChannel>,
+    pub lease: LeaseClient<TokenChannel>,
+    pub cluster: ClusterClient<TokenChannel>,
+    pub maintenance: MaintenanceClient<TokenChannel>,
+    pub auth: AuthClient<TokenChannel>,
+    pub health: HealthClient<TokenChannel>,
 }
 
-type Way = InterceptedService<Channel, Token>;
+type TokenChannel = InterceptedService<Channel, Token>;
 
 /// An interceptor that adds the token, if there is one.
 #[derive(Clone)]
@@ -133,7 +133,7 @@ pub fn bytes(text: &str) -> bytes::Bytes {
 }
 
 /// The code and message of a failed call.
-pub fn fault<T: std::fmt::Debug>(answer: Result<Response<T>, Status>) -> (Code, String) {
+pub fn error_of<T: std::fmt::Debug>(answer: Result<Response<T>, Status>) -> (Code, String) {
     let status = answer.expect_err("is refused");
     (status.code(), status.message().to_owned())
 }

@@ -7,16 +7,16 @@ use tonic::Streaming;
 use super::*;
 
 /// Both directions of a watch stream.
-struct Watching {
+struct WatchConnection {
     requests: UnboundedSender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
-    async fn new(client: &mut Client) -> Watching {
+impl WatchConnection {
+    async fn new(client: &mut Client) -> WatchConnection {
         let (requests, receiver) = unbounded();
         let answers = client.watch.watch(receiver).await.expect("a stream").into_inner();
-        Watching { requests, answers }
+        WatchConnection { requests, answers }
     }
 
     fn ask(&self, request: RequestUnion) {
@@ -56,9 +56,9 @@ fn tell(answer: &pb::WatchResponse) -> String {
 
 #[tokio::test]
 async fn many_on_one_stream() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a/1", "old").await;
-    let mut watching = Watching::new(&mut served.client).await;
+    let mut watching = WatchConnection::new(&mut served.client).await;
     assert_eq!(watching.create(prefix("a/")).await.watch_id, 0);
     let past = pb::WatchCreateRequest { start_revision: 2, prev_kv: true, watch_id: 9, ..prefix("a/") };
     assert_eq!(watching.create(past.clone()).await.watch_id, 9);
@@ -94,12 +94,12 @@ async fn many_on_one_stream() {
 
 #[tokio::test]
 async fn compacted_and_future_revisions() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     for value in ["1", "2", "3"] {
         served.client.put("a", value).await;
     }
     served.store.compact(3).await.expect("compacts");
-    let mut watching = Watching::new(&mut served.client).await;
+    let mut watching = WatchConnection::new(&mut served.client).await;
     let from = |start_revision| pb::WatchCreateRequest { start_revision, ..prefix("a") };
     watching.create(from(2)).await;
     let gone = watching.next().await;
@@ -117,14 +117,14 @@ async fn compacted_and_future_revisions() {
 #[tokio::test]
 async fn progress() {
     let mut served =
-        Served::new(Config { progress_interval: Duration::from_millis(100), ..Config::default() }).await;
+        TestServer::new(Config { progress_interval: Duration::from_millis(100), ..Config::default() }).await;
     served.client.put("b", "").await;
-    let mut watching = Watching::new(&mut served.client).await;
+    let mut watching = WatchConnection::new(&mut served.client).await;
     watching.create(pb::WatchCreateRequest { progress_notify: true, ..prefix("a") }).await;
     let told = watching.next().await;
     assert_eq!((told.watch_id, told.events.len(), told.header.expect("a header").revision), (0, 0, 2));
 
-    let mut watching = Watching::new(&mut served.client).await;
+    let mut watching = WatchConnection::new(&mut served.client).await;
     watching.create(pb::WatchCreateRequest { start_revision: 1, ..prefix("a") }).await;
     served.client.put("a", "1").await;
     watching.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
@@ -135,7 +135,7 @@ async fn progress() {
 
 #[tokio::test]
 async fn fragments() {
-    let served = Served::new(Config { max_request_bytes: 1 << 20, ..Config::default() }).await;
+    let served = TestServer::new(Config { max_request_bytes: 1 << 20, ..Config::default() }).await;
     // Three of these form one revision, which exceeds the size limit of a response.
     let value = "x".repeat(900 << 10);
     let success = (0..3).map(|n| etcd::Op::put(format!("a{n}"), value.clone())).collect();
@@ -143,7 +143,7 @@ async fn fragments() {
     for (fragment, expect) in [(true, &[(1, true), (1, true), (1, false)][..]), (false, &[(3, false)])] {
         let mut client = served.client.clone();
         client.watch = client.watch.max_decoding_message_size(usize::MAX);
-        let mut watching = Watching::new(&mut client).await;
+        let mut watching = WatchConnection::new(&mut client).await;
         watching.create(pb::WatchCreateRequest { fragment, start_revision: 2, ..prefix("a") }).await;
         for expect in expect {
             let answer = watching.next().await;
@@ -154,7 +154,7 @@ async fn fragments() {
 
 #[tokio::test]
 async fn a_watch_that_catches_up_can_be_cancelled() {
-    let served = Served::new(Config::default()).await;
+    let served = TestServer::new(Config::default()).await;
     for _ in 0..2000 {
         let success = vec![etcd::Op::put("a".to_owned(), "1".to_owned())];
         served.store.txn(etcd::Txn { success, ..Default::default() }).await.expect("puts");
@@ -164,7 +164,7 @@ async fn a_watch_that_catches_up_can_be_cancelled() {
     client.kv.delete_range(delete).await.expect("deletes");
     // One watch that always has events, and one that has none until the end.
     for filters in [vec![], vec![i32::from(FilterType::Noput)]] {
-        let mut watching = Watching::new(&mut client).await;
+        let mut watching = WatchConnection::new(&mut client).await;
         let create = pb::WatchCreateRequest { start_revision: 2, filters, ..prefix("a") };
         watching.ask(RequestUnion::CreateRequest(create));
         watching.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));

@@ -6,22 +6,22 @@ use std::path::{Path, PathBuf};
 use etcd::client::Tls;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
 
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     folder: PathBuf,
 }
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA, and writes its certificate into `folder`.
-    pub fn new(folder: &Path) -> Result<Authority> {
+    pub fn new(folder: &Path) -> Result<CertificateAuthority> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
         std::fs::write(folder.join("ca.crt"), issuer.pem())?;
-        Ok(Authority { issuer, folder: folder.to_owned() })
+        Ok(CertificateAuthority { issuer, folder: folder.to_owned() })
     }
 
     /// Writes a new certificate for this address, and its key, as `NAME.crt` and `NAME.key`.

@@ -8,12 +8,12 @@
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
 use super::codec::{Reader, put_bytes, put_number};
-use super::{ENTRY, Failed, HARD, KEPT, Log, MARK, Position};
+use super::{AppendError, ENTRY, HARD, KEPT, Log, MARK, Position};
 use crate::snapshot::LogEnd;
 
 /// A member's Raft state that corresponds to a view.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Standing {
+pub(crate) struct AppliedState {
     /// The index of the last Raft entry applied to the view.
     pub index: u64,
     pub term: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Standing {
 
 /// A Raft entry and its position in the log.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Logged {
+pub(crate) struct LoggedEntry {
     pub entry: Entry,
     /// A replay from here finds this entry and all later ones.
     pub begin: LogEnd,
@@ -76,7 +76,7 @@ impl Log {
         &mut self,
         entries: Vec<Entry>,
         hard: &HardState,
-    ) -> Result<Vec<Logged>, (Failed, Vec<Entry>)> {
+    ) -> Result<Vec<LoggedEntry>, (AppendError, Vec<Entry>)> {
         let written = self.write(|log| {
             log.add(HARD, |into| put_hard(into, hard));
             for entry in &entries {
@@ -96,13 +96,13 @@ impl Log {
             Ok((begin, ())) => begin,
             Err(failed) => return Err((failed, entries)),
         };
-        let mut logged: Vec<Logged> = Vec::with_capacity(entries.len());
+        let mut logged: Vec<LoggedEntry> = Vec::with_capacity(entries.len());
         let mut entries = entries.into_iter();
         for (start, _, kind) in &self.records {
             match (*kind, logged.last_mut()) {
                 (MARK, _) => {
                     let entry = entries.next().into_iter();
-                    logged.extend(entry.map(|entry| Logged { entry, begin, positions: Vec::new() }));
+                    logged.extend(entry.map(|entry| LoggedEntry { entry, begin, positions: Vec::new() }));
                 }
                 (ENTRY, Some(last)) => last.positions.push(Position(begin.position.0 + *start as u64)),
                 _ => {}
@@ -115,7 +115,7 @@ impl Log {
     pub(crate) fn append_kept<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<Vec<Position>, Failed> {
+    ) -> Result<Vec<Position>, AppendError> {
         let entries: Vec<_> = entries.collect();
         let (LogEnd { position: begin, .. }, ()) = self.write(|log| {
             log.add(KEPT, |into| put_number(into, entries.len() as i64));
@@ -156,7 +156,7 @@ pub(crate) fn read_conf(reader: &mut Reader<'_>) -> Option<ConfState> {
     Some(ConfState { voters, learners, voters_outgoing, learners_next, auto_leave, ..ConfState::default() })
 }
 
-impl Standing {
+impl AppliedState {
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
         put_number(into, self.index.cast_signed());
         put_number(into, self.term.cast_signed());
@@ -164,21 +164,21 @@ impl Standing {
         put_conf(into, &self.conf);
     }
 
-    pub(crate) fn read(payload: &[u8]) -> Option<Standing> {
+    pub(crate) fn read(payload: &[u8]) -> Option<AppliedState> {
         let mut reader = Reader(payload);
         let (index, term) = (reader.number()?.cast_unsigned(), reader.number()?.cast_unsigned());
         let hard = read_hard(&mut reader)?;
         let conf = read_conf(&mut reader)?;
-        reader.is_empty().then_some(Standing { index, term, conf, hard })
+        reader.is_empty().then_some(AppliedState { index, term, conf, hard })
     }
 }
 
 /// The Raft state that is recovered from a member's log at startup.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Remembered {
-    pub standing: Standing,
+pub(crate) struct RecoveredRaftLog {
+    pub standing: AppliedState,
     /// The entries after the applied index, in order. Some may be uncommitted.
-    pub tail: Vec<Logged>,
+    pub tail: Vec<LoggedEntry>,
     /// The number of store entries that the last Raft entry still lacks.
     missing: usize,
     /// Its store entries read so far.
@@ -187,9 +187,9 @@ pub(crate) struct Remembered {
     kept: usize,
 }
 
-impl Remembered {
-    pub(crate) fn new(standing: Standing) -> Self {
-        Remembered { standing, ..Remembered::default() }
+impl RecoveredRaftLog {
+    pub(crate) fn new(standing: AppliedState) -> Self {
+        RecoveredRaftLog { standing, ..RecoveredRaftLog::default() }
     }
 
     /// Processes the next record. Returns `None` if it is malformed.
@@ -226,7 +226,7 @@ impl Remembered {
                 }
                 self.tail.truncate(before);
                 let entry = Entry { entry_type, term, index, ..Entry::default() };
-                self.tail.push(Logged { entry, begin: at, positions: Vec::new() });
+                self.tail.push(LoggedEntry { entry, begin: at, positions: Vec::new() });
                 self.missing = count;
             }
             _ => {}

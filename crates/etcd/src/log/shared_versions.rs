@@ -9,10 +9,10 @@ use crate::kv::KeyValue;
 use crate::sync::Mutex;
 
 /// The minimum number of versions recorded between two sweeps.
-const SWEEP: usize = 1024;
+const MIN_SWEEP_INTERVAL: usize = 1024;
 
 #[derive(Default)]
-pub(crate) struct Held(Mutex<State>);
+pub(crate) struct SharedVersions(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -23,7 +23,7 @@ struct State {
     until_sweep: usize,
 }
 
-impl Held {
+impl SharedVersions {
     /// Returns an equal version that is still in use, or else `read`.
     pub(crate) fn share(&self, read: Arc<KeyValue>) -> Arc<KeyValue> {
         let mut key = DefaultHasher::new();
@@ -55,7 +55,7 @@ impl State {
 
     fn sweep(&mut self) {
         self.versions.retain(|_, kv| kv.strong_count() > 0);
-        self.until_sweep = self.versions.len().max(SWEEP);
+        self.until_sweep = self.versions.len().max(MIN_SWEEP_INTERVAL);
     }
 }
 
@@ -65,13 +65,13 @@ mod tests {
 
     #[test]
     fn only_what_is_held_is_remembered() {
-        let held = Held::default();
+        let held = SharedVersions::default();
         let read = |key: &'static str, revision: i64| held.share(KeyValue::tombstone(key.into(), revision));
         let (a, b) = (read("a", 1), read("b", 1));
         for revision in 2..5000 {
             read("a", revision);
         }
-        assert!(held.0.lock().versions.len() <= SWEEP + 1);
+        assert!(held.0.lock().versions.len() <= MIN_SWEEP_INTERVAL + 1);
         assert!(Arc::ptr_eq(&a, &read("a", 1)) && Arc::ptr_eq(&b, &read("b", 1)));
         drop((a, b));
         held.sweep();
@@ -80,9 +80,9 @@ mod tests {
 
     #[test]
     fn the_keys_of_one_revision_are_noted_each_by_itself() {
-        let held = Held::default();
+        let held = SharedVersions::default();
         let read = |key: usize| held.share(KeyValue::tombstone(key.to_string().into(), 1));
-        let all: Vec<_> = (0..3 * SWEEP).map(read).collect();
+        let all: Vec<_> = (0..3 * MIN_SWEEP_INTERVAL).map(read).collect();
         assert_eq!(held.0.lock().versions.len(), all.len());
         assert!(all.iter().enumerate().all(|(key, kv)| Arc::ptr_eq(kv, &read(key))));
     }

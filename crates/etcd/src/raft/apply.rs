@@ -8,13 +8,13 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType, SnapshotMetadata};
 use raft::{Ready, StateRole};
 
 use super::members;
-use super::reads::{Answer, Asker};
+use super::reads::{Caller, ReplyResult};
 use super::replica::Replica;
 use crate::error::Error;
 use crate::log::codec::Reader;
-use crate::log::replicated::{Standing, carried, parts};
+use crate::log::raft_records::{AppliedState, carried, parts};
 use crate::log::segments::Positions;
-use crate::log::{Failed, no_space};
+use crate::log::{AppendError, no_space};
 use crate::member;
 use crate::mvcc::sequence::{Core, Reply};
 use crate::mvcc::{Entry, View};
@@ -24,7 +24,7 @@ use crate::watch::Batch;
 /// The delay before a write that ran out of space is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(super) struct Unwritten {
+pub(super) struct PendingWrite {
     ready: Ready,
     entries: Vec<RaftEntry>,
 }
@@ -35,7 +35,7 @@ impl Replica {
         loop {
             self.notice(now);
             let (ready, entries) = match self.unwritten.take() {
-                Some(Unwritten { ready, entries }) => (ready, entries),
+                Some(PendingWrite { ready, entries }) => (ready, entries),
                 None if self.ended.is_none() && self.node.has_ready() => {
                     let mut ready = self.node.ready();
                     // The leader's messages go out first, so that followers write in parallel with it.
@@ -47,8 +47,8 @@ impl Replica {
             };
             match self.write(&ready, entries, now) {
                 Ok(()) => {}
-                Err((Failed::NoSpace, entries)) => {
-                    self.unwritten = Some(Unwritten { ready, entries });
+                Err((AppendError::NoSpace, entries)) => {
+                    self.unwritten = Some(PendingWrite { ready, entries });
                     return false;
                 }
                 Err((failed, _)) => {
@@ -84,7 +84,7 @@ impl Replica {
                 Ok(Reply::Done(0)) => Ok(Reply::Done(self.shared.view.load().revision)),
                 answer => answer,
             };
-            self.answer(read.asker, answer, applied);
+            self.answer(read.caller, answer, applied);
         }
     }
 
@@ -93,9 +93,9 @@ impl Replica {
         ready: &Ready,
         entries: Vec<RaftEntry>,
         now: Duration,
-    ) -> Result<(), (Failed, Vec<RaftEntry>)> {
+    ) -> Result<(), (AppendError, Vec<RaftEntry>)> {
         if self.retry > now {
-            return Err((Failed::NoSpace, entries));
+            return Err((AppendError::NoSpace, entries));
         }
         let write = |replica: &mut Replica| {
             if let Some(metadata) = ready.snapshot().metadata.as_ref()
@@ -111,7 +111,7 @@ impl Replica {
             Ok(())
         };
         let written = write(self);
-        if let Err((Failed::NoSpace, _)) = &written {
+        if let Err((AppendError::NoSpace, _)) = &written {
             tracing::error!("the disk is full or too many files are open; this member will retry");
             self.retry = now.saturating_add(RETRY);
         }
@@ -124,7 +124,7 @@ impl Replica {
         let mut view = None;
         let mut members = false;
         for entry in committed {
-            let ours = |leading: &mut super::leading::Leading| {
+            let ours = |leading: &mut super::leader::LeaderState| {
                 leading.groups.pop_front_if(|group| group.index == entry.index && leading.term == entry.term)
             };
             let entries = match self.leading.as_mut().and_then(ours) {
@@ -159,7 +159,7 @@ impl Replica {
             self.show(view.unwrap_or_else(|| self.core.head.clone()), &applied, batches);
         }
         let index = self.node.store().standing.index;
-        answers.into_iter().for_each(|(asker, answer)| self.answer(asker, answer, index));
+        answers.into_iter().for_each(|(caller, answer)| self.answer(caller, answer, index));
         let needed = self.needed();
         self.node.mut_store().trim(needed);
         if members && self.is_removed() {
@@ -185,11 +185,11 @@ impl Replica {
 
     /// Resolves the replies that this member sequenced at this index as leader, now that the committed entry
     /// is known.
-    fn settle(&mut self, entry: &RaftEntry, answers: &mut Vec<(Asker, Answer)>) {
+    fn settle(&mut self, entry: &RaftEntry, answers: &mut Vec<(Caller, ReplyResult)>) {
         while let Some(outcome) = self.outcomes.pop_front_if(|outcome| outcome.index <= entry.index) {
             let counts = outcome.index == entry.index && outcome.term == entry.term;
-            for (asker, answer) in outcome.answers {
-                answers.push((asker, if counts { answer } else { Err(Error::LeaderChanged) }));
+            for (caller, answer) in outcome.answers {
+                answers.push((caller, if counts { answer } else { Err(Error::LeaderChanged) }));
             }
         }
     }
@@ -207,7 +207,7 @@ impl Replica {
                 self.conf_index = index;
                 // Removed members learn of their removal from members that applied it, so the commit index
                 // must survive a crash.
-                if let Err((failed @ Failed::Broken(..), _)) =
+                if let Err((failed @ AppendError::Broken(..), _)) =
                     self.log.append_raft(Vec::new(), &self.node.raft.hard_state())
                 {
                     self.end(failed.into());
@@ -248,9 +248,9 @@ impl Replica {
     }
 
     /// Replaces the whole state with another member's snapshot.
-    fn install(&mut self, metadata: &SnapshotMetadata, now: Duration) -> Result<(), Failed> {
+    fn install(&mut self, metadata: &SnapshotMetadata, now: Duration) -> Result<(), AppendError> {
         let broken =
-            |what: &'static str| Failed::Broken(what, std::io::Error::other("the snapshot is missing"));
+            |what: &'static str| AppendError::Broken(what, std::io::Error::other("the snapshot is missing"));
         let incoming = self.incoming.take().ok_or_else(|| broken("installing a snapshot"))?;
         let installed = self.install_from(&incoming, metadata, now);
         if installed.is_err() {
@@ -261,12 +261,12 @@ impl Replica {
 
     fn install_from(
         &mut self,
-        incoming: &super::Incoming,
+        incoming: &super::IncomingSnapshot,
         metadata: &SnapshotMetadata,
         now: Duration,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), AppendError> {
         let Some((view, _)) = incoming.content() else {
-            return Err(Failed::Broken(
+            return Err(AppendError::Broken(
                 "installing a snapshot",
                 std::io::Error::other("the snapshot is incomplete"),
             ));
@@ -280,7 +280,7 @@ impl Replica {
         }
         let conf = metadata.get_conf_state().clone();
         let hard = self.node.raft.hard_state();
-        let standing = Standing { index: metadata.index, term: metadata.term, conf, hard };
+        let standing = AppliedState { index: metadata.index, term: metadata.term, conf, hard };
         let end = self.log.end();
         let content =
             Content { view: view.clone(), positions: positions.clone(), end, raft: Some(standing.clone()) };
@@ -294,13 +294,13 @@ impl Replica {
             let doing = "writing a snapshot from another member";
             if no_space(&error) {
                 self.log.spares.remove_all(&*self.disk);
-                Failed::NoSpace
+                AppendError::NoSpace
             } else if linux::disk::no_descriptor(&error) {
                 // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
                 tracing::error!(%error, "{doing}");
-                Failed::NoSpace
+                AppendError::NoSpace
             } else {
-                Failed::Broken(doing, error)
+                AppendError::Broken(doing, error)
             }
         })?;
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();
@@ -312,7 +312,7 @@ impl Replica {
         self.node.mut_store().replace(standing);
         // Whether these were committed can no longer be determined.
         for outcome in std::mem::take(&mut self.outcomes) {
-            outcome.answers.into_iter().for_each(|(asker, _)| self.answer(asker, Err(Error::Timeout), 0));
+            outcome.answers.into_iter().for_each(|(caller, _)| self.answer(caller, Err(Error::Timeout), 0));
         }
         Ok(())
     }

@@ -6,18 +6,18 @@ use etcd::client::{Client, within};
 use etcd::proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 
-use super::bed::{Bed, Result};
+use super::testbed::{Result, Testbed};
 use crate::random::Random;
 
 /// The timeout of a call to a member that may be down.
-const SOON: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a membership change.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum cluster size.
-const MOST: usize = 5;
+const MAX_MEMBERS: usize = 5;
 
-pub struct Trouble {
-    pub bed: Bed,
+pub struct FaultInjector {
+    pub bed: Testbed,
     random: Random,
     next: Duration,
     changing: Option<JoinHandle<std::result::Result<(), tonic::Status>>>,
@@ -26,10 +26,11 @@ pub struct Trouble {
 }
 
 /// The number of the leader's machine.
-pub async fn leader(bed: &Bed) -> Option<u8> {
+pub async fn leader(bed: &Testbed) -> Option<u8> {
     let ask = |number| async move {
         let client = Client::new(bed.client([number])).ok()?;
-        let status = within(SOON / 4, client.maintenance().status(pb::StatusRequest {})).await.ok()?;
+        let status =
+            within(CALL_TIMEOUT / 4, client.maintenance().status(pb::StatusRequest {})).await.ok()?;
         (status.leader != 0 && status.header?.member_id == status.leader)
             .then_some((status.raft_term, number))
     };
@@ -38,15 +39,16 @@ pub async fn leader(bed: &Bed) -> Option<u8> {
 }
 
 /// The member list, as agreed by a quorum.
-pub async fn members(bed: &Bed) -> std::result::Result<Vec<pb::Member>, tonic::Status> {
+pub async fn members(bed: &Testbed) -> std::result::Result<Vec<pb::Member>, tonic::Status> {
     let client = any(bed)?;
     let list =
-        within(SOON, client.cluster().member_list(pb::MemberListRequest { linearizable: true })).await?;
+        within(CALL_TIMEOUT, client.cluster().member_list(pb::MemberListRequest { linearizable: true }))
+            .await?;
     Ok(list.members)
 }
 
 /// A client that uses any member that responds.
-fn any(bed: &Bed) -> std::result::Result<Client, tonic::Status> {
+fn any(bed: &Testbed) -> std::result::Result<Client, tonic::Status> {
     let there = bed.machines.iter().filter(|machine| !machine.gone).map(|machine| machine.number);
     Client::new(bed.client(there)).map_err(|error| tonic::Status::internal(error.to_string()))
 }
@@ -57,9 +59,15 @@ pub fn number(member: &pb::Member) -> u8 {
     host.and_then(|host| host.split(':').next()?.parse().ok()).unwrap_or(0)
 }
 
-impl Trouble {
-    pub fn new(bed: Bed, seed: u64) -> Trouble {
-        Trouble { bed, random: Random(seed), next: Duration::from_secs(2), changing: None, told: Vec::new() }
+impl FaultInjector {
+    pub fn new(bed: Testbed, seed: u64) -> FaultInjector {
+        FaultInjector {
+            bed,
+            random: Random(seed),
+            next: Duration::from_secs(2),
+            changing: None,
+            told: Vec::new(),
+        }
     }
 
     fn tell(&mut self, now: Duration, line: String) {
@@ -128,7 +136,7 @@ impl Trouble {
                 format!("the network is partitioned: {side:?}{}", if one_way { ", one way" } else { "" })
             }
             10 | 11 => {
-                self.bed.mend()?;
+                self.bed.restore_network()?;
                 "the network is restored".into()
             }
             12 => {
@@ -165,7 +173,7 @@ impl Trouble {
         let learner = members.iter().find(|member| member.is_learner).map(|member| member.id);
         let id = members.iter().find(|member| number(member) == one).map_or(0, |member| member.id);
         let (line, change): (String, JoinHandle<_>) = match (self.random.below(3), learner) {
-            (0, None) if members.len() < MOST => {
+            (0, None) if members.len() < MAX_MEMBERS => {
                 let peer_ur_ls = vec![self.bed.next_peer_url()];
                 let is_learner = self.random.one_in(2);
                 let line = format!("{} is to be added, learner: {is_learner}", peer_ur_ls[0]);
@@ -212,7 +220,7 @@ impl Trouble {
     /// Clears all faults.
     pub fn heal(&mut self, now: Duration) -> Result<()> {
         self.tell(now, "all faults are cleared".into());
-        self.bed.mend()?;
+        self.bed.restore_network()?;
         self.bed.machines.iter_mut().try_for_each(|machine| machine.heal())
     }
 
@@ -233,10 +241,11 @@ impl Trouble {
         let mut hashes = Vec::new();
         for member in &members {
             let client = Client::new(self.bed.client([number(member)])).map_err(|error| error.to_string())?;
-            let hash = within(SOON, client.maintenance().hash_kv(pb::HashKvRequest { revision: 0 })).await;
+            let hash =
+                within(CALL_TIMEOUT, client.maintenance().hash_kv(pb::HashKvRequest { revision: 0 })).await;
             let hash = hash.map_err(|status| format!("m{}: {}", number(member), status.message()))?;
             hashes.push((hash.hash, hash.hash_revision, hash.compact_revision));
-            let leases = within(SOON, client.lease().lease_leases(pb::LeaseLeasesRequest {})).await;
+            let leases = within(CALL_TIMEOUT, client.lease().lease_leases(pb::LeaseLeasesRequest {})).await;
             let leases = leases.map_err(text)?.leases.len();
             if leases > 0 {
                 return Err(format!("m{} has {leases} leases that should have expired", number(member)));
@@ -252,5 +261,5 @@ impl Trouble {
 async fn call<T>(
     call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> std::result::Result<(), tonic::Status> {
-    within(PATIENCE, call).await.map(drop)
+    within(MEMBER_CHANGE_TIMEOUT, call).await.map(drop)
 }

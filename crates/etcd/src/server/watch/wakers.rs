@@ -9,21 +9,21 @@ use futures::task::AtomicWaker;
 use crate::sync::Mutex;
 
 #[derive(Default)]
-pub struct Bells(Arc<Board>);
+pub struct WakerSet(Arc<ReadyQueue>);
 
 #[derive(Default)]
-struct Board {
+struct ReadyQueue {
     /// The IDs of the woken watches, in wake order.
     rung: Mutex<VecDeque<i64>>,
     task: AtomicWaker,
 }
 
-struct Bell {
+struct WatchWaker {
     id: i64,
-    board: Arc<Board>,
+    board: Arc<ReadyQueue>,
 }
 
-impl Wake for Bell {
+impl Wake for WatchWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -34,15 +34,15 @@ impl Wake for Bell {
     }
 }
 
-impl Bells {
+impl WakerSet {
     /// Creates a waker for a watch, which starts out as woken.
-    pub fn bell(&self, id: i64) -> Waker {
-        let waker = Waker::from(Arc::new(Bell { id, board: Arc::clone(&self.0) }));
+    pub fn waker_for(&self, id: i64) -> Waker {
+        let waker = Waker::from(Arc::new(WatchWaker { id, board: Arc::clone(&self.0) }));
         waker.wake_by_ref();
         waker
     }
 
-    pub fn rings(&self) -> bool {
+    pub fn has_woken(&self) -> bool {
         !self.0.rung.lock().is_empty()
     }
 

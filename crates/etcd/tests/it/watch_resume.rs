@@ -115,7 +115,7 @@ fn compacted() -> World {
 }
 
 #[test]
-fn only_who_asks_for_it_goes_on_and_not_past_a_deletion() {
+fn resuming_is_opt_in_and_never_skips_a_deletion() {
     let world = compacted();
     assert_eq!(told(world.store.watch(watch("/quiet/", 2))), None);
     for (prefix, from, expected) in
@@ -127,9 +127,9 @@ fn only_who_asks_for_it_goes_on_and_not_past_a_deletion() {
 }
 
 /// Changes no value, but reports this count of rereadings.
-struct Reread(u64);
+struct RereadingTransformer(u64);
 
-impl Transformer for Reread {
+impl Transformer for RereadingTransformer {
     fn read(&self, _: &KeyValue) -> Option<Arc<KeyValue>> {
         None
     }
@@ -151,7 +151,7 @@ impl Transformer for Reread {
 fn what_may_read_otherwise_is_not_quiet() {
     let world = compacted();
     for (rereadings, expected) in [(0, Some(vec![6])), (1, None)] {
-        let store = world.store.transformed(Arc::new(Reread(rereadings)));
+        let store = world.store.transformed(Arc::new(RereadingTransformer(rereadings)));
         assert_eq!(told(store.watch(watch("/quiet/", 2).beyond_compaction())), expected);
     }
 }

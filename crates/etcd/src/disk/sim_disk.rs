@@ -52,14 +52,14 @@ struct State {
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
     /// The directory operations since the last directory sync.
-    pending: Vec<Names>,
+    pending: Vec<DirectoryChange>,
     trace: Vec<String>,
     /// Incremented by each crash, which invalidates all open files.
     generation: u64,
 }
 
 #[derive(Clone)]
-enum Names {
+enum DirectoryChange {
     Create(String, usize),
     /// Old name, new name and file. The file is recorded because the old name may itself be lost in a crash.
     Rename(String, String, usize),
@@ -232,19 +232,19 @@ impl Change {
     }
 }
 
-impl Names {
+impl DirectoryChange {
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
-            Names::Create(name, file) => {
+            DirectoryChange::Create(name, file) => {
                 names.insert(name.clone(), *file);
             }
-            Names::Rename(from, to, file) => {
+            DirectoryChange::Rename(from, to, file) => {
                 if names.get(from) == Some(file) {
                     names.remove(from);
                 }
                 names.insert(to.clone(), *file);
             }
-            Names::Remove(name) => {
+            DirectoryChange::Remove(name) => {
                 names.remove(name);
             }
         }
@@ -300,7 +300,7 @@ impl State {
         }
     }
 
-    fn names(&mut self, change: Names, what: String) -> io::Result<()> {
+    fn names(&mut self, change: DirectoryChange, what: String) -> io::Result<()> {
         let whole = self.operation(|| what)?;
         if whole || self.random.below(2) == 0 {
             change.apply(&mut self.names);
@@ -345,20 +345,23 @@ impl Disk for SimDisk {
         }
         let index = state.files.len();
         state.files.push(SimContent::default());
-        state.names(Names::Create(name.to_owned(), index), format!("create {name}"))?;
+        state.names(DirectoryChange::Create(name.to_owned(), index), format!("create {name}"))?;
         Ok(state.open(index, &self.state))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         let file = state.names.get(from).copied().ok_or_else(|| missing(from))?;
-        state.names(Names::Rename(from.to_owned(), to.to_owned(), file), format!("rename {from} {to}"))
+        state.names(
+            DirectoryChange::Rename(from.to_owned(), to.to_owned(), file),
+            format!("rename {from} {to}"),
+        )
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         state.names.get(name).ok_or_else(|| missing(name))?;
-        state.names(Names::Remove(name.to_owned()), format!("remove {name}"))
+        state.names(DirectoryChange::Remove(name.to_owned()), format!("remove {name}"))
     }
 
     fn sync_dir(&self) -> io::Result<()> {

@@ -10,7 +10,7 @@ use raft::{ProgressState, StateRole};
 
 use super::members::{self, Health};
 use super::message::{Call, Message};
-use super::reads::{Answer, Asker, Read, ReplyTo};
+use super::reads::{Caller, Read, ReplyResult, ReplyTo};
 use super::replica::{Replica, extract};
 use crate::error::Error;
 use crate::log::codec::{put_bytes, put_entry};
@@ -20,14 +20,14 @@ use crate::mvcc::{Entry, View};
 use crate::watch::{self, Batch};
 
 /// The maximum number of group commits in flight.
-const PIPELINE: usize = 64;
+const MAX_GROUPS_IN_FLIGHT: usize = 64;
 /// A group commit is closed at this size.
 const MAX_GROUP_BYTES: usize = 4 << 20;
 /// A member counts as connected after this long in contact: upstream's `HealthInterval`.
-const HEALTHY: Duration = Duration::from_secs(5);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state that exists only while this member is the leader.
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub term: u64,
     /// All entries of earlier leaders are applied, so requests can be sequenced.
     pub ready: bool,
@@ -36,9 +36,9 @@ pub(super) struct Leading {
     /// The number of the newest forwarded request accepted, by member and session.
     pub taken: BTreeMap<(u64, u64), u64>,
     /// Pending membership changes, which run one at a time.
-    pub changes: VecDeque<(Vec<MemberChange>, Asker)>,
+    pub changes: VecDeque<(Vec<MemberChange>, Caller)>,
     /// A pending leadership transfer: its target and its caller.
-    pub moving: Option<(u64, Asker)>,
+    pub moving: Option<(u64, Caller)>,
 }
 
 /// One group commit: requests that were sequenced together into one Raft entry.
@@ -47,14 +47,14 @@ pub(super) struct Group {
     pub view: View,
     pub entries: Vec<Entry>,
     pub batches: Vec<Arc<Batch>>,
-    pub answers: Vec<(Asker, Answer)>,
+    pub answers: Vec<(Caller, ReplyResult)>,
 }
 
 /// The replies of a group whose leader stepped down. They are valid if its entry is committed after all.
 pub(super) struct Outcome {
     pub index: u64,
     pub term: u64,
-    pub answers: Vec<(Asker, Answer)>,
+    pub answers: Vec<(Caller, ReplyResult)>,
 }
 
 impl Replica {
@@ -68,7 +68,7 @@ impl Replica {
             self.lose(lost, now);
         }
         if leads && self.leading.is_none() {
-            self.leading = Some(Leading {
+            self.leading = Some(LeaderState {
                 term,
                 ready: false,
                 groups: VecDeque::new(),
@@ -82,38 +82,38 @@ impl Replica {
         if before != leader {
             // The old leader may still reply to forwarded requests, but only soon, and not at all if it is
             // down.
-            let patience = self.config.heartbeat * self.config.election;
+            let election_timeout = self.config.heartbeat * self.config.election;
             let heard = self.heard.get(&before).map_or(now, |(_, last)| *last);
-            let soon = heard.max(now.saturating_sub(patience)).saturating_add(patience);
-            self.calls.values_mut().for_each(|asker| asker.deadline = asker.deadline.min(soon));
+            let soon = heard.max(now.saturating_sub(election_timeout)).saturating_add(election_timeout);
+            self.calls.values_mut().for_each(|caller| caller.deadline = caller.deadline.min(soon));
         }
     }
 
-    fn lose(&mut self, lost: Leading, now: Duration) {
+    fn lose(&mut self, lost: LeaderState, now: Duration) {
         // Uncommitted entries were never visible.
         self.core.reset(View::clone(&self.shared.view.load()), now);
         for Group { index, answers, .. } in lost.groups {
             self.outcomes.push_back(Outcome { index, term: lost.term, answers });
         }
         let gone = self.reads.remove(|read| read.term == lost.term);
-        let changes = lost.changes.into_iter().map(|(_, asker)| asker);
-        for asker in gone.into_iter().map(|read| read.asker).chain(changes).collect::<Vec<_>>() {
-            self.answer(asker, Err(Error::LeaderChanged), 0);
+        let changes = lost.changes.into_iter().map(|(_, caller)| caller);
+        for caller in gone.into_iter().map(|read| read.caller).chain(changes).collect::<Vec<_>>() {
+            self.answer(caller, Err(Error::LeaderChanged), 0);
         }
-        if let Some((to, asker)) = lost.moving {
+        if let Some((to, caller)) = lost.moving {
             // The outcome is known once the new leader makes contact.
-            self.moved = Some((to, asker));
+            self.moved = Some((to, caller));
         }
     }
 
     /// Sequences or forwards the waiting requests.
     pub(super) fn serve(&mut self, now: Duration) {
-        for (_, asker) in extract(&mut self.waiting, |(request, _)| matches!(request, Request::Barrier)) {
+        for (_, caller) in extract(&mut self.waiting, |(request, _)| matches!(request, Request::Barrier)) {
             let answer = Ok(Reply::Done(0));
-            self.reads.confirm(Read { asker, answer, after: 0, term: 0 });
+            self.reads.confirm(Read { caller, answer, after: 0, term: 0 });
         }
         if let Some(leading) = &self.leading {
-            let room = leading.groups.len() < PIPELINE;
+            let room = leading.groups.len() < MAX_GROUPS_IN_FLIGHT;
             // Upkeep needs a moment with no group in flight.
             let upkeep = !leading.groups.is_empty() && self.upkeep.is_due(&self.shared, &self.log, now);
             if leading.ready && room && !upkeep && self.node.raft.lead_transferee.is_none() {
@@ -129,21 +129,21 @@ impl Replica {
             self.node.read_index(context);
         }
         if self.leader != 0
-            && let Some((to, asker)) = self.moved.take()
+            && let Some((to, caller)) = self.moved.take()
         {
             let answer = if to == self.leader { Ok(Reply::Done(0)) } else { Err(Error::Timeout) };
             // Publish the status first: the caller will next ask which member is the leader.
             self.tell_status();
-            self.answer(asker, answer, 0);
+            self.answer(caller, answer, 0);
         }
     }
 
     fn forward(&mut self) {
         let (leader, term) = (self.leader, self.node.raft.term);
-        for (request, asker) in std::mem::take(&mut self.waiting) {
+        for (request, caller) in std::mem::take(&mut self.waiting) {
             self.next_call += 1;
             let call = Call { session: self.session, number: self.next_call };
-            self.calls.insert(call.number, asker);
+            self.calls.insert(call.number, caller);
             self.tell(leader, &Message::Forward { term, call, request });
         }
     }
@@ -152,10 +152,10 @@ impl Replica {
     /// term is rejected.
     pub(super) fn take_call(&mut self, from: u64, term: u64, call: Call, request: Request, now: Duration) {
         let refusal = self.refusal();
-        let deadline = now.saturating_add(self.config.patience);
-        let asker = Asker { reply: ReplyTo::Member(from, call), deadline };
+        let deadline = now.saturating_add(self.config.request_timeout);
+        let caller = Caller { reply: ReplyTo::Member(from, call), deadline };
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else {
-            return self.answer(asker, Err(Error::LeaderChanged), 0);
+            return self.answer(caller, Err(Error::LeaderChanged), 0);
         };
         let last = leading.taken.entry((from, call.session)).or_default();
         if call.number <= *last {
@@ -163,8 +163,8 @@ impl Replica {
         }
         *last = call.number;
         match refusal {
-            Some(error) => self.answer(asker, Err(error), 0),
-            None => self.waiting.push_back((request, asker)),
+            Some(error) => self.answer(caller, Err(error), 0),
+            None => self.waiting.push_back((request, caller)),
         }
     }
 
@@ -175,12 +175,12 @@ impl Replica {
         let (mut entries, mut batches, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         let mut bytes = 0;
         while bytes < MAX_GROUP_BYTES
-            && let Some((request, asker)) = self.waiting.pop_front()
+            && let Some((request, caller)) = self.waiting.pop_front()
         {
             bytes += request.size();
             match request {
-                Request::Members(changes) => leading.changes.push_back((changes, asker)),
-                Request::MoveLeader(to) => leading.moving = Some((to, asker)),
+                Request::Members(changes) => leading.changes.push_back((changes, caller)),
+                Request::MoveLeader(to) => leading.moving = Some((to, caller)),
                 request => {
                     let load = |revision, key: &Bytes| load(shared, &leading.groups, &batches, revision, key);
                     let answer = self.core.handle(&request, now, &load).map(|handled| {
@@ -188,7 +188,7 @@ impl Replica {
                         batches.extend(handled.batch);
                         handled.reply
                     });
-                    answers.push((asker, answer));
+                    answers.push((caller, answer));
                 }
             }
         }
@@ -215,7 +215,7 @@ impl Replica {
         &mut self,
         entries: Vec<Entry>,
         batches: Vec<Arc<Batch>>,
-        answers: Vec<(Asker, Answer)>,
+        answers: Vec<(Caller, ReplyResult)>,
         change: Option<ConfChangeV2>,
         now: Duration,
     ) {
@@ -223,8 +223,8 @@ impl Replica {
         if entries.is_empty() {
             // No commit will prove that this member is still the leader, so confirm that with a read index.
             let after = leading.groups.back().map_or(0, |group| group.index);
-            for (asker, answer) in answers {
-                self.reads.confirm(Read { asker, answer, after, term: leading.term });
+            for (caller, answer) in answers {
+                self.reads.confirm(Read { caller, answer, after, term: leading.term });
             }
             return;
         }
@@ -242,7 +242,7 @@ impl Replica {
             tracing::warn!(%error, "Raft rejected a proposal");
             let before = leading.groups.back().map(|group| group.view.clone());
             self.core.reset(before.unwrap_or_else(|| View::clone(&self.shared.view.load())), now);
-            answers.into_iter().for_each(|(asker, _)| self.answer(asker, Err(Error::LeaderChanged), 0));
+            answers.into_iter().for_each(|(caller, _)| self.answer(caller, Err(Error::LeaderChanged), 0));
             return;
         }
         let index = self.node.raft.raft_log.last_index();
@@ -257,7 +257,7 @@ impl Replica {
         if raft.has_pending_conf() || !conf.voters_outgoing.is_empty() || raft.lead_transferee.is_some() {
             return;
         }
-        let Some((changes, asker)) = leading.changes.pop_front() else { return };
+        let Some((changes, caller)) = leading.changes.pop_front() else { return };
         let health = self.health(now);
         let members = member::of(&self.core.head);
         let planned = members::plan(members, &changes, &health, || self.random.next());
@@ -272,7 +272,7 @@ impl Replica {
             Err(error) => (vec![], Err(error)),
         };
         let change = members::conf_change(&conf, &member::of(&self.core.head));
-        self.propose(entries, vec![], vec![(asker, answer)], change, now);
+        self.propose(entries, vec![], vec![(caller, answer)], change, now);
     }
 
     fn health(&self, now: Duration) -> Health {
@@ -288,7 +288,7 @@ impl Replica {
         for (id, (since, last)) in &self.heard {
             if now.saturating_sub(*last) < silence {
                 health.active.insert(*id);
-                if now.saturating_sub(*since) >= HEALTHY {
+                if now.saturating_sub(*since) >= HEALTH_INTERVAL {
                     health.connected.insert(*id);
                 }
             }
@@ -309,9 +309,9 @@ impl Replica {
             self.node.transfer_leader(to);
             return;
         }
-        if let Some((_, asker)) = leading.moving.take() {
+        if let Some((_, caller)) = leading.moving.take() {
             let answer = if is_voter { Ok(Reply::Done(0)) } else { Err(Error::BadTransferee) };
-            self.answer(asker, answer, 0);
+            self.answer(caller, answer, 0);
         }
     }
 
@@ -332,7 +332,7 @@ impl Replica {
 
 /// Loads a superseded version, even if its successor has only just been sequenced.
 fn load(
-    shared: &crate::store::Shared,
+    shared: &crate::store::StoreInner,
     groups: &VecDeque<Group>,
     batches: &[Arc<Batch>],
     revision: i64,

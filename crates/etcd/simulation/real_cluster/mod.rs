@@ -5,25 +5,25 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-mod bed;
 mod certificates;
-mod lead;
-mod trouble;
-mod way;
+mod connection;
+mod failover;
+mod faults;
+mod testbed;
 
-use bed::{Bed, Result};
-use trouble::Trouble;
-use way::Way;
+use connection::MemberConnection;
+use faults::FaultInjector;
+use testbed::{Result, Testbed};
 
-use crate::checker::{self, Truth};
-use crate::clients::{Clients, Scene};
+use crate::checker::{self, EventLog};
+use crate::clients::{Clients, ClusterView};
 
 /// All members must converge within this time after the run.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long faults are injected for one seed.
-const TROUBLE: Duration = Duration::from_secs(40);
+const FAULT_PERIOD: Duration = Duration::from_secs(40);
 /// The interval between checks for convergence.
-const LOOK: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What this process runs inside its own namespaces.
 pub enum Task {
@@ -52,13 +52,13 @@ pub fn inside(corten: &Path, task: &Task) -> ExitCode {
         // Remove the previous run's logs.
         let _ = std::fs::remove_dir_all(&logs);
         std::fs::create_dir_all(&logs)?;
-        let bed = Bed::new(corten, &logs, 3)?;
+        let bed = Testbed::new(corten, &logs, 3)?;
         let runtime = tokio::runtime::Runtime::new()?;
         match task {
-            Task::FailOvers(count) => runtime.block_on(lead::fail_over(bed, *count)),
+            Task::FailOvers(count) => runtime.block_on(failover::fail_over(bed, *count)),
             Task::Seed(seed) => {
-                let mut trouble = Trouble::new(bed, *seed);
-                let played = runtime.block_on(play(*seed, Vec::new(), Some(&mut trouble), TROUBLE));
+                let mut trouble = FaultInjector::new(bed, *seed);
+                let played = runtime.block_on(play(*seed, Vec::new(), Some(&mut trouble), FAULT_PERIOD));
                 if played.is_err() {
                     trouble.told.iter().for_each(|line| println!("{line}"));
                 }
@@ -91,8 +91,11 @@ pub fn run(endpoints: &[String], time: Duration) -> ExitCode {
         };
         let runtime = tokio::runtime::Runtime::new()?;
         let _entered = runtime.enter();
-        let ways = endpoints.iter().zip(1..).map(|(endpoint, number)| Way::new(number, config(endpoint)));
-        let ways = ways.collect::<Result<Vec<Way>>>()?;
+        let ways = endpoints
+            .iter()
+            .zip(1..)
+            .map(|(endpoint, number)| MemberConnection::new(number, config(endpoint)));
+        let ways = ways.collect::<Result<Vec<MemberConnection>>>()?;
         runtime.block_on(play(Instant::now().elapsed().subsec_nanos().into(), ways, None, time))
     };
     match played() {
@@ -110,14 +113,14 @@ pub fn run(endpoints: &[String], time: Duration) -> ExitCode {
 /// Runs clients and watchers for this time, waits until the members converge, and checks the history.
 async fn play(
     seed: u64,
-    mut ways: Vec<Way>,
-    mut trouble: Option<&mut Trouble>,
+    mut ways: Vec<MemberConnection>,
+    mut trouble: Option<&mut FaultInjector>,
     time: Duration,
 ) -> Result<String> {
     let began = Instant::now();
     let mut clients = Clients::new(seed, 8);
     (clients.compacts, clients.large) = (false, trouble.is_some());
-    let mut truth = Truth::default();
+    let mut truth = EventLog::default();
     // The longest gap between writes, the time of the last write, and the recovery time after the faults.
     let (mut longest, mut last, mut looked, mut recovered) = (Duration::ZERO, Duration::ZERO, 0, None);
     let (mut healed, mut next_look) = (false, Duration::ZERO);
@@ -139,7 +142,7 @@ async fn play(
                 let number = u64::from(machine.number);
                 match ways.iter().position(|way| way.number == number) {
                     None if !machine.gone => {
-                        ways.push(Way::new(number, trouble.bed.client([machine.number]))?);
+                        ways.push(MemberConnection::new(number, trouble.bed.client([machine.number]))?);
                     }
                     Some(at) if machine.gone => ways[at].close(),
                     _ => {}
@@ -174,7 +177,7 @@ async fn play(
             }
         }
         if clients.resting && clients.are_done() && now >= next_look {
-            next_look = now + LOOK;
+            next_look = now + CHECK_INTERVAL;
             let agreed = match &mut trouble {
                 Some(trouble) => trouble.is_settled().await,
                 None => Ok(()),
@@ -188,8 +191,8 @@ async fn play(
                 Err(what) => missing = what,
             }
         }
-        if now > time + PATIENCE {
-            return Err(format!("{} s after the end: {missing}", PATIENCE.as_secs()).into());
+        if now > time + RECOVERY_TIMEOUT {
+            return Err(format!("{} s after the end: {missing}", RECOVERY_TIMEOUT.as_secs()).into());
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -201,7 +204,7 @@ async fn play(
     if truth.revisions.is_empty() {
         return Err("nothing was written".into());
     }
-    let answered = clients.history.iter().filter(|deed| !deed.is_open()).count();
+    let answered = clients.history.iter().filter(|operation| !operation.is_open()).count();
     let recovered =
         recovered.map_or(String::new(), |time| format!(", {} ms after the faults", time.as_millis()));
     Ok(format!(
@@ -212,8 +215,8 @@ async fn play(
     ))
 }
 
-fn scene(ways: &[Way], now: Duration) -> Scene {
+fn scene(ways: &[MemberConnection], now: Duration) -> ClusterView {
     let open = ways.iter().filter_map(|way| Some((way.number, 1, way.store()?.clone())));
     let remotes = ways.iter().map(|way| (way.number, way.client.clone()));
-    Scene { now, stores: open.collect(), remotes: remotes.collect(), said: vec![], asked: vec![] }
+    ClusterView { now, stores: open.collect(), remotes: remotes.collect(), said: vec![], asked: vec![] }
 }

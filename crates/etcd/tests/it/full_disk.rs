@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use etcd::disk::{Faults, SimDisk};
-use etcd::raft::{Incoming, Outgoing, Replica, Start};
+use etcd::raft::{IncomingSnapshot, OutgoingMessage, Replica, Start};
 use etcd::*;
 use futures::FutureExt as _;
 
@@ -118,8 +118,8 @@ fn a_store_opens_without_room_for_a_whole_segment() {
 /// Members that are stepped manually. None of them may stop.
 struct Cluster {
     replicas: BTreeMap<u64, Replica>,
-    outbox: mpsc::Sender<(u64, Outgoing)>,
-    sent: mpsc::Receiver<(u64, Outgoing)>,
+    outbox: mpsc::Sender<(u64, OutgoingMessage)>,
+    sent: mpsc::Receiver<(u64, OutgoingMessage)>,
     now: Duration,
     /// The number of snapshots delivered.
     snapshots: usize,
@@ -135,7 +135,7 @@ impl Cluster {
         let (from, outbox) = (member.id, self.outbox.clone());
         let config = etcd::Config { member: member.clone(), ..small() };
         let cluster = etcd::raft::Config { start, seed: from, strict: false, ..Default::default() };
-        let send = move |outgoing: Outgoing| drop(outbox.send((from, outgoing)));
+        let send = move |outgoing: OutgoingMessage| drop(outbox.send((from, outgoing)));
         let (store, replica) = Replica::open(config, cluster, Arc::new(disk.clone()), send).expect("opens");
         self.replicas.insert(from, replica);
         store
@@ -146,13 +146,13 @@ impl Cluster {
         for (id, replica) in &mut self.replicas {
             assert!(!replica.step(self.now).ended, "{id:x} has ended");
         }
-        for (from, Outgoing { to, message, snapshot }) in self.sent.try_iter() {
+        for (from, OutgoingMessage { to, message, snapshot }) in self.sent.try_iter() {
             let Some(mailbox) = self.replicas.get(&to).map(Replica::mailbox) else { continue };
             let Some(transfer) = snapshot else {
                 mailbox.deliver(from, &message);
                 continue;
             };
-            let mut incoming = Incoming::default();
+            let mut incoming = IncomingSnapshot::default();
             for piece in transfer {
                 assert!(incoming.push(&piece.expect("a piece")));
             }

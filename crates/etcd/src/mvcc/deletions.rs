@@ -7,14 +7,14 @@
 use bytes::Bytes;
 
 use super::tree::Tree;
-use super::{Older, View};
+use super::{OlderVersion, View};
 use crate::kv::KeyRange;
 
 /// The maximum number of directories tracked.
-const MOST: usize = 1024;
+const MAX_DIRECTORIES: usize = 1024;
 /// The maximum number of slashes, and of bytes, in a directory.
-const DEEPEST: usize = 5;
-const LONGEST: usize = 256;
+const MAX_DIRECTORY_DEPTH: usize = 5;
+const MAX_DIRECTORY_LEN: usize = 256;
 
 /// The latest revisions of deletions that have been compacted. They are kept only in memory, and per
 /// directory (a key prefix that ends in a slash), not per key. A recorded revision may be later than the true
@@ -28,17 +28,17 @@ pub(crate) struct Deletions {
 
 impl Deletions {
     pub(super) fn note(&mut self, key: &[u8], revision: i64) {
-        self.raise(directory(key, DEEPEST), revision);
-        if self.directories.len() <= MOST {
+        self.raise(directory(key, MAX_DIRECTORY_DEPTH), revision);
+        if self.directories.len() <= MAX_DIRECTORIES {
             return;
         }
         // Merge the deepest directories into their parents until there is headroom.
-        for depth in (0..DEEPEST).rev() {
+        for depth in (0..MAX_DIRECTORY_DEPTH).rev() {
             let finer = std::mem::take(&mut self.directories);
             for (name, revision) in finer.iter() {
                 self.raise(directory(name, depth), *revision);
             }
-            if self.directories.len() <= MOST / 2 {
+            if self.directories.len() <= MAX_DIRECTORIES / 2 {
                 break;
             }
         }
@@ -59,7 +59,7 @@ impl Deletions {
 }
 
 fn directory(key: &[u8], depth: usize) -> &[u8] {
-    let slashes = key.iter().take(LONGEST).enumerate().filter(|(_, byte)| **byte == b'/');
+    let slashes = key.iter().take(MAX_DIRECTORY_LEN).enumerate().filter(|(_, byte)| **byte == b'/');
     let end = slashes.take(depth).last().map_or(0, |(at, _)| at + 1);
     key.get(..end).unwrap_or_default()
 }
@@ -81,7 +81,7 @@ impl View {
         }
         let older = self.history.range(&keys.start, keys.end()).filter_map(|(_, history)| {
             let at = history.newest(from - 1).map_or(0, |(at, _)| at + 1);
-            history.iter_from(at).next().map(Older::revision)
+            history.iter_from(at).next().map(OlderVersion::revision)
         });
         let newest = self.keys.range(&keys.start, keys.end()).map(|(_, kv)| kv.mod_revision);
         // A change at the compacted revision itself may hide an earlier one of the same key.
@@ -125,7 +125,7 @@ mod tests {
             let key = |revision: i64| format!("{parent}{revision}/key");
             for revision in 1..=3000 {
                 deletions.note(key(revision).as_bytes(), revision);
-                assert!(deletions.directories.len() <= MOST);
+                assert!(deletions.directories.len() <= MAX_DIRECTORIES);
             }
             for revision in (1..=3000).step_by(25) {
                 assert!(deletions.newest(&KeyRange::key(key(revision))) >= revision, "{parent}{revision}");

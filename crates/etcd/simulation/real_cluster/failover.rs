@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use etcd::client::{Client, within};
 use etcd::proto::etcdserverpb::PutRequest;
 
-use super::bed::{Bed, Result};
-use super::trouble::{leader, members};
+use super::faults::{leader, members};
+use super::testbed::{Result, Testbed};
 
 /// A put is retried after this timeout.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long all members must be healthy before the next kill.
-const REST: Duration = Duration::from_secs(2);
+const HEALTHY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Kills the leader `count` times, while one client sends sequential puts to any member that responds.
-pub async fn fail_over(mut bed: Bed, count: u64) -> Result<String> {
+pub async fn fail_over(mut bed: Testbed, count: u64) -> Result<String> {
     let began = Instant::now();
     let client = Client::new(bed.client(1..=bed.machines.len() as u8))?;
     let mut times = Vec::new();
@@ -22,7 +22,7 @@ pub async fn fail_over(mut bed: Bed, count: u64) -> Result<String> {
     for _ in 0..count {
         let rest = Instant::now();
         let mut well = false;
-        while !well || rest.elapsed() < REST {
+        while !well || rest.elapsed() < HEALTHY_PERIOD {
             tokio::time::sleep(Duration::from_millis(100)).await;
             bed.step(began.elapsed())?;
             well = is_well(&bed).await;
@@ -30,7 +30,7 @@ pub async fn fail_over(mut bed: Bed, count: u64) -> Result<String> {
         put(&client).await;
         let Some(number) = leader(&bed).await else { continue };
         let killed = Instant::now();
-        bed.machine(number).kill(began.elapsed() + PATIENCE)?;
+        bed.machine(number).kill(began.elapsed() + PUT_TIMEOUT)?;
         while !put(&client).await {}
         times.push(killed.elapsed().as_millis());
         println!("m{number} was killed: no write for {} ms", killed.elapsed().as_millis());
@@ -43,11 +43,11 @@ pub async fn fail_over(mut bed: Bed, count: u64) -> Result<String> {
 
 async fn put(client: &Client) -> bool {
     let request = PutRequest { key: "/k/a".into(), value: "1".into(), ..PutRequest::default() };
-    within(PATIENCE, client.kv().put(request)).await.is_ok()
+    within(PUT_TIMEOUT, client.kv().put(request)).await.is_ok()
 }
 
 /// Whether every member responds, which requires a leader.
-async fn is_well(bed: &Bed) -> bool {
+async fn is_well(bed: &Testbed) -> bool {
     for machine in &bed.machines {
         let Ok(client) = Client::new(bed.client([machine.number])) else { return false };
         if !put(&client).await {

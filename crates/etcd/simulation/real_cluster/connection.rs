@@ -7,12 +7,12 @@ use etcd::client::{self, Client};
 use etcd::mirror::{Config, Mirror, MirrorError};
 use tokio::task::JoinHandle;
 
-use super::bed::Result;
+use super::testbed::Result;
 
 /// The retry interval for a member that is not ready.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-pub struct Way {
+pub struct MemberConnection {
     pub number: u64,
     pub client: Client,
     state: State,
@@ -24,9 +24,9 @@ enum State {
     Closed,
 }
 
-impl Way {
+impl MemberConnection {
     /// Must be called inside a tokio runtime.
-    pub fn new(number: u64, config: client::Config) -> Result<Way> {
+    pub fn new(number: u64, config: client::Config) -> Result<MemberConnection> {
         let client = Client::new(config.clone())?;
         let opening = tokio::spawn(async move {
             loop {
@@ -34,11 +34,11 @@ impl Way {
                 let config = Config { client: config.clone(), prefix, remote_prefix, memory: 1 << 30 };
                 match Mirror::open(config).await {
                     Ok(opened) => return opened,
-                    Err(_) => tokio::time::sleep(AGAIN).await,
+                    Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 }
             }
         });
-        Ok(Way { number, client, state: State::Opening(opening) })
+        Ok(MemberConnection { number, client, state: State::Opening(opening) })
     }
 
     /// Whether clients can use this connection. It connects in the background.

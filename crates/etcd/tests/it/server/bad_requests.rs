@@ -37,7 +37,7 @@ fn framed(compressed: u8, length: u32, message: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn messages_that_make_no_sense() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     served.client.put("a", "1").await;
     let put = "/etcdserverpb.KV/Put";
     // A transaction in a transaction, two hundred deep.
@@ -87,7 +87,7 @@ fn length(mut length: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn more_than_is_allowed() {
-    let mut served = Served::new(Config::default()).await;
+    let mut served = TestServer::new(Config::default()).await;
     let put = |length: usize| pb::PutRequest {
         key: bytes("a"),
         value: vec![0; length].into(),
@@ -95,19 +95,19 @@ async fn more_than_is_allowed() {
     };
     served.client.kv.put(put((3 << 19) - 100)).await.expect("just fits");
     let long = refused(Code::InvalidArgument, "etcdserver: request is too large");
-    assert_eq!(fault(served.client.kv.put(put(3 << 19)).await), long);
-    assert_eq!(fault(served.client.kv.put(put(4 << 20)).await).0, Code::ResourceExhausted);
+    assert_eq!(error_of(served.client.kv.put(put(3 << 19)).await), long);
+    assert_eq!(error_of(served.client.kv.put(put(4 << 20)).await).0, Code::ResourceExhausted);
     let op = |n: i32| {
         let put = pb::PutRequest { key: n.to_string().into(), ..Default::default() };
         pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
     };
     let many = pb::TxnRequest { success: (0..10_000).map(op).collect(), ..Default::default() };
     let too_many = refused(Code::InvalidArgument, "etcdserver: too many operations in txn request");
-    assert_eq!(fault(served.client.kv.txn(many).await), too_many);
+    assert_eq!(error_of(served.client.kv.txn(many).await), too_many);
     // Numbers at their limits.
     let key = || pb::RangeRequest { key: bytes("a"), ..Default::default() };
     assert_eq!(
-        fault(served.client.kv.range(pb::RangeRequest { revision: i64::MAX, ..key() }).await).0,
+        error_of(served.client.kv.range(pb::RangeRequest { revision: i64::MAX, ..key() }).await).0,
         Code::OutOfRange
     );
     served
@@ -117,6 +117,6 @@ async fn more_than_is_allowed() {
         .await
         .expect("the newest");
     let compact = pb::CompactionRequest { revision: i64::MAX, physical: true };
-    assert_eq!(fault(served.client.kv.compact(compact).await).0, Code::OutOfRange);
+    assert_eq!(error_of(served.client.kv.compact(compact).await).0, Code::OutOfRange);
     assert_eq!(served.store.revision(), 2, "nothing has changed");
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 use etcd::client;
 use linux::process::{Pidfd, UnixSignal};
 
-use super::certificates::Authority;
+use super::certificates::CertificateAuthority;
 
 /// The clients' address. They can always reach every member.
-const HERE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+const CLIENT_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 /// Enough space for the log, its next segments and a snapshot.
-const DISK: u64 = 128 << 20;
+const DISK_BYTES: u64 = 128 << 20;
 /// The delay before an exited process is restarted.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 const SWITCH: &str = "
 mkdir -p /run/netns
@@ -48,9 +48,9 @@ mkdir /mnt/$N";
 
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-pub struct Bed {
+pub struct Testbed {
     corten: PathBuf,
-    authority: Authority,
+    authority: CertificateAuthority,
     logs: PathBuf,
     pub machines: Vec<Machine>,
 }
@@ -79,14 +79,14 @@ fn peer_url(number: u8) -> String {
     format!("https://10.77.0.{number}:2380")
 }
 
-impl Bed {
+impl Testbed {
     /// Creates `size` machines that form a new cluster. The members' output goes to `logs`.
-    pub fn new(corten: &Path, logs: &Path, size: u8) -> Result<Bed> {
+    pub fn new(corten: &Path, logs: &Path, size: u8) -> Result<Testbed> {
         shell(SWITCH, 0)?;
-        let authority = Authority::new(Path::new("/mnt"))?;
-        authority.sign("client", HERE.into())?;
+        let authority = CertificateAuthority::new(Path::new("/mnt"))?;
+        authority.sign("client", CLIENT_IP.into())?;
         let mut bed =
-            Bed { corten: corten.to_owned(), authority, logs: logs.to_owned(), machines: Vec::new() };
+            Testbed { corten: corten.to_owned(), authority, logs: logs.to_owned(), machines: Vec::new() };
         let members: Vec<String> = (1..=size).map(|n| format!("m{n}={}", peer_url(n))).collect();
         for _ in 0..size {
             bed.add((members.join(","), "new"))?;
@@ -111,7 +111,7 @@ impl Bed {
     fn add(&mut self, cluster: (String, &'static str)) -> Result<()> {
         let number = self.machines.len() as u8 + 1;
         shell(MACHINE, number)?;
-        linux::mount::tmpfs(&disk(number), Some(DISK), 0o700)?;
+        linux::mount::tmpfs(&disk(number), Some(DISK_BYTES), 0o700)?;
         self.certify(number)?;
         let until = Duration::ZERO;
         self.machines.push(Machine { number, cluster, process: None, until, halted: false, gone: false });
@@ -141,7 +141,7 @@ impl Bed {
                 && process.try_wait()?.is_some()
             {
                 machine.process = None;
-                machine.until = machine.until.max(now + AGAIN);
+                machine.until = machine.until.max(now + RETRY_DELAY);
             }
             if machine.until > now {
                 continue;
@@ -201,7 +201,7 @@ impl Bed {
     }
 
     /// Removes all partitions and packet loss.
-    pub fn mend(&self) -> Result<()> {
+    pub fn restore_network(&self) -> Result<()> {
         let script = "ip netns exec m$N nft 'flush set ip trouble cut; flush chain ip trouble loss'";
         self.machines.iter().try_for_each(|machine| shell(script, machine.number))
     }

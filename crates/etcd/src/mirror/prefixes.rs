@@ -6,16 +6,16 @@ use crate::error::Error;
 use crate::kv::KeyRange;
 use crate::proto::etcdserverpb::RangeRequest;
 
-pub(super) struct Names {
+pub(super) struct PrefixMap {
     here: Bytes,
     there: Bytes,
 }
 
-impl Names {
+impl PrefixMap {
     /// Both prefixes start with a slash, and do not end with one.
-    pub(super) fn new(here: &str, there: &str) -> Names {
+    pub(super) fn new(here: &str, there: &str) -> PrefixMap {
         let slashed = |prefix: &str| Bytes::from(format!("/{}/", prefix.trim_matches('/')));
-        Names { here: slashed(here), there: slashed(there) }
+        PrefixMap { here: slashed(here), there: slashed(there) }
     }
 
     /// Converts an etcd key to a local key, if it is under the prefix.
@@ -53,7 +53,7 @@ impl Names {
     }
 
     /// The cheapest request that returns etcd's newest revision.
-    pub(super) fn hello(&self) -> RangeRequest {
+    pub(super) fn revision_request(&self) -> RangeRequest {
         RangeRequest { key: self.there.clone(), count_only: true, ..RangeRequest::default() }
     }
 }
@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn prefixes() {
-        let same = Names::new("/registry", "registry/");
-        let other = Names::new("/registry", "/clusters/a");
-        let check = |names: &Names, here: &'static str, there: &'static str| {
+        let same = PrefixMap::new("/registry", "registry/");
+        let other = PrefixMap::new("/registry", "/clusters/a");
+        let check = |names: &PrefixMap, here: &'static str, there: &'static str| {
             assert_eq!(names.there(&Bytes::from(here)).unwrap(), there);
             assert_eq!(names.here(&Bytes::from(there)).unwrap(), here);
         };

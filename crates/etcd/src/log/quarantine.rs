@@ -8,18 +8,18 @@ use super::segment_number;
 use crate::disk::{Disk, RealDisk};
 use crate::snapshot::snapshot_seq;
 
-/// The subdirectory of a data directory into which [`put_aside`] moves files.
-pub const DAMAGED: &str = "damaged";
+/// The subdirectory of a data directory into which [`quarantine_store`] moves files.
+pub const QUARANTINE_DIR: &str = "damaged";
 
-/// Moves the files of a closed store into the subdirectory [`DAMAGED`]. Other files stay in place.
-pub fn put_aside(data: &Path) -> io::Result<()> {
-    let (disk, aside) = (RealDisk::new(data), data.join(DAMAGED));
-    fs::create_dir_all(&aside)?;
+/// Moves the files of a closed store into the subdirectory [`QUARANTINE_DIR`]. Other files stay in place.
+pub fn quarantine_store(data: &Path) -> io::Result<()> {
+    let (disk, quarantine) = (RealDisk::new(data), data.join(QUARANTINE_DIR));
+    fs::create_dir_all(&quarantine)?;
     // Move in name order, oldest segment first, so that a crash midway leaves a store that is still detected
     // as damaged.
     for name in disk.list()? {
         if name == META || segment_number(&name).or(snapshot_seq(&name)).is_some() {
-            fs::rename(data.join(&name), aside.join(&name))?;
+            fs::rename(data.join(&name), quarantine.join(&name))?;
         }
     }
     disk.sync_dir()
