@@ -80,7 +80,7 @@ pub enum ReplayError {
 pub fn replay_upstream_requests(requests: &[Vec<u8>], disk: Arc<dyn Disk>) -> Result<i64, ReplayError> {
     let refused = |why: &str| ReplayError::Refused(why.to_owned());
     for request in requests {
-        let tags = tags(request).ok_or_else(|| refused("one makes no sense"))?;
+        let tags = tags(request).ok_or_else(|| refused("one of them is malformed"))?;
         if tags.into_iter().any(is_about_rules) {
             return Err(refused("one of them changes users or alarms"));
         }
@@ -90,7 +90,7 @@ pub fn replay_upstream_requests(requests: &[Vec<u8>], disk: Arc<dyn Disk>) -> Re
     let auth = store.settings(settings::AUTH).into_iter().next();
     let auth = auth.and_then(|(_, value)| AuthStatusResponse::decode(value).ok()).unwrap_or_default();
     if auth.enabled || !store.settings(settings::ALARMS).is_empty() {
-        return Err(refused("there are users or alarms, by which some may have been refused"));
+        return Err(refused("users or alarms exist, which may have caused some to be refused"));
     }
     for request in requests {
         let request = change(Request::decode(request.as_slice())?).map_err(|status| refused(&status.text))?;
@@ -105,7 +105,7 @@ pub fn replay_upstream_requests(requests: &[Vec<u8>], disk: Arc<dyn Disk>) -> Re
                 | Error::Compacted { .. }
                 | Error::FutureRevision { .. },
             ) => {}
-            Err(error) => return Err(refused(&format!("one cannot be done here ({error})"))),
+            Err(error) => return Err(refused(&format!("one of them cannot be replayed ({error})"))),
         }
     }
     let revision = store.revision();

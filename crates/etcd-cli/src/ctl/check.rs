@@ -235,7 +235,7 @@ async fn memory(call: &Call, when: &str) -> Result<f64, Exit> {
 
 async fn metrics(endpoint: &str, name: &str) -> Result<f64, Box<dyn std::error::Error + Send + Sync>> {
     if endpoint.starts_with("https://") {
-        return Err("metrics are read over http only".into());
+        return Err("reading metrics over https is not supported".into());
     }
     let host = endpoint.trim_start_matches("http://").trim_end_matches('/');
     let stream = tokio::net::TcpStream::connect(host).await?;
@@ -250,6 +250,6 @@ async fn metrics(endpoint: &str, name: &str) -> Result<f64, Box<dyn std::error::
     tokio::select! {
         biased;
         value = read => value,
-        ended = connection => Err(ended.err().map_or("the connection has ended".into(), Into::into)),
+        ended = connection => Err(ended.err().map_or("the connection was closed".into(), Into::into)),
     }
 }

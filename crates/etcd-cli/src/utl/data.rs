@@ -64,7 +64,7 @@ pub(super) fn lock(database: &Path) -> Result<File, Failure> {
     let lock = File::open(database)?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(_) => Err(Failure::new(ERROR, "an etcd that runs has it open")),
+        Err(_) => Err(Failure::new(ERROR, "it is locked by a running etcd")),
     }
 }
 
@@ -102,7 +102,8 @@ pub(super) fn write_file(
 /// Copies the newest state, without older revisions.
 pub(super) fn backup(directory: &Path, to: &Path) -> Result<(), Failure> {
     if upstream::database(directory).exists() {
-        let text = "this is a data directory of upstream's etcd: `snapshot restore DIRECTORY --data-dir …` takes it over";
+        let text = "this is a data directory of upstream's etcd: convert it with `snapshot restore DIRECTORY \
+         --data-dir …`";
         return Err(Failure::new(ERROR, text));
     }
     let (store, _writer) = open_store(directory, Config::default())?;

@@ -36,15 +36,15 @@ pub(super) enum Command {
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
-    /// Make an upstream data directory fit for another version of upstream's etcd
+    /// Migrate an upstream etcd data directory to the storage version of another etcd release
     Migrate {
         /// Path to the etcd data dir
         #[arg(long)]
         data_dir: PathBuf,
-        /// The version of etcd that shall open it, X.Y; 3.5 at least
+        /// Target etcd version, as X.Y; 3.5 or later
         #[arg(long)]
         target_version: String,
-        /// Set the version whatever speaks against it
+        /// Set the version even if the checks fail
         #[arg(long)]
         force: bool,
     },
@@ -78,7 +78,7 @@ pub(super) enum Snapshot {
     },
     /// Restore an etcd member snapshot to an etcd directory
     Restore(Restore),
-    /// Write a snapshot file of a data directory not in use, for this etcd or upstream's
+    /// Save a snapshot of a data directory not in use; Corten and upstream etcd can both restore it
     Save {
         #[arg(long)]
         data_dir: PathBuf,
@@ -89,13 +89,13 @@ pub(super) enum Snapshot {
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The snapshot; or the data directory of an upstream etcd that does not run
+    /// The snapshot file, or the data directory of a stopped upstream etcd
     #[arg(value_name = "filename")]
     pub files: Vec<PathBuf>,
     /// Path to the output data directory
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// Taken for compatibility: the log lies in the data directory
+    /// Ignored: the WAL is always stored in the data directory
     #[arg(long)]
     pub wal_dir: Option<PathBuf>,
     /// Initial cluster configuration for restore bootstrap
@@ -113,7 +113,7 @@ pub(super) struct Restore {
     /// Ignore snapshot integrity hash value (required if copied from data directory)
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Taken for compatibility: nothing is mapped into memory
+    /// Ignored: no file is memory-mapped
     #[arg(long)]
     pub initial_memory_map_size: Option<u64>,
     /// How much to increase the latest revision after restore

@@ -38,7 +38,7 @@ pub(super) fn run(directory: &Path, target: &str, force: bool) -> Result<(), Fai
     };
     match refused {
         Some(text) if !force => return Err(Failure::new(ERROR, text)),
-        Some(text) => eprintln!("forced, although: {text}"),
+        Some(text) => eprintln!("continuing because of --force: {text}"),
         None => {}
     }
     let version = format!("{target}.0");

@@ -23,7 +23,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Failure> {
     let cluster = cluster::parse(initial.0, initial.1, &flags.name, &flags.initial_advertise_peer_urls)
         .map_err(|text| Failure::new(ERROR, text))?;
     if flags.wal_dir.is_some() {
-        eprintln!("--wal-dir is not used: the log lies in the data directory");
+        eprintln!("--wal-dir is ignored: the WAL is stored in the data directory");
     }
     let mut later = Vec::new();
     let contents = if from.is_dir() {
@@ -50,7 +50,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Failure> {
     };
     data::make_empty(&flags.data_dir)?;
     let skip = i64::try_from(flags.bump_revision)
-        .map_err(|_| Failure::new(BAD_ARGS, "--bump-revision is above every revision"))?;
+        .map_err(|_| Failure::new(BAD_ARGS, "--bump-revision is too large"))?;
     let restore = Restore {
         cluster_id: cluster.id,
         settings: cluster.members.iter().map(setting).collect(),

@@ -115,7 +115,7 @@ pub(super) fn unapplied(directory: &Path, applied: u64) -> Result<Vec<Vec<u8>>, 
     let waiting = entries(directory)?.0.split_off(&(applied + 1));
     if let Some((first, _)) = waiting.first_key_value().filter(|(first, _)| **first != applied + 1) {
         let text = format!(
-            "the log in {directory:?} goes on with entry {first}, and the database ends with {applied}"
+            "the log in {directory:?} continues at entry {first}, but the database ends at {applied}"
         );
         return Err(Failure::new(ERROR, text));
     }

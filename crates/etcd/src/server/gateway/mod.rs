@@ -135,7 +135,7 @@ fn text(message: usize, answers: &Bytes, before: &str, after: &str) -> Result<By
     for answer in grpc::messages(answers) {
         text.push_str(before);
         let written = json::write(message, answers.slice_ref(answer), &mut text);
-        written.ok_or(Status::new(Code::Internal, "the answer cannot be written as JSON"))?;
+        written.ok_or(Status::new(Code::Internal, "the response cannot be encoded as JSON"))?;
         text.push_str(after);
     }
     Ok(text.into())
