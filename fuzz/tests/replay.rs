@@ -15,11 +15,22 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Every eighth input that the fuzzer named by its hash, and all that were named by hand: those reproduce fixed bugs.
+/// `cargo xtask test --full` replays everything.
+fn sample(corpus: Vec<PathBuf>) -> Vec<PathBuf> {
+    let step = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 1 } else { 8 };
+    let is_hash = |path: &PathBuf| {
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit))
+    };
+    let (found, named): (Vec<_>, Vec<_>) = corpus.into_iter().partition(is_hash);
+    found.into_iter().step_by(step).chain(named).collect()
+}
+
 fn replay(name: &str) {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let target = fuzz::target(name).expect("a target");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let corpus = files(&here.join("corpus").join(name));
+    let corpus = sample(files(&here.join("corpus").join(name)));
     assert!(!corpus.is_empty(), "corpus/{name} is empty");
     let mut faults = Vec::new();
     let mut check = |what: String, bytes: &[u8]| {

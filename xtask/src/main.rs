@@ -24,7 +24,7 @@ use anyhow::{Result, bail};
 
 const HELP: &str = "\
 cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deploy the sample
-cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: over all stores
+cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: the long forms too
 cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
 cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
 cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten

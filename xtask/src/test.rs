@@ -37,8 +37,8 @@ fn shellcheck() -> Result<()> {
     execute(command("shellcheck", &["--"]).args(scripts))
 }
 
-/// Runs all tests, including the end-to-end tests. `--full` repeats those with each kind of store that the
-/// API server supports. Other arguments go to nextest.
+/// Runs all tests, end-to-end ones included. `--full` runs the long form of simulations and corpus replays, and repeats the API
+/// server's and the end-to-end tests over each kind of external store. Other arguments go to nextest.
 pub fn run(args: &[String]) -> Result<()> {
     if args.iter().any(|arg| arg == "--vm") {
         return vm::run(args);
@@ -67,7 +67,8 @@ pub fn run(args: &[String]) -> Result<()> {
         println!("    kubectl is not on PATH: the end-to-end tests will be skipped");
     }
     let nextest = ["nextest", "run", "--cargo-profile", "ci"];
-    step("tests", || execute(command("cargo", &nextest).arg("--workspace").args(&filters)))?;
+    let long_form = full.first().map(|_| ("CORTEN_FULL_TESTS", "1"));
+    step("tests", || execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form)))?;
     if full.is_empty() {
         return Ok(());
     }

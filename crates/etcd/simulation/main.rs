@@ -166,10 +166,10 @@ fn conclude(report: &Report) -> ExitCode {
 mod tests {
     use super::run::run;
 
-    /// Runs every second seed, for a minute.
+    /// Runs every second seed from `first`: a few, or more under `cargo xtask test --full`.
     fn check(first: u64) {
-        let began = std::time::Instant::now();
-        for seed in (first..).step_by(2).take_while(|_| began.elapsed().as_secs() < 60) {
+        let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 600 } else { 40 };
+        for seed in (first..).step_by(2).take(count) {
             let report = run(seed);
             assert_eq!(report.violation, None, "seed {seed}");
             assert!(report.operations > 20, "seed {seed} did nothing");

@@ -1,4 +1,5 @@
-//! Stores outside the API server, for tests that use them in place of the built-in one. Each is new, and gone afterwards.
+//! External stores, for tests that use them in place of the built-in one. Each starts empty, and is deleted
+//! afterwards.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::{output, target};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Stores {
     processes: Vec<Child>,
@@ -18,7 +19,7 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Three members of ours, as the tests have built the program.
+    /// Three `corten etcd` members, from the binary that the tests built.
     pub fn members() -> Result<Stores> {
         Self::start(3, || {
             let mut command = Command::new(target().join("ci/corten"));
@@ -50,7 +51,7 @@ impl Stores {
             command.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
             command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
             command.args(["--initial-cluster", &members.join(",")]);
-            // Several clusters have their past in it.
+            // It holds the history of several test clusters.
             command.args(["--quota-backend-bytes", "8589934592"]);
             let text = format!("starting {command:?}");
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
@@ -66,7 +67,7 @@ impl Stores {
             )
         };
         while let Err(error) = healthy() {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > START_TIMEOUT {
                 bail!("the store does not answer: {error:#}");
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -74,7 +75,7 @@ impl Stores {
         Ok(stores)
     }
 
-    /// For clients, with commas between them.
+    /// The client URLs, separated by commas.
     pub fn urls(&self) -> String {
         self.urls.join(",")
     }
@@ -83,7 +84,7 @@ impl Stores {
 impl Drop for Stores {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -1,15 +1,9 @@
-use std::time::{Duration, Instant};
-
 use super::run;
 
-/// Each test below starts new seeds for this long. Two run at a time, so CI spends up to two minutes.
-const TIME: Duration = Duration::from_secs(50);
-/// Seeds reserved for each test, more than it can run.
-const SEEDS_PER_TEST: u64 = 1000;
-
+/// Checks the first seeds of the `part`th thousand: a few, or more under `cargo xtask test --full`.
 fn hold(part: u64) {
-    let begun = Instant::now();
-    (part * SEEDS_PER_TEST + 1..).take_while(|_| begun.elapsed() < TIME).for_each(holds);
+    let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 20 } else { 2 };
+    (part * 1000 + 1..).take(count).for_each(holds);
 }
 
 fn holds(seed: u64) {
