@@ -1,4 +1,4 @@
-//! What the linker needs to know, here and not in `.cargo/config.toml`, which `cargo install` does not read.
+//! Linker settings. They are here because `cargo install` does not read `.cargo/config.toml`.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,8 +9,9 @@ fn main() {
     fold_identical_functions();
 }
 
-/// jemalloc has a weak variable for the program's settings. It is defined in C, since exporting a symbol from Rust is
-/// `unsafe`, and linked as an object, since nothing would be taken from an archive to replace a weak symbol.
+/// jemalloc reads its settings from a weak symbol. It is defined in C, since exporting a symbol from Rust is
+/// `unsafe`, and linked as an object file, since the linker does not search archives to override a weak
+/// symbol.
 fn link_allocator_settings() {
     println!("cargo::rerun-if-changed=malloc_conf.c");
     for object in cc::Build::new().file("malloc_conf.c").compile_intermediates() {
@@ -18,9 +19,9 @@ fn link_allocator_settings() {
     }
 }
 
-/// Each crate has its own copy of the code that reads, drops and compares shared types, which is a third of the program.
-/// Nothing here depends on two functions having two addresses. Only `rust-lld` can fold them. It is the default linker on
-/// this one target, except in the compilers of distributions, which come without it.
+/// Each crate has its own copy of the code that decodes, drops and compares shared types, which is a third of
+/// the binary. No code here relies on distinct functions having distinct addresses. Only `rust-lld` can fold
+/// them. It is the default linker on this one target, except in distributions' toolchains, which omit it.
 fn fold_identical_functions() {
     let variable = |name| std::env::var(name).unwrap_or_default();
     if variable("TARGET") != "x86_64-unknown-linux-gnu" || variable("PROFILE") != "release" {

@@ -1,4 +1,4 @@
-//! Logs: plain lines on standard error, or in a file when detached. `CORTEN_LOG` narrows or widens them with
+//! Logging: plain lines on standard error, or in a file when detached. `CORTEN_LOG` overrides the level, in
 //! tracing's filter syntax.
 
 use std::fs::File;
@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
 
-/// From this size on the file is rotated.
+/// The size at which the log file is rotated.
 const LARGEST: u64 = 10 << 20;
 
-/// Upstream's `-v` levels, roughly: 0 and 1 inform, 2 to 4 debug, above trace.
+/// Maps upstream's `-v` levels approximately: 0 and 1 are info, 2 to 4 debug, and above that trace.
 pub fn level(verbosity: u8) -> &'static str {
     match verbosity {
         0 | 1 => "info",
@@ -24,10 +24,12 @@ pub fn level(verbosity: u8) -> &'static str {
 /// Starts logging for the whole process. `default` is a filter such as `info`.
 pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
     let filter = EnvFilter::try_from_env("CORTEN_LOG").unwrap_or_else(|_| {
-        // Libraries only speak up when something is wrong. An address as a server's name is not: many clients send one.
+        // Libraries log only warnings. rustls's warning about an IP address in SNI is silenced, since many
+        // clients send one.
         EnvFilter::new(format!("{default},hyper=warn,rustls=warn,rustls::msgs::handshake=error,h2=warn,tower=warn,hickory_proto=warn"))
     });
-    // A line that cannot be written is lost. Else that is told by `eprintln!`, which fails likewise, and panics in whoever has logged.
+    // Drop lines that cannot be written. Otherwise the error goes to `eprintln!`, which fails too and panics
+    // in the logging thread.
     let subscriber =
         tracing_subscriber::fmt().with_env_filter(filter).with_target(true).log_internal_errors(false);
     match file {
@@ -54,7 +56,7 @@ impl Bounded {
         Ok(Self { file, older: path.with_added_extension("1"), largest })
     }
 
-    /// Of a log that was never rotated only the end is kept.
+    /// Copies the log to `NAME.1`; of an oversized log, only the end.
     fn keep(&mut self, size: u64) -> io::Result<u64> {
         self.file.seek(SeekFrom::Start(size.saturating_sub(2 * self.largest)))?;
         io::copy(&mut self.file, &mut File::create(&self.older)?)

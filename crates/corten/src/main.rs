@@ -22,11 +22,11 @@ use components::command_line::{as_in_go, without_empty};
 use components::given::WithGiven;
 use tikv_jemallocator::Jemalloc;
 
-/// Why not glibc's: docs/decisions/0008-allocator.md.
+/// See docs/decisions/0008-allocator.md for why this is not glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// What a component says before its version. kubeadm reads the kubelet's.
+/// The name that a component prints before its version. kubeadm parses the kubelet's.
 const KUBERNETES: &str = "Kubernetes";
 
 #[derive(Parser)]
@@ -46,9 +46,9 @@ enum Command {
     Stop(commands::control::Flags),
     /// Restart Corten with the current configuration; containers keep running
     Restart(commands::control::Flags),
-    /// Show the state of the cluster and what is wrong
+    /// Show the state of the cluster and its problems
     Status(commands::status::Flags),
-    /// Examine the host and the cluster, and say how to fix what is wrong
+    /// Check the host and the cluster, and say how to fix each problem
     Check(commands::check::Flags),
     /// Print Corten's log
     Logs(commands::logs::Flags),
@@ -66,11 +66,11 @@ enum Command {
     Install(commands::install::Flags),
     /// Stop the pods and remove the service; data stays unless --purge is given
     Uninstall(commands::install::UninstallFlags),
-    /// Print the file with which another machine joins the cluster
+    /// Print an invitation file, with which another machine joins the cluster
     Invite(commands::invite::Flags),
     #[command(about = commands::join::ABOUT, after_help = commands::up_flags::REMEMBERED)]
     Join(Box<commands::join::Flags>),
-    /// Explain why a pod has no node, and what would give it one
+    /// Explain why a pod is not scheduled, and what would let it be
     ExplainPod(commands::explain_pod::Flags),
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
@@ -78,27 +78,27 @@ enum Command {
     /// Import, pull, list and remove images
     #[command(subcommand)]
     Image(commands::image::Command),
-    /// The client of etcd, as upstream's: `corten etcdctl --help` lists its commands
+    /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
-    /// Look into and restore backups of etcd, this one's and upstream's
+    /// Inspect and restore etcd snapshots, Corten's or upstream's
     Etcdutl(commands::etcdutl::Flags),
-    /// The API server with the store, alone
+    /// Run the API server, with the built-in store or an etcd
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeApiserver(Box<WithGiven<components::kube_apiserver::Flags>>),
-    /// The controllers, alone
+    /// Run the controller manager
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeControllerManager(Box<components::kube_controller_manager::Flags>),
-    /// The scheduler, alone
+    /// Run the scheduler
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeScheduler(Box<WithGiven<components::kube_scheduler::Flags>>),
-    /// The kubelet, alone
+    /// Run the kubelet
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     Kubelet(Box<components::kubelet::Flags>),
-    /// The Service proxy, alone
+    /// Run the Service proxy
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     KubeProxy(components::kube_proxy::Flags),
-    /// The store, alone, as etcd's server
+    /// Run an etcd server on Corten's store
     #[command(disable_help_flag = true)]
     Etcd(components::etcd::Flags),
 }
@@ -106,7 +106,8 @@ enum Command {
 fn main() -> ExitCode {
     end_quietly_without_a_reader();
     let_no_others_write();
-    // As every program in Go does. Shells and systemd give 1,024, and each connection takes one.
+    // As the Go runtime does. Shells and systemd set a limit of 1,024, and each connection takes a
+    // descriptor.
     if let Err(error) = linux::process::raise_open_files() {
         eprintln!("corten: {error}");
     }
@@ -123,7 +124,7 @@ fn main() -> ExitCode {
 }
 
 fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
-    // These two read the configuration file with their flags.
+    // These two merge their flags with the configuration file.
     let command = match words.get(1).and_then(|name| name.to_str()) {
         Some("up") => Command::Up(Box::new(commands::up::Flags::parse(&words[2..])?)),
         Some("join") => Command::Join(Box::new(commands::join::Flags::parse(&words[2..])?)),
@@ -162,8 +163,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// `corten status | head -1`: `println!` panics when its reader has gone, where other programs end by SIGPIPE. That signal stays
-/// ignored, or any peer that hangs up would end a server.
+/// Silences the panic of `println!` on a closed pipe, as in `corten status | head -1`, where other programs
+/// die of SIGPIPE. That signal must stay ignored, or any peer that disconnects would kill a server.
 fn end_quietly_without_a_reader() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| match panic.payload_as_str() {
@@ -172,7 +173,8 @@ fn end_quietly_without_a_reader() {
     }));
 }
 
-/// Whatever mask the caller has: who can write containerd's or the pod network's configuration is root. A stricter one stays.
+/// Adds 022 to the umask: a user who can write containerd's or the CNI configuration can become root. A
+/// stricter umask is kept.
 fn let_no_others_write() {
     use nix::sys::stat::{Mode, umask};
     let others = Mode::S_IWGRP | Mode::S_IWOTH;
@@ -180,7 +182,7 @@ fn let_no_others_write() {
     umask(given | others);
 }
 
-/// The command line as clap is to read it.
+/// Prepares the command line for clap.
 fn arguments(given: impl Iterator<Item = std::ffi::OsString>) -> Vec<std::ffi::OsString> {
     let words: Vec<_> = by_program_name(given).collect();
     let corten = Cli::command();
@@ -191,9 +193,9 @@ fn arguments(given: impl Iterator<Item = std::ffi::OsString>) -> Vec<std::ffi::O
     }
 }
 
-/// A link named `kube-apiserver` to this binary is that program.
+/// Inserts the subcommand if the binary is run through a link such as `kube-apiserver`.
 fn by_program_name(
-    args: impl Iterator<Item = std::ffi::OsString>,
+    mut args: impl Iterator<Item = std::ffi::OsString>,
 ) -> impl Iterator<Item = std::ffi::OsString> {
     const PROGRAMS: &[&str] = &[
         "etcd",
@@ -205,11 +207,14 @@ fn by_program_name(
         "kubelet",
         "kube-proxy",
     ];
-    let mut args = args.peekable();
-    let called = args.peek().map(std::path::PathBuf::from);
-    let name = called.as_deref().and_then(|path| path.file_name()).and_then(|name| name.to_str());
-    let program = PROGRAMS.iter().find(|program| Some(**program) == name);
-    args.by_ref().next().into_iter().chain(program.map(|program| (*program).into())).chain(args)
+    let path = args.next().unwrap_or_default();
+    let name = std::path::Path::new(&path).file_name().and_then(|name| name.to_str());
+    let start = match PROGRAMS.iter().find(|program| Some(**program) == name) {
+        // clap prints the binary's name before the subcommand's in the usage, unless it is empty.
+        Some(program) => vec!["".into(), (*program).into()],
+        None => vec![path],
+    };
+    start.into_iter().chain(args)
 }
 
 #[cfg(test)]
@@ -219,6 +224,43 @@ mod tests {
     #[test]
     fn every_command_can_be_parsed() {
         super::Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_visible_command_and_flag_has_help() {
+        fn undocumented(command: &clap::Command, path: &str, found: &mut Vec<String>) {
+            // A text that only gives the default does not say what the flag does.
+            let is_missing = |help: Option<&clap::builder::StyledStr>| {
+                help.map(ToString::to_string)
+                    .is_none_or(|text| text.is_empty() || text.starts_with("[default"))
+            };
+            if is_missing(command.get_about()) {
+                found.push(path.to_owned());
+            }
+            let flags =
+                command.get_arguments().filter(|flag| !flag.is_hide_set() && is_missing(flag.get_help()));
+            found.extend(flags.map(|flag| format!("{path} {}", flag.get_id())));
+            for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
+                undocumented(below, &format!("{path} {}", below.get_name()), found);
+            }
+        }
+        let mut found = Vec::new();
+        undocumented(&super::Cli::command(), "corten", &mut found);
+        assert!(found.is_empty(), "these have no help text: {found:#?}");
+    }
+
+    #[test]
+    fn usage_names_the_command_as_it_was_typed() {
+        for (line, expect) in [
+            ("/usr/bin/kubelet --help", "Usage: kubelet ["),
+            ("kube-proxy --no-such-flag", "Usage: kube-proxy "),
+            ("etcdutl snapshot --help", "Usage: etcdutl snapshot "),
+            ("/usr/bin/corten kubelet --help", "Usage: corten kubelet ["),
+        ] {
+            let words = super::arguments(line.split(' ').map(Into::into));
+            let usage = super::Cli::command().try_get_matches_from(words).unwrap_err().to_string();
+            assert!(usage.contains(expect), "{line}: {usage}");
+        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Users' text: files as editors save them (UTF-8 or UTF-16, with or without a byte order mark, with LF or CRLF), and
-//! words in shell commands.
+//! Reads text files as editors save them (UTF-8 or UTF-16, with or without a byte order mark, with LF or
+//! CRLF), and quotes words for shell commands.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ pub fn decode(bytes: &[u8]) -> Result<String> {
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// One word of a shell command.
+/// Quotes one word for a shell command.
 pub fn shell_quote(word: &str) -> String {
     let plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=/.,:".contains(c));
     if plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }

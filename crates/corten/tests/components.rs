@@ -1,8 +1,8 @@
-//! The five programs on their own, each a process with upstream's flags and an identity as kubeadm gives it, over
-//! HTTPS; with real containers, and the real kubectl from outside.
+//! Tests the five standalone components, each as a process with upstream's flags and a kubeadm-style
+//! identity, over HTTPS, with real containers and the real kubectl.
 //!
-//! Start reading at the test at the end; what is above sets up certificates, network and container runtime, and
-//! takes everything away afterwards.
+//! Start reading at the test at the end. The code above it sets up and removes the certificates, network and
+//! container runtime.
 
 #[path = "../src/certificates/issue.rs"]
 mod issue;
@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 const CORTEN: &str = env!("CARGO_BIN_EXE_corten");
 const IMAGE: &str = "components.local/busybox:1";
 const NODE: &str = "node-a";
-/// Far beyond what anything takes: it ends hanging tests, it measures nothing.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// Only ends a hanging test; it is not a performance bound.
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 const WEB: &str = r#"
 apiVersion: apps/v1
@@ -79,7 +79,7 @@ fn plugins() -> Option<PathBuf> {
     ["/opt/cni/bin", "/usr/lib/cni"].map(PathBuf::from).into_iter().find(|dir| dir.join("bridge").is_file())
 }
 
-/// Whether this machine can do it. Where it must (`CI` is set), what is missing is a failure.
+/// Whether this machine can run the test. If `CI` is set, a missing prerequisite is a failure.
 fn able() -> bool {
     let mut missing: Vec<&str> = ["kubectl", "containerd", "runc", "nft", "busybox", "curl"]
         .into_iter()
@@ -104,13 +104,13 @@ fn eventually<T>(what: &str, mut ask: impl FnMut() -> Result<T, String>) -> T {
     loop {
         match ask() {
             Ok(found) => return found,
-            Err(error) if begin.elapsed() > PATIENCE => panic!("{what}: at last: {error}"),
+            Err(error) if begin.elapsed() > TIMEOUT => panic!("{what}: timed out: {error}"),
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
 }
 
-/// The API server is at the bridge's address, which a proxy of the machine's cannot reach.
+/// The API server is at the bridge's address, which the machine's HTTP proxy cannot reach.
 fn without_proxy(command: &mut Command) -> &mut Command {
     for name in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"] {
         command.env_remove(name);
@@ -118,14 +118,14 @@ fn without_proxy(command: &mut Command) -> &mut Command {
     command
 }
 
-/// Runs a program to its end; success with its output, or everything it said.
+/// Runs a program to completion. Returns its standard output, or all its output as the error.
 fn run(command: &mut Command) -> Result<String, String> {
     let output = without_proxy(command).stdin(Stdio::null()).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     if output.status.success() { Ok(out.into_owned()) } else { Err(format!("{command:?}: {out}{err}")) }
 }
 
-/// One of the five programs. Dropping it asks it to end.
+/// One of the five components. Dropping it stops the process.
 struct Program {
     name: &'static str,
     child: Child,
@@ -172,7 +172,7 @@ struct Machine {
     network: cni::Config,
     pods: String,
     services: String,
-    /// The bridge's, and so the node's and the API server's.
+    /// The bridge's address, which is also the node IP and the API server's address.
     address: IpAddr,
     port: u16,
     containers: containerd::Config,
@@ -188,7 +188,7 @@ impl Machine {
         let dir = temporary.path().to_owned();
         let runtime = Runtime::new().unwrap();
 
-        // Ranges that differ between runs at the same time.
+        // CIDRs that differ between concurrent runs.
         let second = 200 + std::process::id() % 40;
         let (pods, services) = (format!("10.{second}.0.0/17"), format!("10.{second}.128.0/24"));
         let names = cni::names(&dir);
@@ -323,7 +323,7 @@ impl Machine {
         });
     }
 
-    /// What the API server counts as refused, whoever asked.
+    /// The requests that the API server's metrics count as rejected, for any user.
     #[track_caller]
     fn refused(&self) -> Vec<String> {
         let metrics = self.kubectl("get --raw /metrics").unwrap();
@@ -333,7 +333,7 @@ impl Machine {
         let refused = |line: &&str| line.contains("code=\"403\"") || line.contains("code=\"401\"");
         // A container runtime may refuse the WebSocket that kubectl tries first; SPDY comes next.
         let let_in = counts.filter(refused).filter(|line| !line.contains("subresource=\"exec\""));
-        // Who was not let in is only among the attempts.
+        // Failed authentications appear only in the metric of attempts.
         let failed = [
             "authentication_attempts{result=\"error\"} ",
             "authentication_attempts{result=\"failure\"} ",
@@ -391,7 +391,7 @@ impl Machine {
             "--cluster-name=kubernetes".to_owned(),
             format!("--cluster-signing-cert-file={}", self.path("ca.crt")),
             format!("--cluster-signing-key-file={}", self.path("ca.key")),
-            // The kubelet's are due when seven to nine tenths of it have passed.
+            // The kubelet renews its certificates after 70 to 90 % of this.
             "--cluster-signing-duration=60s".to_owned(),
             "--controllers=*,bootstrapsigner,tokencleaner".to_owned(),
             format!("--requestheader-client-ca-file={}", self.path("front-proxy-ca.crt")),
@@ -405,7 +405,7 @@ impl Machine {
         self.start("kube-controller-manager", &flags);
     }
 
-    /// A kubelet without a certificate, with a token to ask for one: as kubeadm's `join` leaves it.
+    /// Starts a kubelet with a bootstrap token and no certificate, as after `kubeadm join`.
     fn kubelet(&mut self) {
         self.kubectl(
             "create secret generic -n kube-system bootstrap-token-abcdef --type=bootstrap.kubernetes.io/token \
@@ -459,7 +459,7 @@ impl Machine {
         self.start("kubelet", &flags);
     }
 
-    /// Lets kubelets have client certificates, as kubeadm does.
+    /// Lets kubelets request client certificates, as kubeadm does.
     fn allow_certificates(&self) {
         for (who, group) in [("nodeclient", "system:bootstrappers"), ("selfnodeclient", "system:nodes")] {
             let role = format!("system:certificates.k8s.io:certificatesigningrequests:{who}");
@@ -468,7 +468,7 @@ impl Machine {
         }
     }
 
-    /// Asks for a user's certificate and approves that; answers with the flags that show it.
+    /// Requests and approves a user's certificate, and returns the flags that use it.
     #[track_caller]
     fn user_certificate(&self, name: &str) -> String {
         let key = rcgen::KeyPair::generate().unwrap();
@@ -491,7 +491,7 @@ impl Machine {
         format!("--client-certificate={} --client-key={}", path("crt"), path("key"))
     }
 
-    /// Whom the API server takes somebody with these flags for.
+    /// The user that the API server authenticates with these flags.
     #[track_caller]
     fn who(&self, credentials: &str) -> String {
         let (server, authority) = (format!("https://{}:{}", self.address, self.port), self.path("ca.crt"));
@@ -564,7 +564,7 @@ impl Drop for Machine {
     }
 }
 
-/// What `GET /` says there.
+/// The response to `GET /` at this address.
 fn ask(address: SocketAddr) -> Result<String, String> {
     let said = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
@@ -577,7 +577,7 @@ fn ask(address: SocketAddr) -> Result<String, String> {
     said().map_err(|error| error.to_string())
 }
 
-/// The status of a page, and the page.
+/// The status code and body of an endpoint.
 #[track_caller]
 fn page(url: &str, args: &[&str]) -> (String, String) {
     let mut command = Command::new("curl");
@@ -647,7 +647,7 @@ fn five_programs() {
     assert_eq!(m.kubectl("logs deployment/web").unwrap().trim(), "begun");
     assert_eq!(m.kubectl("exec deployment/web -- cat /www/index.html").unwrap().trim(), "answer");
 
-    step("pages about themselves");
+    step("health and metrics endpoints");
     m.kubectl("create serviceaccount monitor").unwrap();
     m.kubectl("create clusterrole monitor --verb=get --non-resource-url=/metrics").unwrap();
     m.kubectl("create clusterrolebinding monitor --clusterrole=monitor --serviceaccount=default:monitor")
@@ -672,13 +672,13 @@ fn five_programs() {
     }
     for (name, expect) in [("admin", "200"), ("kube-proxy", "403")] {
         let (cert, key) = (m.path(&format!("{name}.crt")), m.path(&format!("{name}.key")));
-        // No flag tells the scheduler who signs them.
+        // No flag gives the scheduler their CA.
         for port in &ports[..2] {
             let metrics = format!("https://127.0.0.1:{port}/metrics");
             assert_eq!(page(&metrics, &["--cert", &cert, "--key", &key]).0, expect, "{name}");
         }
     }
-    // The scheduler does not know who signed this one, and goes by the token.
+    // The scheduler does not know this certificate's CA, and uses the token.
     let (cert, key) = (m.path("front-proxy-client.crt"), m.path("front-proxy-client.key"));
     for (header, expect) in [("X-None: 1", "401"), (&monitor, "200")] {
         let metrics = format!("https://127.0.0.1:{}/metrics", ports[1]);
@@ -744,7 +744,7 @@ fn five_programs() {
     assert_eq!(page(&at, &["-H", &monitor]).0, "403");
     m.kubectl("delete pod choosy").unwrap();
 
-    step("a proxy in front that says whom it speaks for");
+    step("a front proxy names the user");
     let at = format!("https://127.0.0.1:{}/metrics", ports[0]);
     let proxy = |name: &str, headers: &[&str]| {
         let (cert, key) = (m.path(&format!("{name}.crt")), m.path(&format!("{name}.key")));
@@ -795,8 +795,8 @@ fn five_programs() {
     m.kubectl("delete service web").unwrap();
     m.until("get endpointslices -l kubernetes.io/service-name=web -o name", "");
 
-    step("nobody was refused anything");
-    // A namespace that is going takes no new pods and events: admission says so, not RBAC.
+    step("no request was refused");
+    // A terminating namespace accepts no new pods and events. That is admission, not RBAC.
     let mut refused = m.refused();
     refused.retain(|line| !line.contains("resource=\"pods\"") && !line.contains("resource=\"events\""));
     assert_eq!(refused, Vec::<String>::new());
@@ -807,7 +807,7 @@ fn five_programs() {
         assert!(refused.is_empty(), "{}: {refused:#?}", program.name);
     }
 
-    step("a node that falls silent");
+    step("a node that stops reporting");
     m.programs.retain(|program| program.name != "kubelet");
     m.until(
         &format!("get node {NODE} -o jsonpath={{.status.conditions[?(@.type==\"Ready\")].status}}"),
@@ -835,7 +835,8 @@ fn a_lax_umask_lets_no_others_write() {
     assert_eq!(made.permissions().mode() & 0o777, 0o755);
 }
 
-/// As controller-runtime's envtest and upstream's own scripts start it: with a directory, and no file named.
+/// As controller-runtime's envtest and upstream's scripts start it: with `--cert-dir`, and no certificate
+/// file.
 #[test]
 fn the_api_server_finds_or_makes_its_certificate() {
     if !able() {
@@ -852,7 +853,9 @@ fn the_api_server_finds_or_makes_its_certificate() {
         let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
         let _program = Program { name: "kube-apiserver", child, log };
         let ask = ["-fsS", "--cacert", "certs/apiserver.crt", &format!("https://127.0.0.1:{port}/readyz")];
-        eventually("it is ready, and believed", || run(Command::new("curl").args(ask).current_dir(&dir)));
+        eventually("it is ready, and its certificate verifies", || {
+            run(Command::new("curl").args(ask).current_dir(&dir))
+        });
         std::fs::read(dir.path().join("certs/apiserver.crt")).unwrap()
     };
     assert_eq!(serves(), serves());
@@ -897,7 +900,7 @@ fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_h
         assert!(series("automatic_reloads_total", status).ends_with(" 1"));
         assert_eq!(series("last_config_info", "") == first, stays);
     }
-    // Nobody answers there.
+    // Nothing listens there.
     let second = series("last_config_info", "");
     let jwt = "jwt: [{issuer: {url: 'https://127.0.0.1:1', audiences: [a]}, claimMappings: {username: {claim: sub, prefix: ''}}}]";
     write("next", &format!("{head}{jwt}"));
@@ -905,7 +908,7 @@ fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_h
     series("automatic_reloads_total", "failure\"} 2");
     assert_eq!(series("last_config_info", ""), second);
 
-    // Its port is taken, so it ends in any case.
+    // Its port is taken, so it exits in any case.
     let same = ["--client-ca-file=certs/apiserver.crt", "--requestheader-client-ca-file=certs/apiserver.crt"];
     let said = run(command().args(same)).unwrap_err();
     assert!(said.contains("have a certificate in common"), "{said}");

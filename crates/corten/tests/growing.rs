@@ -1,5 +1,5 @@
-//! A cluster outgrows its machine: the store that `corten up` has written becomes the first of three members, as
-//! docs/datastore.md describes it, and the other two go on without it.
+//! Tests growing a cluster beyond one machine, as docs/datastore.md describes: the store of `corten up`
+//! becomes the first of three etcd members, and the other two continue without it.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -12,8 +12,8 @@ use etcd::disk::RealDisk;
 use etcd::proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use etcd::{Put, Store};
 
-/// Far beyond what anything takes: it ends hanging tests, it measures nothing.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Only ends a hanging test; it is not a performance bound.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Member {
@@ -23,7 +23,8 @@ struct Member {
 }
 
 impl Member {
-    /// What our etcdctl prints once it succeeds: members must have been connected for a while, and learners have caught up.
+    /// Retries our etcdctl until it succeeds, and returns its output: members must have been connected for a
+    /// while, and learners must have caught up.
     async fn etcdctl(&self, words: &[&str]) -> String {
         let begin = Instant::now();
         loop {
@@ -32,7 +33,7 @@ impl Member {
             if said.status.success() {
                 return String::from_utf8(said.stdout).unwrap();
             }
-            assert!(begin.elapsed() < PATIENCE, "{said:?}");
+            assert!(begin.elapsed() < TIMEOUT, "{said:?}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -40,13 +41,13 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// What a lone store has written when its process is stopped.
+/// Leaves the files of a single-member store whose process was stopped.
 async fn lone_store(directory: &Path) {
     std::fs::create_dir(directory).unwrap();
     let (store, writer) = Store::open(etcd::Config::default(), Arc::new(RealDisk::new(directory))).unwrap();
@@ -77,7 +78,7 @@ async fn start(directory: &Path, ports: &[u16; 6], count: usize) -> Member {
         let mut maintenance = member.client.maintenance();
         match client::within(Duration::from_secs(5), maintenance.status(StatusRequest {})).await {
             Ok(status) if status.leader != 0 => return member,
-            other => assert!(begin.elapsed() < PATIENCE, "{other:?}"),
+            other => assert!(begin.elapsed() < TIMEOUT, "{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -107,11 +108,11 @@ async fn one_store_becomes_three_members() {
     let client = &others[1].client;
     let put = PutRequest { key: "/registry/b".into(), value: "3".into(), ..PutRequest::default() };
     let begin = Instant::now();
-    while let Err(error) = client::within(PATIENCE, client.kv().put(put.clone())).await {
-        assert!(begin.elapsed() < PATIENCE, "{error}");
+    while let Err(error) = client::within(TIMEOUT, client.kv().put(put.clone())).await {
+        assert!(begin.elapsed() < TIMEOUT, "{error}");
     }
     let all = RangeRequest { key: "/".into(), range_end: "0".into(), ..RangeRequest::default() };
-    let all = client::within(PATIENCE, others[0].client.kv().range(all)).await.unwrap();
+    let all = client::within(TIMEOUT, others[0].client.kv().range(all)).await.unwrap();
     let found: Vec<_> = all.kvs.iter().map(|kv| (&*kv.key, &*kv.value, kv.create_revision)).collect();
     assert_eq!(found[0], (&b"/registry/a"[..], &b"2"[..], 2));
     assert_eq!((found.len(), found[1].0, found[1].1), (2, &b"/registry/b"[..], &b"3"[..]));

@@ -1,4 +1,4 @@
-//! What the program makes of the limits that it is started with, and of a disk that fails.
+//! Tests the binary's resource limits and link settings, and its behaviour on a failing disk.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,7 +14,7 @@ fn the_soft_limit_of_open_files_is_raised() {
         .spawn()
         .unwrap();
     std::io::read_to_string(child.stdout.take().unwrap()).unwrap();
-    // They can be read until it is waited for.
+    // They stay readable until the child is reaped.
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", child.id()));
     assert!(child.wait().unwrap().success());
     let limits = limits.unwrap();
@@ -45,7 +45,7 @@ fn the_allocator_settings_are_in_the_program_itself() {
     assert!(!report.contains("Invalid conf"), "{report}");
 }
 
-/// `corten etcd`, once it answers or has ended.
+/// Starts `corten etcd`, and returns once it responds or has exited.
 fn etcd(data: &Path, log: impl Into<Stdio>) -> (Child, SocketAddr) {
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let url = format!("http://{address}");
@@ -60,7 +60,7 @@ fn etcd(data: &Path, log: impl Into<Stdio>) -> (Child, SocketAddr) {
     (child, address)
 }
 
-/// Gives up in the end: what follows fails then.
+/// Returns after a timeout too, and the following assertion then fails.
 fn wait_until(mut is_so: impl FnMut() -> bool) {
     for _ in 0..600 {
         if is_so() {
@@ -86,7 +86,7 @@ fn a_log_on_a_full_disk_ends_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let (mut child, address) = etcd(directory.path(), full);
-    // It logs that it serves when it does so already.
+    // It logs that it serves only after it has started to.
     std::thread::sleep(Duration::from_millis(200));
     let again = is_served(address, "GET /version", "");
     child.kill().unwrap();
@@ -98,7 +98,7 @@ fn a_log_on_a_full_disk_ends_nothing() {
 fn an_etcd_whose_disk_has_failed_ends_with_a_failure() {
     let directory = tempfile::tempdir().unwrap();
     let (mut child, address) = etcd(directory.path(), Stdio::piped());
-    // In the place of the log's next segment.
+    // Blocks the path of the log's next segment.
     std::fs::create_dir(directory.path().join("segment.tmp")).unwrap();
     let put = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "A".repeat(1 << 20));
     let refused = (0..100).any(|_| !is_served(address, "POST /v3/kv/put", &put));

@@ -1,4 +1,4 @@
-//! Making certificates: ECDSA P-256 throughout, with the names that upstream's kubeadm gives them.
+//! Issues CAs and certificates. All keys are ECDSA P-256, and subjects are named as kubeadm names them.
 
 use std::net::IpAddr;
 
@@ -9,12 +9,12 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, SanType,
 };
 
-/// Authorities live ten years, everything they sign one year unless it is told otherwise; all are renewed when a
-/// third of that is left.
+/// CAs are valid for ten years, and leaf certificates for one by default. Both are renewed when a third of
+/// that is left.
 pub const AUTHORITY_DAYS: i64 = 3650;
 pub const LEAF_DAYS: i64 = 365;
 
-/// Clocks of machines that talk to each other differ a little: certificates count from five minutes ago.
+/// Certificates are backdated by five minutes to tolerate clock skew.
 pub const BACKDATE_SECONDS: i64 = 300;
 
 const DAY: i64 = 86_400;
@@ -26,14 +26,14 @@ pub struct Pair {
     pub key: String,
 }
 
-/// Whom a certificate is for.
+/// The identity and usages of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// The user name for the API server (CN).
     pub common_name: String,
     /// The groups (O).
     pub organizations: Vec<String>,
-    /// DNS names and addresses; empty for clients.
+    /// The subject alternative names; empty for clients.
     pub names: Vec<String>,
     pub addresses: Vec<IpAddr>,
     pub server: bool,
@@ -55,17 +55,17 @@ impl Subject {
     }
 }
 
-/// A certificate authority: its own pair, ready to sign.
+/// A CA: its certificate and signing key.
 pub struct Authority {
     pub pair: Pair,
 }
 
 impl Authority {
-    /// A new authority; with `key` an existing one is renewed: the same key and name, so that everything signed
-    /// before stays valid.
+    /// Creates a self-signed CA. With `key`, it renews an existing one: the key and name stay the same, so
+    /// everything that it signed before stays valid.
     pub fn new(common_name: &str, key: Option<&str>, now: Timestamp) -> Result<Authority> {
         let key = match key {
-            Some(pem) => KeyPair::from_pem(pem).context("reading an authority's key")?,
+            Some(pem) => KeyPair::from_pem(pem).context("reading the CA key")?,
             None => new_key()?,
         };
         let mut params = CertificateParams::default();
@@ -78,7 +78,7 @@ impl Authority {
         ];
         params.subject_alt_names = vec![SanType::DnsName(common_name.try_into()?)];
         valid(&mut params, now, AUTHORITY_DAYS * DAY)?;
-        let certificate = params.self_signed(&key).context("signing an authority")?.pem();
+        let certificate = params.self_signed(&key).context("signing the CA certificate")?.pem();
         Ok(Authority { pair: Pair { certificate, key: key.serialize_pem() } })
     }
 
@@ -87,11 +87,11 @@ impl Authority {
         self.sign_for(subject, now, LEAF_DAYS * DAY)
     }
 
-    /// Signs a new certificate with a new key that ends `seconds` from now.
+    /// Signs a new certificate with a new key, valid for `seconds` from `now`.
     pub fn sign_for(&self, subject: &Subject, now: Timestamp, seconds: i64) -> Result<Pair> {
-        let authority_key = KeyPair::from_pem(&self.pair.key).context("reading the authority's key")?;
+        let authority_key = KeyPair::from_pem(&self.pair.key).context("reading the CA key")?;
         let issuer = Issuer::from_ca_cert_pem(&self.pair.certificate, authority_key)
-            .context("reading the authority's certificate")?;
+            .context("reading the CA certificate")?;
         let key = new_key()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = name(&subject.common_name, &subject.organizations);
@@ -135,7 +135,7 @@ fn name(common_name: &str, organizations: &[String]) -> DistinguishedName {
 }
 
 fn valid(params: &mut CertificateParams, now: Timestamp, seconds: i64) -> Result<()> {
-    // A machine without a clock starts at 0, and verifiers refuse the years before.
+    // A machine without a real-time clock boots in 1970, and verifiers reject earlier years.
     let from = (now.as_second() - BACKDATE_SECONDS).max(0);
     params.not_before = time::OffsetDateTime::from_unix_timestamp(from)?;
     params.not_after = time::OffsetDateTime::from_unix_timestamp(now.as_second() + seconds)?;

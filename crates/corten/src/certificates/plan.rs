@@ -1,4 +1,5 @@
-//! Which certificates are due: a pure function over what is there, what is wanted and the time.
+//! Decides which certificates must be reissued: a pure function of the existing certificate, the wanted one
+//! and the time.
 
 use std::net::IpAddr;
 
@@ -8,26 +9,26 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Certificat
 
 use super::issue::{BACKDATE_SECONDS, Subject};
 
-/// The beginning of 2026. A clock that shows less is wrong for certain.
+/// The start of 2026. A clock that shows an earlier time is certainly wrong.
 const LONG_PAST: i64 = 1_767_225_600;
 
-/// Why a certificate is made again.
+/// Why a certificate must be reissued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     Missing,
-    /// The file is not a certificate, or its authority is another one now.
+    /// The file is not a certificate, or the current CA has not signed it.
     Unusable,
-    /// Less than a third of its life is left.
+    /// Less than a third of its lifetime is left.
     Old,
     /// It is not valid yet: the clock has been set back.
     Early,
-    /// It lives longer than certificates are to live now.
+    /// Its lifetime is longer than the configured one.
     Long,
-    /// Its names and addresses are not those that are wanted now.
+    /// Its DNS names or IP addresses differ from the wanted ones.
     Names,
 }
 
-/// What a certificate's file says, as far as renewal depends on it.
+/// The fields of a certificate that renewal depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub not_before: i64,
@@ -36,7 +37,7 @@ pub struct Facts {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Reads the first certificate of a PEM text.
+/// Parses the first certificate in `pem`.
 pub fn facts(pem: &str) -> Option<Facts> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
     let (_, certificate) = X509Certificate::from_der(&pem.contents).ok()?;
@@ -52,7 +53,7 @@ pub fn facts(pem: &str) -> Option<Facts> {
     Some(facts)
 }
 
-/// The names and addresses that a PEM text of a request for a certificate asks for.
+/// The DNS names and IP addresses that a PEM-encoded CSR requests.
 pub fn asked(pem: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
     let der = kinds::certificates::request_der(pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
@@ -87,8 +88,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Whether a certificate must be made (again). `pem` is the file's content when there is one; `signed` tells
-/// whether the present authority has signed it; `validity` is how many seconds a new one would live.
+/// Whether a certificate must be issued, and why. `pem` is the file's content if it exists, `signed` is
+/// whether the current CA has signed it, and `validity` is the lifetime of a new one in seconds.
 pub fn due(pem: Option<&str>, signed: bool, subject: &Subject, validity: i64, now: Timestamp) -> Option<Due> {
     let Some(pem) = pem else { return Some(Due::Missing) };
     let Some(facts) = facts(pem) else { return Some(Due::Unusable) };
@@ -112,18 +113,18 @@ fn same<T: PartialEq>(some: &[T], others: &[T]) -> bool {
     some.iter().all(|one| others.contains(one)) && others.iter().all(|other| some.contains(other))
 }
 
-/// Less than a third of the life of the certificate is left.
+/// Whether less than a third of the certificate's lifetime is left.
 pub fn old(facts: &Facts, now: Timestamp) -> bool {
     facts.not_after - now.as_second() < life(facts) / 3
 }
 
-/// It is not valid yet, by a clock that may be right. A machine that starts in 1970 would make certificates that have run out
-/// once its clock is set.
+/// Whether the certificate is not valid yet, by a plausible clock. Reissuing on a machine that boots in 1970
+/// would produce certificates that are expired once its clock is set.
 pub fn early(facts: &Facts, now: Timestamp) -> bool {
     (LONG_PAST..facts.not_before).contains(&now.as_second())
 }
 
-/// Seconds from when the certificate was made until it ends.
+/// The certificate's lifetime in seconds, without the backdating.
 fn life(facts: &Facts) -> i64 {
     (facts.not_after - facts.not_before - BACKDATE_SECONDS).max(0)
 }
@@ -189,7 +190,7 @@ mod tests {
         assert_eq!(due(pem, true, &subject, YEAR, at(0)), Some(Due::Names));
         let without_names = Subject::server("kube-apiserver", vec![], vec![]);
         assert_eq!(due(pem, true, &without_names, YEAR, at(0)), Some(Due::Names));
-        // One that lives for seconds is renewed in time as well, whatever it was backdated by.
+        // A certificate that is valid for only seconds is also renewed in time, despite the backdating.
         let brief = authority.sign_for(&Subject::client("a", &[]), at(0), 30).unwrap();
         let after = |seconds| {
             let now = Timestamp::from_second(at(0).as_second() + seconds).unwrap();

@@ -1,5 +1,6 @@
-//! The certificates that a kubelet asks the cluster for, and renews through CertificateSigningRequests (KEP-266, "TLS
-//! bootstrapping" in the documentation). Somebody approves them, and a signer signs. File names are upstream's.
+//! The certificates that a kubelet requests and renews through CertificateSigningRequests (KEP-266, "TLS
+//! bootstrapping"), as client-go's certificate manager does. Each CSR must be approved and signed. File names
+//! are upstream's.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -21,24 +22,24 @@ use super::plan::{Facts, facts};
 use super::store::write_file;
 use crate::wiring::World;
 
-/// Who signs what kubelets serve with.
+/// The signer of kubelet serving certificates.
 pub const SERVING: &str = "kubernetes.io/kubelet-serving";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// How long a request may wait for approval and signature before another one is made; upstream's.
+/// How long to wait for a CSR to be approved and signed before creating another, as upstream.
 const SIGNED_WITHIN: Duration = Duration::from_secs(15 * 60);
-/// The pauses between requests that fail, the first and the longest.
+/// The initial and the maximum back-off after a failed request.
 const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
-/// Renewal comes at a random moment within this part of a certificate's life, in hundredths; upstream's.
+/// Renewal happens at a random point between these percentages of a certificate's lifetime, as upstream.
 const RENEWED_WITHIN: [i64; 2] = [70, 90];
-/// How long to sleep at most: clocks are set, and machines sleep.
+/// The longest sleep, since the clock may be set or the machine suspended meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
 
 /// What a certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// The API server knows the kubelet by it.
+    /// Authenticates the kubelet to the API server.
     Client,
-    /// The kubelet serves with it, under this name and at this address.
+    /// The kubelet's serving certificate, for this host name and IP address.
     Serving(String, IpAddr),
 }
 
@@ -57,7 +58,7 @@ impl Purpose {
         }
     }
 
-    /// How its files' names begin.
+    /// The prefix of its file names.
     fn prefix(&self) -> &'static str {
         match self {
             Purpose::Client => "kubelet-client",
@@ -65,7 +66,7 @@ impl Purpose {
         }
     }
 
-    /// In logs and events.
+    /// Its name in logs and events.
     fn word(&self) -> &'static str {
         match self {
             Purpose::Client => "client",
@@ -90,9 +91,9 @@ impl Purpose {
     }
 }
 
-/// One of a node's certificates.
+/// Stores and renews one of a node's certificates.
 pub struct Requested {
-    /// Where certificate and key lie together, and in what they were before.
+    /// Holds the current and all earlier certificates, each in one file with its key.
     directory: PathBuf,
     node: String,
     purpose: Purpose,
@@ -104,13 +105,13 @@ impl Requested {
         Requested { directory, node: node.to_owned(), purpose, world }
     }
 
-    /// A link to the newest: a file of both, the certificate first.
+    /// The symlink to the newest file, which holds the certificate and then its key.
     pub fn current(&self) -> PathBuf {
         self.directory.join(format!("{}-current.pem", self.purpose.prefix()))
     }
 
-    /// Keeps a certificate that came by another way, unless the one that is kept is better: first by being for the
-    /// node's address, then by lasting longer. Tells whether there is one now.
+    /// Stores a certificate from another source, unless the stored one is better: one that covers the node IP
+    /// wins, and then one that expires later. Returns whether a certificate is stored now.
     pub fn offer(&self, given: Option<&Pair>) -> Result<bool> {
         let worth = |pem: &str| facts(pem).map(|facts| (self.purpose.is_met_by(&facts), facts.not_after));
         let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| worth(&pem));
@@ -120,7 +121,7 @@ impl Requested {
         }
     }
 
-    /// The access with the certificate that is kept here, which begins as the access's own.
+    /// Switches `access` to the stored certificate, after offering its own as the initial one.
     pub fn adopt(&self, mut access: Access) -> Result<Access> {
         let given = bytes(access.client_certificate.as_ref())?.zip(bytes(access.client_key.as_ref())?);
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -132,12 +133,12 @@ impl Requested {
         }
         let current = Some(Secret::File(self.current()));
         (access.client_certificate, access.client_key) = (current.clone(), current);
-        // A certificate comes before it.
+        // The certificate takes precedence over a credential plugin.
         access.plugin = None;
         Ok(access)
     }
 
-    /// Renews the certificate for as long as the kubelet runs. Whoever uses it reads it again when it has changed.
+    /// Renews the certificate until `shutdown`. Its users reload the file when it changes.
     pub async fn rotate(self, client: Client, shutdown: CancellationToken) {
         let clock = self.world.clock.clone();
         let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
@@ -147,7 +148,7 @@ impl Requested {
             let mut random = [0; 8];
             self.world.entropy.fill(&mut random);
             let at = kept.map_or(Timestamp::UNIX_EPOCH, |facts| deadline(&facts, u64::from_le_bytes(random)));
-            tracing::debug!(%at, purpose, "a certificate's renewal");
+            tracing::debug!(%at, purpose, "scheduled a certificate renewal");
             while self.world.clock.now() < at {
                 let left = Duration::try_from(at.duration_since(self.world.clock.now())).unwrap_or_default();
                 if !sleep(left.min(LOOK_EVERY), &shutdown).await {
@@ -175,7 +176,7 @@ impl Requested {
         }
     }
 
-    /// The node in events, under its name as upstream's kubelet has it.
+    /// The Node reference for events. As in upstream's kubelet, the UID is the node name.
     fn reference(&self) -> ObjectReference {
         ObjectReference {
             kind: Some("Node".to_owned()),
@@ -185,44 +186,41 @@ impl Requested {
         }
     }
 
-    /// One request, from its making to the certificate in its place.
+    /// Creates one CSR, waits for its certificate and stores that.
     pub async fn renew(&self, client: &Client, shutdown: &CancellationToken) -> Result<()> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", self.node));
-        params.subject_alt_names = self.purpose.names().context("naming the node")?;
+        params.subject_alt_names = self.purpose.names().context("adding the node's name to the CSR")?;
         let request = params.serialize_request(&key).and_then(|request| request.pem());
         let request = CertificateSigningRequest {
             metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), ..ObjectMeta::default() },
             spec: CertificateSigningRequestSpec {
-                request: api::ByteString(request.context("writing a request")?.into_bytes()),
+                request: api::ByteString(request.context("encoding the CSR")?.into_bytes()),
                 signer_name: self.purpose.signer().to_owned(),
                 usages: Some(vec!["digital signature".to_owned(), self.purpose.usage().to_owned()]),
                 ..CertificateSigningRequestSpec::default()
             },
             status: None,
         };
-        let made = client.create(&request).await.context("asking for a certificate")?;
+        let made = client.create(&request).await.context("creating the CSR")?;
         let name = made.metadata.name.unwrap_or_default();
-        tracing::warn!(
-            request = name,
-            "waiting for a certificate: somebody has to approve the request, and a signer to sign it"
-        );
+        tracing::warn!(request = name, "waiting for a certificate: the CSR must be approved and signed");
         let signed = tokio::time::timeout(SIGNED_WITHIN, self.signed(client, &name, shutdown)).await;
         let certificate = match signed {
             Ok(certificate) => certificate.with_context(|| format!("certificate request {name}"))?,
             Err(_) => bail!("certificate request {name} was not signed within {SIGNED_WITHIN:?}"),
         };
-        let certificate = String::from_utf8(certificate).context("the certificate is no PEM text")?;
+        let certificate = String::from_utf8(certificate).context("the certificate is not valid PEM")?;
         if facts(&certificate).is_none() {
-            bail!("certificate request {name} was answered with what is no certificate");
+            bail!("certificate request {name} holds an invalid certificate");
         }
         self.keep(&Pair { certificate, key: key.serialize_pem() })
     }
 
-    /// Waits for the answer to a request.
+    /// Waits until the CSR is signed or denied.
     async fn signed(&self, client: &Client, name: &str, shutdown: &CancellationToken) -> Result<Vec<u8>> {
         let own = ListParams::fields(format!("metadata.name={name}"));
         let requests: Informer<CertificateSigningRequest> =
@@ -238,21 +236,21 @@ impl Requested {
         let following = tokio::spawn(async move { requests.run(done).await });
         let answered = tokio::select! {
             biased;
-            () = shutdown.cancelled() => bail!("the kubelet stops"),
+            () = shutdown.cancelled() => bail!("the kubelet is shutting down"),
             answered = known.wait_for(Option::is_some) => {
-                answered.context("following the request")?.clone().unwrap_or_else(|| Err(String::new()))
+                answered.context("watching the CSR")?.clone().unwrap_or_else(|| Err(String::new()))
             }
         };
         following.abort();
         answered.map_err(anyhow::Error::msg)
     }
 
-    /// Puts a certificate with its key into a file of its own, and the link to it.
+    /// Writes the certificate and key to a new file, and points the symlink at it.
     fn keep(&self, pair: &Pair) -> Result<()> {
         std::fs::create_dir_all(&self.directory)
-            .with_context(|| format!("making {}", self.directory.display()))?;
+            .with_context(|| format!("creating {}", self.directory.display()))?;
         let now = self.world.clock.now();
-        // Two may come within one second.
+        // With nanoseconds, since two may arrive within one second.
         let (second, rest) = (now.strftime("%Y-%m-%d-%H-%M-%S"), now.subsec_nanosecond());
         let name = format!("{}-{second}.{rest:09}.pem", self.purpose.prefix());
         let text = format!("{}\n{}", pair.certificate.trim_end(), pair.key);
@@ -270,7 +268,7 @@ impl Requested {
     }
 }
 
-/// Sleeps; false when it is time to stop.
+/// Sleeps, and returns `false` on shutdown.
 async fn sleep(time: Duration, shutdown: &CancellationToken) -> bool {
     tokio::select! {
         biased;
@@ -279,11 +277,11 @@ async fn sleep(time: Duration, shutdown: &CancellationToken) -> bool {
     }
 }
 
-/// When to renew, with `random` of all 64 bits choosing the moment: many kubelets that were made together do not ask
+/// When to renew. `random`, uniform over 64 bits, adds jitter, so that kubelets created together do not renew
 /// together.
 fn deadline(facts: &Facts, random: u64) -> Timestamp {
     let whole = (facts.not_after - facts.not_before).max(0);
-    // One that lives for seconds would else be renewed at once.
+    // Otherwise a short-lived certificate would be renewed at once.
     let backdated = if whole > BACKDATE_SECONDS { BACKDATE_SECONDS } else { 0 };
     let life = whole - backdated;
     let [from, to] = RENEWED_WITHIN;
@@ -294,7 +292,7 @@ fn deadline(facts: &Facts, random: u64) -> Timestamp {
     begin.checked_add(after).unwrap_or(Timestamp::MAX)
 }
 
-/// The certificate, or why there will be none; `None` as long as nobody has decided.
+/// The issued certificate, or why the CSR was denied or failed; `None` while it is pending.
 fn answer(request: &CertificateSigningRequest) -> Option<Result<Vec<u8>, String>> {
     let status = request.status.as_ref()?;
     let conditions = status.conditions.as_deref().unwrap_or_default();
@@ -313,7 +311,7 @@ fn answer(request: &CertificateSigningRequest) -> Option<Result<Vec<u8>, String>
     Some(Ok(certificate.0.clone()))
 }
 
-/// What is at hand or in a file.
+/// The content of an inline secret or of its file.
 pub fn bytes(secret: Option<&Secret>) -> Result<Option<Vec<u8>>> {
     match secret {
         None => Ok(None),

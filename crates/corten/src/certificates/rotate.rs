@@ -1,4 +1,4 @@
-//! The certificates of one cluster, and the task that keeps them young.
+//! The certificates of a cluster's control plane, and the task that renews them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,28 +13,30 @@ use super::issue::{Pair, Subject};
 use super::store::Store;
 use super::tls::Identity;
 
-/// How often the certificates are looked at, at least. A renewal is due months ahead, so a missed look costs nothing.
+/// The longest interval between renewal checks. Renewal is due months before expiry, so a missed check is
+/// harmless.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// How often the wall clock is asked whether it is time. Timers know nothing of a clock that is set, or of a machine's sleep.
+/// How often the wall clock is read. Timers do not notice a clock change or a suspend.
 const GLANCE: Duration = Duration::from_secs(10);
 
-/// The part of a certificate's life after which it is looked at again: well within the third in which it is renewed.
+/// The number of checks per certificate lifetime, so that several fall into the last third, when it is
+/// renewed.
 const LOOKS: u32 = 15;
 
-/// How often to look at certificates that live for so many seconds.
+/// The check interval for certificates that are valid for `validity` seconds.
 fn look_every(validity: i64) -> Duration {
     let life = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
     (life / LOOKS).min(LOOK_EVERY)
 }
 
-/// The name under which the API server speaks for others to extension servers, as kubeadm has it.
+/// The common name with which the API server proxies to aggregated API servers, as with kubeadm.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
-/// What the certificates of a cluster depend on.
+/// The names and addresses that a cluster's certificates must cover.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// DNS names and addresses under which clients reach the API server.
+    /// The DNS names and IP addresses at which clients reach the API server.
     pub api_server_names: Vec<String>,
     pub api_server_addresses: Vec<IpAddr>,
     pub node_name: String,
@@ -48,14 +50,14 @@ pub struct Bundle {
     pub api_server: Pair,
     pub api_server_kubelet_client: Pair,
     pub admin: Pair,
-    /// Of those who may say who asks, and what the API server shows extension servers.
+    /// The front proxy CA, and below it the API server's client certificate for aggregated API servers.
     pub front_proxy_authority: Pair,
     pub front_proxy_client: Pair,
     pub service_account_key: String,
     pub service_account_public_key: String,
 }
 
-/// Reads all certificates, making or renewing those that are due.
+/// Loads all certificates, and issues those that are missing or due.
 pub fn ensure(store: &Store, wanted: &Wanted, now: Timestamp) -> Result<Bundle> {
     let authority = store.authority("ca", "kubernetes", now)?;
     let leaf =
@@ -93,8 +95,8 @@ pub fn ensure(store: &Store, wanted: &Wanted, now: Timestamp) -> Result<Bundle> 
     })
 }
 
-/// The identities that servers and clients hold while certificates change underneath. The kubelet reads its
-/// own from the files.
+/// The TLS identities that servers and clients hold across renewals. The kubelet reloads its own from the
+/// files.
 #[derive(Clone)]
 pub struct Identities {
     pub api_server: Arc<Identity>,
@@ -118,8 +120,8 @@ impl Identities {
     }
 }
 
-/// Keeps the certificates young until shutdown: renews what is due, exchanges the identities and calls
-/// `renewed` (which rewrites the kubeconfig). A failure is logged and tried again at the next look.
+/// Renews due certificates until shutdown, updates the identities and calls `renewed` (which rewrites the
+/// kubeconfig). A failure is logged and retried at the next check.
 pub async fn rotate(
     store: Store,
     wanted: Wanted,
@@ -129,7 +131,7 @@ pub async fn rotate(
     shutdown: CancellationToken,
 ) {
     let pause = look_every(store.validity());
-    // None at first: the clock may have been set since the start.
+    // `None` forces a first check: the clock may have been set since startup.
     let mut looked: Option<Timestamp> = None;
     loop {
         tokio::select! {
@@ -206,7 +208,7 @@ mod tests {
         let store = Store::open(dir.path()).unwrap();
         let wanted = wanted();
         let start = 1_800_000_000;
-        // Thirty years, a look every twenty days: each certificate is valid at each look.
+        // Thirty years, with a check every twenty days: every certificate is valid at every check.
         let mut before: Option<Bundle> = None;
         for day in (0..30 * 365).step_by(20) {
             let now = Timestamp::from_second(start + day * 86_400).unwrap();
@@ -228,7 +230,7 @@ mod tests {
                 );
             }
             if let Some(before) = before {
-                // The keys that everybody trusts stay the same.
+                // The trusted keys stay the same.
                 assert!(before.authority.key == bundle.authority.key);
                 assert!(before.service_account_key == bundle.service_account_key);
             }

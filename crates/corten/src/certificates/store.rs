@@ -1,4 +1,4 @@
-//! The certificates on disk: `D/pki/NAME.crt` and `NAME.key`, keys readable by their owner only.
+//! Stores certificates on disk as `NAME.crt` and `NAME.key`. Keys are readable only by their owner.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,28 +11,28 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::issue::{Authority, LEAF_DAYS, Pair, Subject, service_account_key};
 use super::{plan, tls};
 
-/// The directory `D/pki`.
+/// A directory of certificates and keys, such as `D/pki`.
 #[derive(Clone, Debug)]
 pub struct Store {
     directory: PathBuf,
-    /// How many seconds a new certificate lives; authorities live longer.
+    /// The lifetime of a new leaf certificate, in seconds. CAs are valid for longer.
     validity: i64,
 }
 
 impl Store {
-    /// Opens the directory, making it when it is not there.
+    /// Opens the directory, and creates it if it is missing.
     pub fn open(directory: &Path) -> Result<Store> {
         std::fs::create_dir_all(directory)
-            .with_context(|| format!("making the certificate directory {}", directory.display()))?;
+            .with_context(|| format!("creating the certificate directory {}", directory.display()))?;
         Ok(Store { directory: directory.to_owned(), validity: LEAF_DAYS * 86_400 })
     }
 
-    /// Lets certificates live for so many seconds; those that live longer are made again.
+    /// Sets the lifetime of leaf certificates. Existing ones with a longer lifetime are reissued.
     pub fn with_validity(self, seconds: i64) -> Store {
         Store { validity: seconds, ..self }
     }
 
-    /// How many seconds a new certificate lives.
+    /// The lifetime of a new leaf certificate, in seconds.
     pub fn validity(&self) -> i64 {
         self.validity
     }
@@ -64,8 +64,9 @@ impl Store {
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
     }
 
-    /// The authority of that name: made when missing, renewed with its own key when old or early. A key that is there is never
-    /// replaced, nor a certificate that is none or has lost its key: everything that trusts it would be cut off.
+    /// Loads the named CA. It is created if missing, and renewed with the same key if it expires soon or is
+    /// not valid yet. An existing key is never replaced, nor is a certificate that is unparsable or has lost
+    /// its key: that would lock out everything that trusts it.
     pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<Authority> {
         let Some(pair) = self.pair(name)? else {
             let (key, certificate) = (self.key_path(name), self.certificate_path(name));
@@ -82,7 +83,7 @@ impl Store {
             if now.as_second() < facts.not_before {
                 tracing::warn!(
                     authority = name,
-                    "this machine's clock shows {now}: no certificate holds until it is set"
+                    "this machine's clock shows {now}: certificates are not valid until it is set"
                 );
             }
             return Ok(Authority { pair });
@@ -93,7 +94,8 @@ impl Store {
         Ok(authority)
     }
 
-    /// The certificate of that name for that subject, made or renewed when due. The flag tells whether it is new.
+    /// Loads the named certificate, and issues it for `subject` if it is missing or due. The boolean is true
+    /// if it was issued.
     pub fn leaf(
         &self,
         name: &str,
@@ -101,7 +103,7 @@ impl Store {
         subject: &Subject,
         now: Timestamp,
     ) -> Result<(Pair, bool)> {
-        // A crash between the two files leaves a new key beside the old certificate.
+        // A crash between the two writes leaves a new key beside the old certificate.
         let pair = self.pair(name)?.filter(|pair| tls::certified_key(pair).is_ok());
         let pem = pair.as_ref().map(|pair| pair.certificate.as_str());
         let signed = pem.is_some_and(|pem| signed_by(pem, &authority.pair.certificate));
@@ -110,13 +112,13 @@ impl Store {
             (due, _) => {
                 let pair = authority.sign_for(subject, now, self.validity)?;
                 self.write(name, &pair)?;
-                tracing::debug!(certificate = name, reason = ?due, "made a certificate");
+                tracing::debug!(certificate = name, reason = ?due, "issued a certificate");
                 Ok((pair, true))
             }
         }
     }
 
-    /// The service account key pair in PEM, made when missing: `(private, public)`.
+    /// The service account key pair in PEM, as `(private, public)`. It is created if missing.
     pub fn service_account_key(&self) -> Result<(String, String)> {
         let (private, public) = (self.directory.join("sa.key"), self.directory.join("sa.pub"));
         if let Some(both) = self.read(&private)?.zip(self.read(&public)?) {
@@ -126,7 +128,7 @@ impl Store {
             return Err(half(&private, &public));
         }
         let (key, public_key) = service_account_key()?;
-        // In this order a crash leaves nothing that can have signed.
+        // Public key first, so that a crash never leaves a signing key without it.
         write_file(&public, public_key.as_bytes(), 0o644)?;
         write_file(&private, key.as_bytes(), 0o600)?;
         Ok((key, public_key))
@@ -135,13 +137,13 @@ impl Store {
 
 fn half(there: &Path, missing: &Path) -> anyhow::Error {
     anyhow::anyhow!(
-        "{} is missing: put it back, or remove {} too for a new pair, which nobody trusts yet",
+        "{} is missing: put it back, or remove {} too to generate a new pair, which no client trusts yet",
         missing.display(),
         there.display()
     )
 }
 
-/// Whether the authority's key has signed the certificate.
+/// Whether the CA's key has signed the certificate.
 pub fn signed_by(certificate: &str, authority: &str) -> bool {
     let parse =
         |pem: &str| x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok().map(|(_, pem)| pem.contents);
@@ -154,12 +156,12 @@ pub fn signed_by(certificate: &str, authority: &str) -> bool {
     leaf.verify_signature(Some(authority.public_key())).is_ok()
 }
 
-/// Writes a whole file or nothing: under another name first, synced, then renamed.
+/// Writes a file atomically and durably: to a temporary name, synced, then renamed.
 pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     write_file_with(path, bytes, mode, |_| Ok(()))
 }
 
-/// As [`write_file`]. `prepare` gets the open file before it has its name, to set its owner or mode.
+/// Like [`write_file`]. `prepare` gets the open file before the rename, to set its owner or mode.
 pub fn write_file_with(
     path: &Path,
     bytes: &[u8],
@@ -170,7 +172,8 @@ pub fn write_file_with(
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
         let temporary = PathBuf::from(name);
-        // What lies there is left from a crash, or in `/tmp` anybody's file or link, waiting for a key.
+        // An existing file is left from a crash or, in `/tmp`, may be another user's file or symlink planted
+        // to capture a key.
         let _ = std::fs::remove_file(&temporary);
         let mut file =
             std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;

@@ -1,4 +1,4 @@
-//! TLS identities and authorities that can be exchanged while connections are served.
+//! TLS certificates and CA bundles that can be replaced while a server or client runs.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use rustls::{DigitallySignedStruct, RootCertStore};
 
 use super::issue::Pair;
 
-/// A certificate with its key that servers present and clients show; [`Identity::set`] exchanges it, and the
-/// next handshake uses the new one.
+/// A certificate and key for a TLS server or client. After [`Identity::set`], the next handshake uses the new
+/// one.
 #[derive(Debug)]
 pub struct Identity {
     current: ArcSwap<CertifiedKey>,
@@ -25,7 +25,7 @@ impl Identity {
         Ok(Arc::new(Identity { current: ArcSwap::from_pointee(certified_key(pair)?) }))
     }
 
-    /// What is shown now.
+    /// The current certificate and key.
     pub fn key(&self) -> Arc<CertifiedKey> {
         self.current.load_full()
     }
@@ -52,7 +52,7 @@ impl rustls::client::ResolvesClientCert for Identity {
     }
 }
 
-/// Who signs the certificates of servers; [`Authorities::set`] exchanges them for the next handshake.
+/// The CAs that verify servers. [`Authorities::set`] replaces them for the next handshake.
 #[derive(Debug)]
 pub struct Authorities(ArcSwap<Arc<dyn ServerCertVerifier>>);
 
@@ -70,13 +70,13 @@ fn verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>> {
     authorities(pem).map(tls::believing)
 }
 
-/// The certificates of a file of authorities. One that is empty or broken is a mistake, or half written.
+/// Parses a CA bundle. An empty or invalid one is an error: it is a mistake, or half written.
 pub fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     let (all, mut roots) = (certificates(pem)?, RootCertStore::empty());
     for certificate in &all {
-        roots.add(certificate.clone()).context("reading an authority")?;
+        roots.add(certificate.clone()).context("reading a CA certificate")?;
     }
-    anyhow::ensure!(!all.is_empty(), "it has no certificate");
+    anyhow::ensure!(!all.is_empty(), "the file has no certificate");
     Ok(all)
 }
 
@@ -119,7 +119,7 @@ pub(super) fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
     apiserver::connection::trust::certified_key(&pair.certificate, &pair.key).map_err(anyhow::Error::msg)
 }
 
-/// Every certificate of a PEM text.
+/// Parses every certificate in `pem`.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
@@ -152,11 +152,11 @@ mod tests {
         let authorities = Authorities::new(&old.pem()).unwrap();
         let (name, now) =
             ("node".try_into().unwrap(), UnixTime::since_unix_epoch(std::time::Duration::from_secs(1 << 30)));
-        let believed =
+        let verified =
             || [&old, &new].map(|it| authorities.verify_server_cert(it.der(), &[], &name, &[], now).is_ok());
-        assert_eq!(believed(), [true, false]);
+        assert_eq!(verified(), [true, false]);
         authorities.set(&new.pem()).unwrap();
         assert!(authorities.set("half").is_err());
-        assert_eq!(believed(), [false, true]);
+        assert_eq!(verified(), [false, true]);
     }
 }

@@ -1,5 +1,5 @@
-//! The authority as a node whose control plane is elsewhere knows it. The control plane renews that certificate with the
-//! same key, and publishes it; the node's copy would run out.
+//! Keeps a joined node's copy of the cluster CA certificate from expiring. The control plane renews the
+//! certificate with the same key, and publishes it in a ConfigMap.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use super::plan::{facts, old};
 use super::rotate::LOOK_EVERY;
 use super::store::{signed_by, write_file};
 
-/// The config map in which every namespace has the cluster's authority.
+/// The ConfigMap that holds the cluster CA in every namespace.
 pub const PUBLISHED: &str = "kube-root-ca.crt";
 
-/// Replaces the certificate in `file` when it is old and there is a newer one, until shutdown. Whoever trusts the file reads
-/// it again.
+/// Until shutdown, replaces the certificate in `file` when it expires soon and a newer one is published.
+/// Users of the file reload it.
 pub async fn follow(file: PathBuf, client: Client, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
     let looks = async {
         loop {
@@ -37,16 +37,21 @@ async fn look(file: &Path, client: &Client, clock: &dyn Clock) -> Result<()> {
     if !facts(&kept).is_some_and(|facts| old(&facts, clock.now())) {
         return Ok(());
     }
-    let published: ConfigMap = client.get("kube-system", PUBLISHED).await.context("asking the cluster")?;
+    let published: ConfigMap =
+        client.get("kube-system", PUBLISHED).await.context("reading the published CA certificate")?;
     let published = published.data.as_ref().and_then(|data| data.get("ca.crt"));
     let newer = published.and_then(|published| successor(&kept, published));
-    write_file(file, newer.context("the cluster has no newer one of the same key")?.as_bytes(), 0o644)?;
-    tracing::info!("took the renewed certificate of the authority");
+    write_file(
+        file,
+        newer.context("the cluster has published no newer CA certificate with the same key")?.as_bytes(),
+        0o644,
+    )?;
+    tracing::info!("saved the renewed CA certificate");
     Ok(())
 }
 
-/// The first certificate of `published` and nothing else of it, if that has the key of `kept`, is signed by it, and lasts
-/// longer. So who may write a config map cannot make a node trust another key.
+/// Returns only the first certificate of `published`, and only if it has the same key as `kept`, is signed by
+/// that key, and expires later. Write access to the ConfigMap therefore cannot make a node trust another key.
 fn successor(kept: &str, published: &str) -> Option<String> {
     let is_same = signed_by(published, kept) && signed_by(kept, published);
     if !is_same || facts(published)?.not_after <= facts(kept)?.not_after {

@@ -1,4 +1,4 @@
-//! The clock, by which certificates and tokens are valid.
+//! Checks the system clock, on which the validity of certificates and tokens depends.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -23,7 +23,7 @@ pub async fn examine(target: Target<'_>) -> Finding {
     finding(Timestamp::now(), valid_from, is_synchronized)
 }
 
-/// `None` where systemd does not tell.
+/// `None` if systemd does not report it.
 async fn is_synchronized() -> Option<bool> {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return Some(true);
@@ -40,7 +40,7 @@ async fn is_synchronized() -> Option<bool> {
     }
 }
 
-/// When the newest of the readable certificates begins.
+/// The latest `notBefore` of the readable certificates.
 fn certificates_valid_from(directory: &Directory) -> Option<Timestamp> {
     let files = directory.pki().read_dir().ok()?.flatten().map(|entry| entry.path());
     let certificates = files.filter(|path| path.extension().is_some_and(|it| it == "crt" || it == "pem"));

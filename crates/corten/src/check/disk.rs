@@ -1,4 +1,4 @@
-//! The file system of the data directory.
+//! Checks the file system of the data directory.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub fn examine(directory: &Directory) -> Vec<Finding> {
     }
 }
 
-/// The errors begin at the default eviction thresholds of `up`.
+/// The error thresholds are the default eviction thresholds of `up`.
 fn findings(path: &Path, usage: Usage, flags: FsFlags) -> Vec<Finding> {
     let (path, free) = (path.display(), usage.available / MIB);
     let mut findings = Vec::new();

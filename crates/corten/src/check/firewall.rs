@@ -1,4 +1,4 @@
-//! Whether the machine's firewall lets the traffic of pods pass.
+//! Checks that the host's firewall lets pod traffic pass.
 
 use network::firewall::{self, Inspection};
 use network::status::Part;
@@ -31,10 +31,10 @@ fn findings(found: Inspection, state: ClusterState) -> Vec<Finding> {
         findings.push(match is_running {
             true => Finding::warning(
                 subject,
-                "it refuses by default, and the rules for pods are missing or out of place",
+                "it drops traffic by default, and the rules for pods are missing or out of order",
                 "wait half a minute: the cluster restores them after a reload of the firewall",
             ),
-            false => Finding::ok(subject, "it refuses by default; a start inserts rules for pods"),
+            false => Finding::ok(subject, "it drops traffic by default; a start inserts rules for pods"),
         });
     }
     if found.has_firewalld {

@@ -1,4 +1,5 @@
-//! The features of the kernel. Most are modules that it loads at their first use, so one that is not loaded is not missing.
+//! Checks the kernel's features. Most are modules that are loaded on first use, so one that is not loaded may
+//! still be available.
 
 use std::cell::LazyCell;
 use std::fs::{self, File};
@@ -33,7 +34,7 @@ const FEATURES: [Feature; 14] = [
     required("nft_numgen", "NFT_NUMGEN"),
     required("nft_fib_ipv4", "NFT_FIB_IPV4"),
     required("nft_reject_ipv4", "NFT_REJECT_IPV4"),
-    // Without it, UDP clients stay with endpoints that have gone.
+    // Without it, UDP clients keep sending to endpoints that are gone.
     Feature { module: "nf_conntrack_netlink", option: "NF_CT_NETLINK", is_required: false },
 ];
 
@@ -41,7 +42,7 @@ const FEATURES: [Feature; 14] = [
 enum Support {
     /// Built in, loaded or loadable.
     Available,
-    /// It was built as a module, and that is not on the disk.
+    /// Configured as a module, but the module is not installed.
     NotInstalled,
     NotBuilt,
     /// Neither the kernel's configuration nor its list of modules can be read.
@@ -51,7 +52,7 @@ enum Support {
 pub fn examine() -> Vec<Finding> {
     let release = linux::sysctl::read("kernel/osrelease").unwrap_or_default();
     let (index, config) = (LazyCell::new(|| module_index(&release)), LazyCell::new(|| config(&release)));
-    // There the modules are the host's, out of sight.
+    // In a container, the host's modules are not visible.
     let markers = ["/.dockerenv", "/run/.containerenv", "/run/systemd/container"];
     let in_container = markers.iter().any(|marker| Path::new(marker).exists());
     let observed = FEATURES.each_ref().map(|feature| {
@@ -66,7 +67,7 @@ pub fn examine() -> Vec<Finding> {
 
 /// The files of the modules that are installed or built in.
 fn module_index(release: &str) -> Option<String> {
-    // The second is that of NixOS.
+    // The second path is NixOS's.
     ["/lib/modules", "/run/booted-system/kernel-modules/lib/modules"].iter().find_map(|root| {
         let read = |name| fs::read_to_string(Path::new(root).join(release).join(name)).ok();
         Some(read("modules.builtin")? + &read("modules.dep")?)

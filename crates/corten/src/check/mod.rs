@@ -1,7 +1,8 @@
-//! Examines the host before a start and the cluster after it, for `corten check`, `up` and `status`.
+//! Checks the host before a start and the cluster after it, for `corten check`, `up` and `status`.
 //!
-//! Each file has one topic, with a function that observes and a pure one that turns the observation into [`Finding`]s.
-//! Nothing here changes the host or sends a packet off it, and what needs root is skipped without it.
+//! Each file covers one topic, with one function that observes and a pure one that turns the observation into
+//! [`Finding`]s. No check changes the host or sends a packet off it. Checks that need root are skipped
+//! without it.
 
 mod clock;
 mod disk;
@@ -43,7 +44,7 @@ impl Finding {
         Finding::Problem(Problem::warning(subject, message, remedy))
     }
 
-    /// The problems, or a line that says that there are none.
+    /// The problems as findings, or one OK finding if there are none.
     fn problems_or_ok(problems: Vec<Problem>, subject: &str, message: &str) -> Vec<Finding> {
         match problems.is_empty() {
             true => vec![Finding::ok(subject, message)],
@@ -84,14 +85,14 @@ enum ClusterState {
     Unknown,
 }
 
-/// What is examined.
+/// The host and cluster to check.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     directory: &'a Directory,
     /// `None` before the first start.
     settings: Option<&'a Settings>,
     state: ClusterState,
-    /// Leave out what would slow a start, and what is normal during a boot.
+    /// Skip checks that would slow a start, or that normally fail during boot.
     is_quick: bool,
 }
 
@@ -99,7 +100,7 @@ impl<'a> Target<'a> {
     fn new(directory: &'a Directory, settings: Option<&'a Settings>, is_quick: bool) -> Target<'a> {
         let state = match process::running(&directory.pid_file()) {
             Ok(Some(_)) => ClusterState::Running,
-            // A directory that is closed to the caller looks empty.
+            // A directory that the caller may not read looks empty.
             Ok(None) if directory.pid_file().try_exists().is_ok() => ClusterState::Stopped,
             _ => ClusterState::Unknown,
         };
@@ -107,9 +108,9 @@ impl<'a> Target<'a> {
     }
 }
 
-/// What is wrong with the host, errors first. It blocks, and may be called while the cluster starts.
+/// The host's problems, errors first. It blocks, and may be called while the cluster starts.
 ///
-/// The firewall is left out: a running cluster reports on it through [`Problems`].
+/// The firewall is not checked: a running cluster reports on it through [`Problems`].
 pub fn host(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
     let findings = block_on(|| examine_host(Target::new(directory, settings, true)));
     let mut problems = Vec::from_iter(findings.iter().filter_map(Finding::problem).cloned());
@@ -126,7 +127,7 @@ pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Fin
             tokio::join!(firewall::examine(target), running::examine(target), examine_host(target));
         let mut findings = [host, firewall, cluster].concat();
         if target.state == ClusterState::Running {
-            // What was examined just now is newer than what the cluster has reported.
+            // Fresh findings supersede what the cluster has reported.
             let mut reported = Problems::of(directory).list();
             let has_any = !reported.is_empty();
             reported.retain(|old| {
@@ -145,7 +146,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         let routes = routing::table();
         [
             kernel::examine(),
-            Finding::problems_or_ok(wiring::cgroups::problems(), "cgroups", "all controllers are there"),
+            Finding::problems_or_ok(wiring::cgroups::problems(), "cgroups", "all controllers are available"),
             disk::examine(target.directory),
             network::examine(target, &routes),
             vec![name_servers::examine(target.settings)],
@@ -153,7 +154,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         .concat()
     };
     let (programs, clock, files) = tokio::join!(programs::examine(target), clock::examine(target), files);
-    // A start finds these by itself, and reports them.
+    // A start finds and reports these itself.
     let runtime = (!target.is_quick).then(|| {
         if !nix::unistd::geteuid().is_root() {
             return vec![Finding::skipped("container runtime", NEEDS_ROOT)];
@@ -164,7 +165,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
     [programs, files, runtime.unwrap_or_default(), vec![clock]].concat()
 }
 
-/// On a thread of its own, because the caller's may be a runtime's.
+/// Runs on a separate thread, because the caller's may belong to a tokio runtime.
 fn block_on<F: Future<Output = Vec<Finding>>>(work: impl FnOnce() -> F + Send) -> Vec<Finding> {
     let run = || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(work()),

@@ -1,4 +1,5 @@
-//! The name servers that the cluster DNS forwards to, and that pods with `dnsPolicy: Default` ask themselves.
+//! Checks the name servers that the cluster DNS forwards to, and that pods with `dnsPolicy: Default` query
+//! directly.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,7 +10,7 @@ use crate::cluster::directory::Settings;
 use crate::wiring::network::HOST_RESOLV_CONF;
 
 const SUBJECT: &str = "name servers";
-/// The stub of systemd-resolved, and the file with its own servers, which pods get instead.
+/// The stub resolver of systemd-resolved, and the file with its upstream servers, which pods get instead.
 const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 

@@ -1,4 +1,4 @@
-//! Ports, CIDRs, routes and proxy variables.
+//! Checks ports, CIDRs, routes and proxy variables.
 
 use network::cni::Names;
 
@@ -11,7 +11,7 @@ pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();
     // The kubelet and the DNS take any free port, and a joined node has no API server.
     if target.settings.is_none_or(|settings| settings.server.is_none()) {
-        // Not by binding it, which could take the port from a cluster that starts.
+        // Not tested by binding, which could take the port from a cluster that is starting.
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let sockets = || read("/proc/net/tcp") + &read("/proc/net/tcp6");
         let port = target.settings.map_or(SECURE_PORT, |settings| settings.secure_port);
@@ -30,7 +30,7 @@ pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     findings
 }
 
-/// The cluster's, or those that a first start without flags would choose.
+/// The cluster's CIDRs, or those that a first start without flags would choose.
 pub fn planned_ranges(target: Target<'_>, table: &Table) -> anyhow::Result<Ranges> {
     match target.settings {
         Some(settings) => Ok(settings.ranges),

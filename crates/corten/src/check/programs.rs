@@ -1,4 +1,4 @@
-//! The programs that a node runs, and their versions.
+//! Checks the programs that a node runs, and their versions.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -13,8 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The version of the CNI specification in our network configuration.
 const CNI_VERSION: &str = "0.4.0";
 
-/// The oldest supported versions: containerd's first with the CRI `v1` and the runc that it came with, the nft that upstream's
-/// proxy asks for, and the first iptables whose `iptables-restore` waits for its lock.
+/// The oldest supported versions: the first containerd with CRI `v1` and the runc that it shipped with, the
+/// nft that upstream's proxy requires, and the first iptables whose `iptables-restore` waits for its lock.
 const MINIMUM: [(&str, [u32; 3]); 5] = [
     ("containerd", [1, 6, 0]),
     ("ctr", [1, 6, 0]),
@@ -23,12 +23,12 @@ const MINIMUM: [(&str, [u32; 3]); 5] = [
     ("iptables", [1, 6, 2]),
 ];
 
-/// Those whose version a start looks at.
+/// The programs whose version is checked at every start.
 const QUICK: [&str; 2] = ["containerd", "nft"];
 
 enum Observation {
     Missing,
-    /// It was not run.
+    /// Installed, but not run.
     Present,
     Printed(String),
     Failed(String),
@@ -129,7 +129,7 @@ fn plugins_finding(directory: &Path, observed: &Observation, manager: Option<Pac
         Observation::Failed(why) => {
             Finding::error(SUBJECT, format!("{directory}/bridge fails: {why}"), "reinstall them")
         }
-        // Older ones do not print the list.
+        // Older plugins do not print the list.
         Observation::Printed(text) if text.contains("versions supported") && !text.contains(CNI_VERSION) => {
             Finding::error(
                 SUBJECT,

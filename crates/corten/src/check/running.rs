@@ -1,4 +1,4 @@
-//! A running cluster, asked as its clients ask it.
+//! Checks a running cluster from a client's point of view.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     if let Some(server) = &settings.server {
         return vec![Finding::skipped(
             API_SERVER,
-            format!("{server} is on another machine; `corten status` asks it"),
+            format!("{server} is on another machine; `corten status` checks it"),
         )];
     }
     let nodes = in_time(async {
@@ -66,7 +66,7 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     }
 }
 
-/// Only this machine's node is an error.
+/// A problem is an error only on this machine's node.
 fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !nodes.iter().any(|node| node.metadata.name.as_deref() == Some(own)) {
@@ -83,9 +83,11 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
         let (subject, describe) = (format!("node {name}"), format!("see `kubectl describe node {name}`"));
         findings.push(match (wrong.is_empty(), name == own) {
             (true, _) => Finding::ok(&subject, "Ready"),
-            (false, true) => {
-                Finding::error(&subject, wrong, format!("{describe}; under pressure, free what it lacks"))
-            }
+            (false, true) => Finding::error(
+                &subject,
+                wrong,
+                format!("{describe}; under pressure, free the resource that is low"),
+            ),
             (false, false) => {
                 Finding::warning(&subject, wrong, format!("{describe}, and run `corten check` there"))
             }
@@ -95,7 +97,7 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
 }
 
 async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
-    // By any other route, a packet that no rule translates would leave the machine.
+    // With any other route, a packet that no rule translates would leave the machine.
     let (ranges, bridge) = (settings.ranges, network::cni::names(&directory.root).bridge);
     let table = routing::table();
     let is_routed_here = |address: IpAddr| table.interface_for(address) == Some(bridge.as_str());
@@ -133,7 +135,7 @@ async fn dns(settings: &Settings) -> Finding {
 
 async fn kubernetes_service(settings: &Settings) -> Finding {
     if settings.server.is_some() || address::is_missing(settings) {
-        return Finding::skipped(KUBERNETES, "it leads to an address that this machine does not have");
+        return Finding::skipped(KUBERNETES, "it points to an address that this machine does not have");
     }
     let service = SocketAddr::new(settings.ranges.api_server_address(), 443);
     match in_time(async { Ok(tokio::net::TcpStream::connect(service).await?) }).await {

@@ -1,5 +1,6 @@
-//! The address that a node goes by, unless it was given one. A laptop changes its address, and a box may start before it has one:
-//! the cluster moves with them.
+//! Chooses the node IP when `--node-ip` is not set, and detects when it must change: a laptop changes
+//! networks, and a server may boot before it has an address. No component follows such a change, so `up`
+//! re-executes itself.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -11,10 +12,10 @@ use super::directory::Settings;
 use super::ranges::Ranges;
 use super::{Directory, routing};
 
-/// An address may be away for so long, as while a lease is renewed.
+/// How long an address may be absent, as during a DHCP renewal, before the node IP changes.
 const SETTLING: Duration = Duration::from_secs(5);
 
-/// How the names of interfaces begin that lead to containers and virtual machines.
+/// The name prefixes of interfaces that lead to containers and virtual machines.
 const INNER: [&str; 8] = ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
 
 struct Own {
@@ -32,7 +33,8 @@ fn all() -> Option<Vec<Own>> {
     Some(nix::ifaddrs::getifaddrs().ok()?.filter_map(own).collect())
 }
 
-/// The one that was `kept`, while the machine has it; else that of the default route, or the first that others could reach.
+/// Returns `kept` while the machine still has it, else the address of the default route, else the first one
+/// that other machines could reach.
 fn choose(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<IpAddr> {
     let usable =
         || all.iter().filter(|own| own.is_up && !own.address.is_loopback() && !own.address.is_link_local());
@@ -42,12 +44,12 @@ fn choose(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<Ip
     chosen.map(|own| own.address.into())
 }
 
-/// That of the pods' bridge does for a machine without a network.
+/// The fallback for a machine without a network: the address of the pod bridge.
 fn makeshift(ranges: Ranges) -> IpAddr {
     ranges.pods.nth(1).into()
 }
 
-/// For a new cluster.
+/// The node IP for a new cluster.
 pub fn first(ranges: Ranges) -> IpAddr {
     choose(None, &all().unwrap_or_default(), routing::table().way_out.as_deref()).unwrap_or(makeshift(ranges))
 }
@@ -58,14 +60,14 @@ struct Standing {
     makeshift: IpAddr,
     is_given: bool,
     has_invited: bool,
-    /// Nobody has started the cluster. Then only the default route counts, or a pause of the Wi-Fi would leave it with the address of
-    /// some tunnel for good.
+    /// The process has restarted itself, rather than a user starting it. Then only the default route counts;
+    /// otherwise a Wi-Fi outage could leave the node on a tunnel's address permanently.
     unasked: bool,
 }
 
 fn plan(standing: Standing, mut all: Vec<Own>, way_out: Option<&str>) -> Option<IpAddr> {
     let Standing { address: old, makeshift, is_given, has_invited, unasked } = standing;
-    // Other nodes know no other address. One of IPv6 can only have been given.
+    // Joined nodes know only this address. An IPv6 address can only come from the flag.
     if is_given || old.is_ipv6() || (old != makeshift && has_invited) {
         return None;
     }
@@ -74,7 +76,7 @@ fn plan(standing: Standing, mut all: Vec<Own>, way_out: Option<&str>) -> Option<
     Some(new.unwrap_or(makeshift)).filter(|new| *new != old)
 }
 
-/// Where a cluster has to move, if it has to. `unasked`: nobody has started it.
+/// The new node IP, if it must change. `unasked` means that no user has started the cluster just now.
 pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpAddr> {
     let standing = Standing {
         address: kept.advertise_address,
@@ -86,21 +88,21 @@ pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpA
     plan(standing, all()?, routing::table().way_out.as_deref())
 }
 
-/// Whether a cluster goes by an address that the machine neither has nor gets with its bridge.
+/// Whether the node IP is neither on an interface nor the future address of the pod bridge.
 pub fn is_missing(settings: &Settings) -> bool {
     settings.advertise_address != makeshift(settings.ranges)
         && linux::tcp::is_foreign(settings.advertise_address)
 }
 
-/// Waits until a cluster that runs has to move.
+/// Waits until the node IP of a running cluster must change, and returns the new one.
 pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
-    // These could not start again while the network is away.
+    // A joined node, or a cluster with an external etcd, could not restart while the network is down.
     if settings.server.is_some() || settings.etcd.is_some() {
         return std::future::pending().await;
     }
     let next = || next(directory, settings, true);
     loop {
-        // Each address has a route.
+        // Every address change also changes a route.
         if let Ok(watch) = RouteWatch::open(false)
             && next().is_none()
         {

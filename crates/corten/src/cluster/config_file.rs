@@ -34,7 +34,7 @@ impl Entry {
         format!("{}:{}", self.file.display(), self.line)
     }
 
-    /// A path that this entry names. A relative one begins at the file's directory.
+    /// Resolves a path in this entry, relative to the file's directory.
     pub fn path(&self, value: &str) -> PathBuf {
         self.file.parent().unwrap_or(Path::new("/")).join(value)
     }
@@ -67,7 +67,7 @@ pub fn load(file: &Path) -> Result<Vec<Entry>> {
 
 /// The data directory of a command that names none: the configuration file's `data-dir`, else `/var/lib/corten`.
 pub fn default_data_dir() -> Result<PathBuf> {
-    // Once, so that it does not change under a running cluster.
+    // Read once, so that it cannot change under a running cluster.
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let find = || {
         let denied = |error: &anyhow::Error| {
@@ -91,7 +91,7 @@ pub fn default_data_dir() -> Result<PathBuf> {
 /// A key without a value is not set, as in a template.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<Entry>> {
     let name = file.display();
-    // They come with text that was copied from a web page, and YAML takes them for letters.
+    // No-break spaces come with text copied from a web page, and YAML does not treat them as white space.
     let has_odd_space = |line: &str| line.split('#').next().is_some_and(|text| text.contains('\u{a0}'));
     if let Some(index) = text.lines().position(has_odd_space) {
         bail!("{name}:{}: replace the no-break space (U+00A0) with a plain one", index + 1);

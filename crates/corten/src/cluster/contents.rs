@@ -1,15 +1,15 @@
-//! Which names in a data directory are the cluster's. `corten down --purge` deletes those and no others, so a directory
-//! in which they may be somebody else's is not taken.
+//! The entries of a data directory that belong to the cluster. `corten down --purge` deletes those and no
+//! others, so a new cluster refuses a directory in which such a name may belong to something else.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 
-/// May be there before the first start: brought by the user, or made on the way to it.
+/// May exist before the first start: supplied by the user, or created by an earlier command.
 const BROUGHT: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
-/// The rest. A `.new` is what a crash leaves of a file that was being written.
+/// All other entries. A `.new` file is left by a crash during a write.
 const MADE: [&str; 20] = [
     "admin.conf",
     "admin.conf.new",
@@ -35,10 +35,10 @@ const MADE: [&str; 20] = [
 
 const LOCK: &str = "corten.lock";
 
-/// Nobody else's, and made before the pid file: `corten join` writes the settings first.
+/// Names unique to Corten that are created before the pid file: `corten join` writes the settings first.
 const EARLY: [&str; 2] = [LOCK, "cluster.json.new"];
 
-/// What a new file system has.
+/// Exists in a newly created file system.
 const LOST: &str = "lost+found";
 
 fn among(names: &[&str], name: &OsStr) -> bool {
@@ -50,17 +50,18 @@ pub fn is_own(name: &OsStr) -> bool {
     among(&BROUGHT, name) || among(&MADE, name)
 }
 
-/// The first of the cluster's names that, in a directory without a cluster, may be somebody else's. Other names alone
-/// are in no danger: a purge leaves them, and the next start must not stumble over them.
+/// In a directory without a cluster, the first entry that has one of the cluster's names but may belong to
+/// something else. Entries with other names are safe: a purge leaves them, and they must not block the next
+/// start.
 pub fn doubtful(root: &Path) -> io::Result<Option<OsString>> {
     let all = match names(root) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         all => all?,
     };
-    // Beside somebody's other files, `images` need not have been brought for the cluster.
+    // If the directory holds unrelated files, an `images` folder may be unrelated too.
     let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST, "manifests"], name));
     let is_brought = |name: &OsStr| !is_shared && among(&BROUGHT, name);
-    // A disk may be mounted there beforehand, and `--detach` opens the log before its process looks.
+    // A disk may be mounted there in advance, and `--detach` opens the log before its child process checks.
     let unused = |name: &OsStr| {
         names(&root.join(name)).is_ok_and(|all| all.iter().all(|name| among(&[LOST, "corten.log"], name)))
     };

@@ -1,4 +1,4 @@
-//! The data directory: where everything of one cluster lies, and the facts that must stay the same.
+//! The data directory: the paths of everything that a cluster stores, and its saved [`Settings`].
 
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -19,10 +19,10 @@ use crate::components::kubelet_eviction::EvictionFlags;
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
 
-/// A socket's path must fit into `sockaddr_un`, and containerd makes longer ones from ours.
+/// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
 const LONGEST_PATH: usize = 70;
 
-/// Decided at the first start, kept in `D/cluster.json`: a cluster finds everything as it was.
+/// A cluster's settings, saved in `D/cluster.json` so that later starts need no flags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
@@ -31,27 +31,27 @@ pub struct Settings {
     pub secure_port: u16,
     pub kubelet_port: u16,
     pub advertise_address: IpAddr,
-    /// Whether somebody named the address. It stays then, also while no interface has it.
+    /// Whether the user set the address. If so, it is kept even while no interface has it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_given: bool,
     pub ranges: Ranges,
-    /// A few characters that keep the names of bridges, tables and cgroups of several clusters apart.
+    /// A short ID that keeps the bridges, nftables tables and cgroups of several clusters distinct.
     pub id: String,
     /// The path of the data directory, as it was spelled when the cluster first started there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
-    /// Where the API server is when this machine is a node of a cluster whose control plane runs elsewhere.
+    /// The URL of the API server, if this machine is a joined node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
-    /// The kubeconfig's place when it is not `D/admin.conf`.
+    /// The path of `--write-kubeconfig`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeconfig: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_runtime_endpoint: Option<String>,
-    /// `REGISTRY=URL`, as the flag has it.
+    /// Each as `REGISTRY=URL`, as in the flag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registry_mirrors: Vec<String>,
-    /// What pods on this node may set beside the safe sysctls.
+    /// The unsafe sysctls that pods on this node may set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_unsafe_sysctls: Vec<String>,
     #[serde(default, skip_serializing_if = "EvictionFlags::is_empty")]
@@ -60,17 +60,17 @@ pub struct Settings {
     pub cluster_domain: String,
     #[serde(default = "yes")]
     pub anonymous_auth: bool,
-    /// How long certificates live, in seconds, when it is not a year.
+    /// The lifetime of certificates in seconds, if it is not the default of a year.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_validity: Option<i64>,
-    /// What the flags say of snapshots; see there for what holds without them.
+    /// The `--snapshot-*` flags; see their help for the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_schedule: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_retention: Option<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_dir: Option<PathBuf>,
-    /// The etcd that has the data in place of the built-in store.
+    /// The external etcd, if one replaces the built-in store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdFlags>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,8 +79,8 @@ pub struct Settings {
     pub node: NodeOptions,
     #[serde(flatten)]
     pub control_plane: ControlPlaneOptions,
-    /// The features that are on by default but were not part of Corten when this cluster was created are missing here,
-    /// and stay off until `--enable`.
+    /// The opt-in features that existed when this cluster was created. Any that is missing here stays off
+    /// until `--enable`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created_with: Vec<Feature>,
     /// The file of `--config`.
@@ -100,7 +100,7 @@ impl Settings {
     }
 }
 
-/// The DNS domain of a cluster that was given none.
+/// The default DNS domain of a cluster.
 pub fn default_domain() -> String {
     "cluster.local".to_owned()
 }
@@ -123,7 +123,8 @@ impl Directory {
         self.is(&Directory { root })
     }
 
-    /// What a command in a message needs to mean this directory: ` --data-dir D`, or nothing.
+    /// The flag that selects this directory, for commands quoted in messages: ` --data-dir D`, or empty for
+    /// the default one.
     pub fn as_flag(&self) -> String {
         if self.is_default() {
             String::new()
@@ -132,14 +133,14 @@ impl Directory {
         }
     }
 
-    /// Takes the path as absolute; nothing is made yet.
+    /// Makes the path absolute, and creates nothing.
     pub fn new(root: &Path) -> Result<Directory> {
         let root = std::path::absolute(root)
             .with_context(|| format!("finding the data directory {}", root.display()))?;
         if root.as_os_str().len() > LONGEST_PATH {
             bail!(
-                "the path of the data directory is too long: {} has {} bytes, and sockets below it leave room \
-                 for {LONGEST_PATH}",
+                "the path of the data directory is too long: {} has {} bytes, and the limit is \
+                 {LONGEST_PATH} because it holds sockets",
                 root.display(),
                 root.as_os_str().len()
             );
@@ -147,10 +148,10 @@ impl Directory {
         Ok(Directory { root })
     }
 
-    /// Under the path that its cluster knows it by. The bridge, the rules and containerd are found by that path's bytes, so
-    /// a slash at the end, a `..` or a link would miss them.
+    /// The same directory, under the path saved in its settings. The bridge, the rules and containerd are
+    /// identified by that path's bytes, so a trailing slash, `..` or a symlink would miss them.
     pub fn under_known_path(self) -> Directory {
-        // Whoever needs the settings says what is wrong with them.
+        // Invalid settings are reported by the code that needs them.
         let known = self.settings().ok().flatten().and_then(|settings| settings.data_dir);
         known.map(|root| Directory { root: root.into() }).filter(|known| known.is(&self)).unwrap_or(self)
     }
@@ -161,34 +162,34 @@ impl Directory {
         self.root == other.root || place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
-    /// The id that goes with this path.
+    /// The cluster ID derived from this path.
     pub fn id(&self) -> String {
         let digest = Sha256::digest(self.root.as_os_str().as_encoded_bytes());
         digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Makes the directory, or takes one that is there.
+    /// Creates the directory, or adopts an existing one.
     ///
     /// # Errors
-    /// Also when a purge would delete what may be somebody else's.
+    /// Also if a later purge would delete files that may not be the cluster's.
     pub fn create(&self) -> Result<()> {
-        // A restore, and a first start that has failed, leave the pid file and no settings.
+        // A restore or a failed first start leaves the pid file but no settings.
         if self.settings()?.is_none() && !self.pid_file().exists() {
             let root = self.root.display();
             if let Some(name) = contents::doubtful(&self.root).with_context(|| format!("reading {root}"))? {
                 bail!(
-                    "{root} holds no cluster, and a cluster would take its {} for its own: give a new or empty \
-                     --data-dir; nothing was changed",
+                    "{root} holds no cluster, and a new cluster would take over its {}: give a new or \
+                     empty --data-dir; nothing was changed",
                     name.display()
                 );
             }
         }
-        // For root alone, also where they are there already. containerd leaves images for anybody to read, and older
-        // ones the volumes that images declare too, where a pod can put a program that is setuid root.
+        // Accessible only to root, even if they already exist. containerd leaves images world-readable, and
+        // older versions also the volumes that images declare, where a pod can place a setuid-root program.
         for directory in [self.containerd(), self.images(), self.logs(), self.state()] {
             std::fs::create_dir_all(&directory)
                 .and_then(|()| std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700)))
-                .with_context(|| format!("making the directory {}", directory.display()))?;
+                .with_context(|| format!("creating the directory {}", directory.display()))?;
         }
         Ok(())
     }
@@ -220,7 +221,8 @@ impl Directory {
         }
         let mut settings: Settings = tree::from_value(raw)
             .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
-        // A copy, or one that was moved aside for a new cluster: under the other's id it would end the other's pods.
+        // This is a copy, or was moved away for a new cluster. With the other cluster's ID it would kill that
+        // cluster's pods.
         let origin = settings.data_dir.as_ref().map(|root| Directory { root: root.into() });
         if origin.is_some_and(|origin| !origin.is(self) && origin.settings_path().exists()) {
             settings.id = self.id();
@@ -234,23 +236,23 @@ impl Directory {
         write_file(&self.settings_path(), &text, 0o644)
     }
 
-    /// Remembers whom somebody invited: the node may renew what it serves with for this name and this address.
+    /// Records an invitation, so that the node may renew its serving certificate for this name and address.
     pub fn invite(&self, told: &Told) -> Result<()> {
         let directory = self.invited_nodes();
-        std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         write_file(&directory.join(&told.name), &serde_json::to_vec_pretty(told)?, 0o644)
     }
 
-    /// What the node of this name was told, if it was invited.
+    /// The invitation of the named node, if there is one.
     pub fn invited(&self, node: &str) -> Option<Told> {
-        // The name is somebody else's word.
+        // The name is untrusted input, and becomes a path.
         if !apimachinery::names::is_dns1123_subdomain(node).is_empty() {
             return None;
         }
         serde_json::from_slice(&std::fs::read(self.invited_nodes().join(node)).ok()?).ok()
     }
 
-    /// Whether any node was told where this cluster is.
+    /// Whether any node has been invited.
     pub fn has_invited(&self) -> bool {
         self.invited_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
     }
@@ -264,15 +266,15 @@ impl Directory {
     pub fn store(&self) -> PathBuf {
         self.root.join("store")
     }
-    /// What `corten snapshot restore` makes, until it takes the store's place.
+    /// The store that `corten snapshot restore` builds, until it replaces the old one.
     pub fn restored_store(&self) -> PathBuf {
         self.root.join("store.new")
     }
-    /// Where the store answers as an etcd.
+    /// The socket on which the store serves the etcd API.
     pub fn etcd_socket(&self) -> PathBuf {
         self.root.join("etcd.sock")
     }
-    /// Where snapshots of the store lie.
+    /// The snapshot directory.
     pub fn snapshots(&self, settings: Option<&Settings>) -> PathBuf {
         let chosen = settings.and_then(|settings| settings.snapshot_dir.clone());
         chosen.unwrap_or_else(|| self.root.join("snapshots"))
@@ -292,7 +294,7 @@ impl Directory {
     pub fn cni(&self) -> PathBuf {
         self.root.join("cni")
     }
-    /// The names that the DNS of a joined node knew last.
+    /// The DNS records that a joined node last knew.
     pub fn dns_memory(&self) -> PathBuf {
         self.root.join("dns.json")
     }
@@ -300,7 +302,7 @@ impl Directory {
     pub fn volumes(&self) -> PathBuf {
         self.root.join("volumes")
     }
-    /// The default storage class as it was made.
+    /// The default StorageClass as Corten created it.
     pub fn storage_class(&self) -> PathBuf {
         self.root.join("storage-class.json")
     }
@@ -324,12 +326,12 @@ impl Directory {
     pub fn pid_file(&self) -> PathBuf {
         self.root.join("corten.pid")
     }
-    /// The certificate of the cluster's authority.
+    /// The certificate of the cluster CA.
     pub fn authority(&self) -> PathBuf {
         self.pki().join("ca.crt")
     }
 
-    /// Who a joined node is, as `corten invite` wrote it.
+    /// A joined node's invitation, as `corten invite` wrote it.
     pub fn node_conf(&self) -> PathBuf {
         self.root.join("node.conf")
     }
@@ -379,9 +381,9 @@ mod tests {
             (&["lost+found/1", "images/a.tar", "pki/ca.crt", "snapshots/a.db", "node.conf"], true),
             (&["logs/corten.log", "volumes/lost+found/1"], true),
             (&["corten.pid", "logs/corten.log.1"], true),
-            // As a join on a full disk leaves it.
+            // As left by a join on a full disk.
             (&["cluster.json.new"], true),
-            // As a purge leaves it.
+            // As left by a purge.
             (&["encryption.yaml", "backups/a.db"], true),
             (&["images/a.png", "src/main.rs"], false),
             (&["logs/mail.log"], false),

@@ -1,5 +1,5 @@
-//! What another machine needs to become a node: a kubeconfig with the node's identity, and the cluster's ranges in an
-//! extension of it.
+//! The invitation file with which another machine joins: a kubeconfig with the node's credentials, and the
+//! cluster's CIDRs in an extension.
 
 use std::net::IpAddr;
 
@@ -13,12 +13,12 @@ use super::directory::Settings;
 use super::ranges::Ranges;
 use crate::certificates::Pair;
 
-/// The kubeconfig's context. Everything on the node is the kubelet to the API server.
+/// The kubeconfig's context. Every part of the node authenticates as the kubelet.
 const KUBELET: &str = "kubelet";
 
 const EXTENSION: &str = "corten.dev/node";
 
-/// What the node is told besides how to reach the API server.
+/// The node's settings, which the invitation carries in addition to its credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Told {
@@ -29,7 +29,8 @@ pub struct Told {
 }
 
 impl Told {
-    /// What to tell the user if the node has another address now: the control plane signs only for the invitation's.
+    /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
+    /// invited address.
     pub fn outdated(&self, now: IpAddr) -> Option<String> {
         let Told { name, address, .. } = self;
         (*address != now).then(|| {
@@ -42,16 +43,16 @@ impl Told {
     }
 }
 
-/// An invitation that was read.
+/// A parsed invitation.
 pub struct Invitation {
     pub server: String,
     pub told: Told,
-    /// In PEM: who signs for the cluster, and what the kubelet serves with.
+    /// The cluster CA and, below, the kubelet's certificate, in PEM.
     pub authority: String,
     pub kubelet: Pair,
 }
 
-/// The file's text. `kubelet` is both a client's and a server's certificate.
+/// Renders the file. `kubelet` is both a client and a serving certificate.
 pub fn render(settings: &Settings, told: &Told, authority: &str, kubelet: &Pair) -> String {
     let server = std::net::SocketAddr::new(settings.advertise_address, settings.secure_port);
     let (certificate, key) = (STANDARD.encode(&kubelet.certificate), STANDARD.encode(&kubelet.key));
@@ -74,17 +75,17 @@ pub fn render(settings: &Settings, told: &Told, authority: &str, kubelet: &Pair)
 
 /// Reads what [`render`] wrote.
 pub fn read(text: &str) -> Result<Invitation> {
-    let config: Value = serde_json::from_str(text).context("it is not what corten invite writes")?;
+    let config: Value = serde_json::from_str(text).context("not an invitation from corten invite")?;
     let cluster = &config["clusters"][0]["cluster"];
     let told = Told::deserialize(&cluster["extensions"][0]["extension"])
-        .context("it does not say what corten invite tells a node")?;
+        .context("the invitation has no node settings")?;
     let pem = |data: &Value| -> Result<String> {
         let bytes = STANDARD.decode(data.as_str().unwrap_or_default()).context("decoding a certificate")?;
         String::from_utf8(bytes).context("decoding a certificate")
     };
     let kubelet = &config["users"][0]["user"];
     Ok(Invitation {
-        server: cluster["server"].as_str().context("it names no server")?.to_owned(),
+        server: cluster["server"].as_str().context("the invitation names no server")?.to_owned(),
         told,
         authority: pem(&cluster["certificate-authority-data"])?,
         kubelet: Pair {

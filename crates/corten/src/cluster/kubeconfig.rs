@@ -21,7 +21,8 @@ pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &P
     )
 }
 
-/// A key on P-256 in the form that Go's programs write. fabric8's client takes any in PKCS #8 for RSA.
+/// Converts a P-256 key to SEC 1, as Go programs write it. The fabric8 client assumes that any PKCS #8 key is
+/// RSA.
 fn sec1(key: &str) -> Option<String> {
     let key = p256::SecretKey::from_der(&pem::blocks(key.as_bytes()).first()?.content).ok()?;
     Some(pem::encode("EC PRIVATE KEY", &key.to_sec1_der().ok()?))

@@ -1,4 +1,5 @@
-//! What a cluster on this machine consists of: its directory, its ranges, what it needs, its kubeconfig.
+//! The state of a cluster on this machine: its data directory, settings, CIDRs, prerequisites and reported
+//! problems.
 
 pub mod address;
 pub mod config_file;

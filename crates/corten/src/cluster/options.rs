@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
-/// A part of the cluster that `--disable` and `--enable` switch.
+/// A built-in feature, for `--disable` and `--enable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Feature {
@@ -50,11 +50,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_taint: Vec<String>,
-    /// The most pods that the node runs [default: 110]
+    /// The maximum number of pods on the node [default: 110]
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_pods: Option<u32>,
-    /// Resources that pods cannot use: cpu=500m,memory=500Mi
+    /// Resources reserved for the system, which pods cannot use: cpu=500m,memory=500Mi
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub system_reserved: Vec<String>,
@@ -83,11 +83,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup_driver: Option<CgroupDriver>,
-    /// Switch a part of the cluster off
+    /// Disable a built-in feature
     #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Feature>,
-    /// Switch on a part that an upgraded cluster leaves off
+    /// Enable a feature that is off in a cluster created by an earlier version
     #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enable: Vec<Feature>,
@@ -102,7 +102,7 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// Takes a feature that both lists name out of the one that was given with less precedence.
+    /// Removes a feature that is in both lists from the list whose source has lower precedence.
     pub fn resolve_switches(&mut self, enable_over_disable: Ordering) -> Result<()> {
         let name = |feature: &Feature| feature.to_possible_value().map(|value| value.get_name().to_owned());
         match enable_over_disable {
@@ -129,7 +129,7 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tls_san: Vec<String>,
-    /// The ports of NodePort Services [default: 30000-32767]
+    /// The port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_node_port_range: Option<String>,

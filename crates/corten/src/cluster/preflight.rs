@@ -1,4 +1,4 @@
-//! What must be on the machine before a cluster can start, and how to get what is missing.
+//! The preflight check: the programs that a cluster needs, and how to install missing ones.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use linux::program::find;
 
-/// A program that must be there.
+/// A required program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requirement {
     pub program: &'static str,
@@ -76,7 +76,7 @@ pub fn install_command(manager: Option<PackageManager>, programs: &[&'static str
     format!("{command} {}", Vec::from_iter(packages).join(" "))
 }
 
-/// Stands for the plugins where a program is named.
+/// Stands for the CNI plugins in a list of programs.
 pub const CNI: &str = "CNI plugins";
 /// The CNI plugins, looked for in [`CNI_DIRECTORIES`].
 pub const CNI_PLUGINS: &[&str] = &["bridge", "host-local", "loopback", "portmap"];
@@ -90,10 +90,10 @@ pub fn cni_directory() -> Option<PathBuf> {
         .find(|directory| CNI_PLUGINS.iter().all(|plugin| directory.join(plugin).is_file()))
 }
 
-/// Says everything that is missing at once, each with its reason and the command that brings it.
+/// Reports all missing prerequisites at once, each with its purpose and the command that installs it.
 ///
 /// # Errors
-/// When anything is missing, or this is not root.
+/// If anything is missing, or the user is not root.
 pub fn check(root: bool, own_containerd: bool) -> Result<()> {
     let missing = Vec::from_iter(required(own_containerd).filter(|wanted| find(wanted.program).is_none()));
     let complaint = complaint(root, &missing, cni_directory().is_some(), PackageManager::of_machine());
@@ -103,10 +103,10 @@ pub fn check(root: bool, own_containerd: bool) -> Result<()> {
     }
 }
 
-/// Whether somebody listens at a container runtime's endpoint, `unix:///…` or a bare path.
+/// Checks that a container runtime listens at `endpoint`, which is `unix:///…` or a bare path.
 ///
 /// # Errors
-/// When nobody does: waiting for a node that can never be Ready helps nobody.
+/// If the connection fails, since the node could then never become Ready.
 pub fn answers(endpoint: &str) -> Result<()> {
     let path = endpoint.strip_prefix("unix://").unwrap_or(endpoint);
     match std::os::unix::net::UnixStream::connect(path) {

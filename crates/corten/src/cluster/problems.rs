@@ -1,6 +1,7 @@
-//! What does not work in a running cluster. Its parts report here; `up`, `status` and `check` print it.
+//! The problems of a running cluster. Its parts report them here, and `up`, `status` and `check` print them.
 //!
-//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start forgets them all.
+//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start clears
+//! them all.
 
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use super::Directory;
 pub enum Severity {
     /// Something that the cluster needs, or was asked to do, does not work.
     Error,
-    /// The cluster works, with a limit.
+    /// The cluster works, with a limitation.
     Warning,
 }
 
@@ -78,23 +79,23 @@ impl Problems {
         self.folder.join(digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 
-    /// Records a problem in place of the last one of its subject, and logs it if it is new.
+    /// Records a problem, replacing any earlier one with the same subject, and logs it if it is new.
     pub fn report(&self, problem: &Problem) {
         let (file, text) = (self.file(&problem.subject), serde_json::to_vec(problem).unwrap_or_default());
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return;
         }
         tracing::warn!("{}: {}; {}", problem.subject, problem.message, problem.remedy);
-        // No sync: the next start forgets it anyway.
+        // No fsync: the next start clears it anyway.
         let written = std::fs::create_dir_all(&self.folder).and_then(|()| std::fs::write(&file, text));
         if let Err(error) = written {
             tracing::warn!("writing {}: {error}", file.display());
         }
     }
 
-    /// The subject works again.
+    /// Removes the subject's problem.
     pub fn clear(&self, subject: &str) {
-        // Most of the time there is none.
+        // Usually there is none.
         let _ = std::fs::remove_file(self.file(subject));
     }
 
@@ -102,7 +103,7 @@ impl Problems {
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 
-    /// Errors first.
+    /// All problems, errors first.
     pub fn list(&self) -> Vec<Problem> {
         let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let read = |file: std::fs::DirEntry| serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok();
@@ -111,7 +112,7 @@ impl Problems {
         all
     }
 
-    /// These and the `examined` ones, which are newer where both have a subject.
+    /// The recorded problems and the `examined` ones, which win if both have the same subject.
     pub fn list_with(&self, mut examined: Vec<Problem>) -> Vec<Problem> {
         let mut all = self.list();
         all.retain(|old| !examined.iter().any(|new| new.subject == old.subject));

@@ -1,4 +1,4 @@
-//! Address ranges for pods and Services that nothing else on this machine uses.
+//! Chooses pod and Service CIDRs that nothing else on this machine uses.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -6,10 +6,10 @@ use anyhow::{Context, Result, bail};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-/// How far into the range of Services `kube-dns` lies.
+/// The offset of `kube-dns` in the Service CIDR.
 const DNS: u32 = 10;
 
-/// An IPv4 range, `10.96.0.0/16`.
+/// An IPv4 CIDR, such as `10.96.0.0/16`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Range {
@@ -31,7 +31,7 @@ impl Range {
         self.prefix < 8
     }
 
-    /// The address that lies `offset` after the start.
+    /// The address at `offset` from the start.
     pub fn nth(self, offset: u32) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.network().network()).wrapping_add(offset))
     }
@@ -48,13 +48,13 @@ impl std::str::FromStr for Range {
             bail!("several CIDRs are not supported; give one IPv4 CIDR");
         }
         let (address, prefix) =
-            text.split_once('/').with_context(|| format!("{text} is not a range a.b.c.d/n"))?;
-        let address = address.parse().with_context(|| format!("{text} is not an IPv4 range"))?;
+            text.split_once('/').with_context(|| format!("{text} is not a CIDR (a.b.c.d/n)"))?;
+        let address = address.parse().with_context(|| format!("{text} is not an IPv4 CIDR"))?;
         let prefix = prefix.parse().ok().filter(|prefix| (8..=30).contains(prefix));
         let prefix = prefix.with_context(|| format!("{text}: the prefix must be between 8 and 30"))?;
         let range = Range { address, prefix };
         if range.nth(0) != address {
-            bail!("{text}: the address has bits outside the prefix; {}/{prefix} is meant?", range.nth(0));
+            bail!("{text}: the address has bits outside the prefix; did you mean {}/{prefix}?", range.nth(0));
         }
         Ok(range)
     }
@@ -79,7 +79,7 @@ impl std::fmt::Display for Range {
     }
 }
 
-/// The two ranges of a cluster.
+/// The pod and Service CIDRs of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranges {
     pub pods: Range,
@@ -87,19 +87,19 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    /// The Service `kubernetes`.
+    /// The cluster IP of the Service `kubernetes`.
     pub fn api_server_address(self) -> IpAddr {
         IpAddr::V4(self.services.nth(1))
     }
 
-    /// The Service `kube-dns`.
+    /// The cluster IP of the Service `kube-dns`.
     pub fn dns_address(self) -> IpAddr {
         IpAddr::V4(self.services.nth(DNS))
     }
 }
 
-/// Picks ranges: those that were asked for, else upstream's usual ones, else others that nothing in `taken` (routes of this
-/// machine) overlaps. If a VPN has routes to all private networks, the usual ones are taken all the same.
+/// Picks the CIDRs: the requested ones, else upstream's usual ones, else others that overlap nothing in
+/// `taken` (this machine's routes). If a VPN routes all private networks, the usual ones are used anyway.
 pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Result<Ranges> {
     let sixteen = |first: u8, second: u8| Range { address: Ipv4Addr::new(first, second, 0, 0), prefix: 16 };
     let choose = |within_ten: Vec<u8>, other: Option<Range>| {
@@ -130,7 +130,7 @@ pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Re
         )?,
     };
     if pods.overlaps(services) {
-        bail!("the ranges for pods ({pods}) and Services ({services}) overlap");
+        bail!("the CIDRs for pods ({pods}) and Services ({services}) overlap");
     }
     Ok(Ranges { pods, services })
 }
@@ -158,7 +158,7 @@ mod tests {
         check("", "", &[], "10.244.0.0/16 10.96.0.0/16");
         check("", "", &["10.244.0.0/24", "10.96.0.0/16"], "10.243.0.0/16 10.97.0.0/16");
         check("10.96.0.0/16", "", &[], "10.96.0.0/16 10.97.0.0/16");
-        check("10.1.0.0/16", "10.1.2.0/24", &[], "the ranges for pods (10.1.0.0/16) and Services");
+        check("10.1.0.0/16", "10.1.2.0/24", &[], "the CIDRs for pods (10.1.0.0/16) and Services");
         check("", "10.96.0.16/28", &[], "10.244.0.0/16 10.96.0.16/28");
         check("", "10.96.0.0/29", &[], "--service-cluster-ip-range 10.96.0.0/29 is too small");
         assert!("10.96.0.1/16".parse::<Range>().is_err());

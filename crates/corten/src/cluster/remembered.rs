@@ -1,4 +1,4 @@
-//! What `D/cluster.json` remembers, by the names of the flags: looking a value up, and forgetting it.
+//! Reads and resets the settings in `D/cluster.json` by flag name.
 
 use anyhow::{Result, bail};
 use serde::Serialize;
@@ -8,18 +8,18 @@ use serde_json::Value;
 use super::directory::Settings;
 use super::settings::SECURE_PORT;
 
-/// Chosen at the first start, for the life of the cluster.
+/// Chosen at the first start, and fixed for the life of the cluster.
 pub const FIXED: [&str; 4] = ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];
 
-/// These say where the cluster's data and pods are, so they outlast their line in the configuration file.
+/// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
 const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
 
-/// Whether a key returns to its default when it leaves the configuration file.
+/// Whether a key returns to its default when it is removed from the configuration file.
 pub fn follows_the_file(key: &str) -> bool {
     !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start))
 }
 
-/// Where a flag's value is in the JSON of [`Settings`].
+/// The JSON pointer to a flag's value in [`Settings`].
 fn pointer(key: &str) -> String {
     let mut words = key.split('-');
     let mut name = words.next().unwrap_or_default().to_owned();
@@ -40,7 +40,7 @@ fn pointer(key: &str) -> String {
     }
 }
 
-/// The remembered values of a flag, as they would be typed.
+/// The saved values of a flag, in command-line syntax.
 pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -77,7 +77,7 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
     Ok(settings)
 }
 
-/// The fields of `given` that are set, and those of `kept` for the rest. An empty text unsets a field.
+/// The fields of `given` that are set, and those of `kept` for the rest. An empty string unsets a field.
 pub fn overlay<T: Serialize + DeserializeOwned>(kept: &T, given: &T) -> Result<T> {
     let mut all = serde_json::Map::new();
     for layer in [kept, given] {

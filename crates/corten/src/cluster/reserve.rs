@@ -1,11 +1,12 @@
-//! Room that is set aside so that a cluster can start on a full disk, and evict the pod that has filled it.
+//! A file that reserves disk space, so that a cluster can start on a full disk and evict the pod that filled
+//! it.
 
 use std::fs::File;
 use std::time::Duration;
 
 use super::Directory;
 
-/// Bytes. A small cluster starts with a quarter of it.
+/// In bytes. A small cluster needs a quarter of this to start.
 const SIZE: u64 = 16 << 20;
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -13,21 +14,21 @@ fn has_less_than(directory: &Directory, bytes: u64) -> bool {
     linux::mount::usage(&directory.root).is_ok_and(|disk| disk.available < bytes)
 }
 
-/// Sets it aside as soon as the disk can spare it.
+/// Allocates the file as soon as the disk has enough free space.
 pub async fn make(directory: Directory) {
     while has_less_than(&directory, 4 * SIZE) {
         tokio::time::sleep(RETRY).await;
     }
     let file = File::options().append(true).create(true).open(directory.reserve());
     if let Err(error) = file.and_then(|file| linux::disk::allocate(&file, SIZE)) {
-        tracing::warn!("setting room aside in {}: {error}", directory.reserve().display());
+        tracing::warn!("reserving disk space in {}: {error}", directory.reserve().display());
     }
 }
 
-/// Gives it back if the disk is full.
+/// Deletes the file if the disk is full.
 pub fn spend_if_needed(directory: &Directory) {
     if has_less_than(directory, SIZE) {
-        // There may be none. Whoever writes next says what is wrong.
+        // It may not exist. The next write reports a full disk.
         let _ = std::fs::remove_file(directory.reserve());
     }
 }

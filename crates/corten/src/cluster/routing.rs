@@ -1,4 +1,4 @@
-//! Which address ranges this machine uses, by its routing table.
+//! Reads the routing table, to find the CIDRs that this machine already uses.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ pub struct Route {
 
 /// The kernel's IPv4 routes.
 pub struct Table {
-    /// All but the default ones.
+    /// All except default routes.
     pub routes: Vec<Route>,
     /// The interface of the default route.
     pub way_out: Option<String>,
@@ -45,11 +45,11 @@ fn parse(table: &str) -> Table {
             Some(Route { range, interface, has_gateway: number(2)? != 0 })
         })
         .partition(|route| route.range.prefix == 0);
-    // Of several the kernel lists the best first.
+    // The kernel lists the preferred default route first.
     Table { routes, way_out: defaults.into_iter().next().map(|route| route.interface) }
 }
 
-/// The routes to parts of these ranges that are not the cluster's own.
+/// The routes that overlap these CIDRs and are not the cluster's own.
 pub fn overlaps<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> impl Iterator<Item = &'a Route> {
     routes.iter().filter(move |Route { range, interface, has_gateway }| {
         let is_to_other_node =
@@ -59,8 +59,8 @@ pub fn overlaps<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> impl
     })
 }
 
-/// A route of another cluster to a part of these ranges. One that is created while this one is down cannot know that they are
-/// taken.
+/// A route of another cluster that overlaps these CIDRs. A cluster created while this one is down cannot know
+/// that they are taken.
 pub fn of_other_cluster<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> Option<&'a Route> {
     overlaps(ranges, own, routes)
         .find(|route| route.interface.starts_with(own.all_bridges.trim_end_matches('*')))

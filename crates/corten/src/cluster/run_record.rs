@@ -1,5 +1,5 @@
-//! What a cluster's process says of itself in `D/corten.state/run.json`: its version, where it logs, and how its
-//! start went. Every start replaces the file, and a file that cannot be read counts as absent.
+//! The run record in `D/corten.state/run.json`: the version of the cluster's process, where it logs, and the
+//! outcome of its start. Every start replaces the file, and an unreadable file counts as absent.
 
 use std::path::PathBuf;
 
@@ -54,7 +54,7 @@ impl RunRecord {
         let _ = std::fs::remove_file(path(directory));
     }
 
-    /// A cluster also runs on a full disk, without this file.
+    /// Ignores errors: a cluster must also run on a full disk.
     pub fn write(&self, directory: &Directory) {
         let _ = std::fs::write(path(directory), serde_json::to_vec(self).unwrap_or_default());
     }

@@ -1,5 +1,5 @@
-//! Deciding what stays the same for the life of a cluster: at the first start from the flags and the machine,
-//! later from what was kept.
+//! Resolves the settings for a start: from the flags and the machine the first time, and later from the flags
+//! and the saved settings.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -17,15 +17,15 @@ use crate::components::kubelet_eviction::EvictionFlags;
 pub const SECURE_PORT: u16 = 6443;
 pub const KUBELET_PORT: u16 = 10250;
 
-/// The settings for this start, saved when they are new or changed by flags.
+/// Resolves the settings for this start, and saves them if they are new or changed.
 ///
 /// # Errors
-/// When a flag contradicts what cannot change any more, or a port is in use.
+/// If a flag contradicts a setting that cannot change, or a port is in use.
 pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
     let settings = wanted(directory, kept.as_ref(), flags)?;
     if let Some(file) = &flags.write_kubeconfig {
-        // Now, so that a wrong place is not kept.
+        // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
     }
     free(settings.secure_port, "the API server", "--secure-port")?;
@@ -33,9 +33,9 @@ pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Saves the settings in place of those that were kept, if they differ.
+/// Saves `settings` if they differ from `kept`.
 pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
-    // The start writes those again that are still wanted.
+    // The start rewrites the mirrors that are still configured.
     if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
         crate::wiring::runtime::forget_mirrors(directory, &kept.registry_mirrors)?;
     }
@@ -45,18 +45,19 @@ pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings)
     Ok(())
 }
 
-/// What the flags make of the settings that were kept. Saves nothing.
+/// Applies the flags to the saved settings, and validates the result. Saves nothing.
 pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let settings = match kept {
         Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
         None => first(directory, flags)?,
     };
     let settings = with_options(settings, flags)?;
-    // A cluster that was moved leaves its id to the next one at its old path. But not while pods may run under it.
+    // A moved cluster takes a new ID, and leaves the old one to the next cluster at its old path, but not
+    // while pods may run under it.
     let id =
         if crate::wiring::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
     let settings = Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings };
-    // Here, so that a setting that cannot work is never remembered.
+    // Validated here, so that a setting that cannot work is never saved.
     crate::wiring::args::validate(directory, &settings)?;
     crate::wiring::cgroups::validate(&settings)?;
     crate::wiring::runtime::validate(directory, &settings)?;
@@ -73,7 +74,7 @@ fn without_forgotten(kept: &Settings, flags: &Flags) -> Result<Settings> {
     dropped.iter().chain(&flags.start.reset).try_fold(kept.clone(), |kept, key| remembered::forget(kept, key))
 }
 
-/// Lays the settings that may change at any start over those that are remembered.
+/// Overlays the options that may change at any start on the saved ones.
 fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     let known = arguments::command::<Flags>("up");
     for key in &flags.start.reset {
@@ -82,7 +83,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
         }
     }
     settings.server = flags.server.clone().or(settings.server);
-    // Enabling one part must not switch off another that was enabled before.
+    // Enabling one feature must not disable another that was enabled before.
     let enabled = std::mem::take(&mut settings.node.enable);
     settings.node = remembered::overlay(&settings.node, &flags.node)?;
     let earlier: Vec<Feature> =
@@ -98,7 +99,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     for path in [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry] {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
     }
-    // A flag beats the file, which beats what is remembered.
+    // A flag overrides the file, which overrides the saved settings.
     let rank = |key, given: &[Feature]| match (given.is_empty(), flags.sources.is_from_file(key)) {
         (true, _) => 0,
         (false, true) => 1,
@@ -169,15 +170,15 @@ fn validity(flags: &Flags) -> Option<i64> {
     flags.certificate_validity_period.and_then(|period| i64::try_from(period.as_secs()).ok())
 }
 
-/// Absolute, since the next start may be from elsewhere.
+/// Absolute, since the next start may have a different working directory.
 fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
-    let absolute = |path| std::path::absolute(path).context("finding the directory of the snapshots");
+    let absolute = |path| std::path::absolute(path).context("resolving --snapshot-dir");
     flags.snapshot_dir.as_ref().map(absolute).transpose()
 }
 
-/// Absolute, or a start from elsewhere would replace a file of that name there.
+/// Absolute, or a start in another directory would overwrite a file of that name there.
 fn kubeconfig(flags: &Flags) -> Result<Option<PathBuf>> {
-    let absolute = |path| std::path::absolute(path).context("finding the place of the kubeconfig");
+    let absolute = |path| std::path::absolute(path).context("resolving --write-kubeconfig");
     flags.write_kubeconfig.as_ref().map(absolute).transpose()
 }
 
@@ -185,20 +186,20 @@ fn try_writing(file: &Path) -> std::io::Result<()> {
     if file.is_dir() {
         return Err(std::io::ErrorKind::IsADirectory.into());
     }
-    // The name under which it is written first.
+    // The temporary name that the atomic write uses.
     let mut trial = file.as_os_str().to_owned();
     trial.push(".new");
     etcd::disk::create_anew(Path::new(&trial))?;
     std::fs::remove_file(&trial)
 }
 
-/// The etcd that has the data. One without a name brings the built-in store back.
+/// The external etcd, if any. An empty `--etcd-servers` returns to the built-in store.
 fn etcd(flags: &Flags, kept: Option<EtcdFlags>) -> Result<Option<EtcdFlags>> {
     let given = flags.etcd.kept()?;
     Ok(given.or(kept).filter(|etcd| etcd.mirror().is_some()))
 }
 
-/// The configuration of encryption. It is read here already, so that a wrong one is not kept.
+/// The path of the EncryptionConfiguration. It is parsed here, so that an invalid one is not saved.
 fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
     let Some(given) = &flags.encryption_provider_config else { return Ok(kept) };
     let check = || {
@@ -212,14 +213,14 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
         .with_context(|| format!("--encryption-provider-config {given}"))
 }
 
-/// The flags of eviction. They are tried here already, so that wrong ones are not kept.
+/// The eviction flags. They are validated here, so that invalid ones are not saved.
 fn eviction(flags: &Flags, kept: EvictionFlags) -> Result<EvictionFlags> {
     let all = flags.eviction.clone().or(kept);
     all.merge_into(&mut Default::default()).map_err(anyhow::Error::msg)?;
     Ok(all)
 }
 
-/// What a flag lists; `None` when it is not given. An empty one lists nothing.
+/// The non-empty values of a list flag; `None` if the flag is not set.
 fn list(given: &[String]) -> Option<Vec<String>> {
     (!given.is_empty()).then(|| given.iter().filter(|item| !item.is_empty()).cloned().collect())
 }
@@ -230,7 +231,7 @@ fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
         let url = mirror.split_once('=').filter(|(registry, _)| !registry.is_empty()).map(|(_, url)| url);
         if !url.is_some_and(|url| url.starts_with("http://") || url.starts_with("https://")) {
             bail!(
-                "--registry-mirror {mirror}: REGISTRY=URL is wanted, such as docker.io=http://127.0.0.1:5000"
+                "--registry-mirror {mirror}: expected REGISTRY=URL, such as docker.io=http://127.0.0.1:5000"
             );
         }
     }
@@ -241,7 +242,8 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     let fixed = |flag: &str, wanted: Option<String>, kept: String| match wanted {
         Some(wanted) if wanted != kept => {
             bail!(
-                "{flag} is {kept} in this cluster and cannot become {wanted}; a new --data-dir makes a new cluster"
+                "{flag} is {kept} in this cluster and cannot become {wanted}; use a new --data-dir to \
+                 create a new cluster"
             )
         }
         _ => Ok(()),
@@ -255,8 +257,8 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     fixed("--node-name", flags.node_name.clone(), kept.node_name.clone())?;
     fixed("--cluster-domain", flags.cluster_domain.clone(), kept.cluster_domain.clone())?;
     let mut settings = kept.clone();
-    // Another cluster may have been given this one's port while it was stopped; only this node's API server asks
-    // for it, and reads it off the node.
+    // Another cluster may have taken the port while this one was stopped. Changing it is safe: only the API
+    // server uses it, and reads it from the Node.
     settings.kubelet_port = free_port_from(kept.kubelet_port)?;
     settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
     if let Some(address) = flags.node_ip {
@@ -293,7 +295,7 @@ fn free(port: u16, what: &str, flag: &str) -> Result<()> {
     }
 }
 
-/// The first port from `start` on that nobody uses.
+/// The first free port at or above `start`.
 fn free_port_from(start: u16) -> Result<u16> {
     (start..start.saturating_add(1000))
         .find(|port| TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port))).is_ok())
@@ -312,7 +314,7 @@ mod tests {
         flags: Flags,
     }
 
-    /// What `corten up` decides in this directory, and keeps.
+    /// The settings that `corten up` resolves and saves in this directory.
     fn up(root: &Path, more: &[&str]) -> Settings {
         try_up(root, more).unwrap()
     }

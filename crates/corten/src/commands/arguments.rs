@@ -1,4 +1,5 @@
-//! Joins the command line of `up` or `join` with the configuration file. Every flag is a key, and a flag beats its key.
+//! Merges the command line of `up` or `join` with the configuration file. Every flag is also a key, and a
+//! flag overrides its key.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,14 +13,14 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use super::{Which, up};
 use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
 
-/// Flags about the configuration itself, which are no keys of it.
+/// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Flag,
     Environment,
-    /// `FILE:LINE`, several of them for a list that was added to.
+    /// `FILE:LINE`, or several of them for a list that was appended to.
     File(String),
 }
 
@@ -43,7 +44,7 @@ impl Sources {
         self.settings.get(key).is_some_and(|setting| matches!(setting.source, Source::File(_)))
     }
 
-    /// The flags that were typed, in a form that means the same in any directory and environment.
+    /// The command-line flags, in a form that is independent of the working directory and environment.
     pub fn command_line(&self) -> Vec<String> {
         let typed = self.settings.iter().filter(|(key, _)| !self.is_from_file(key));
         let typed = typed.filter(|(key, _)| !["detach", "reset"].contains(&key.as_str()));
@@ -58,10 +59,10 @@ pub fn command<F: Args>(name: &'static str) -> Command {
     F::augment_args(Command::new(name).max_term_width(100))
 }
 
-/// Parses the words after the command's name, over the configuration file that belongs to them.
+/// Parses the arguments after the command's name, on top of the configuration file that applies to them.
 ///
 /// # Errors
-/// A [`clap::Error`] for the command line and for `--help`; others for the file.
+/// A [`clap::Error`] for the command line and for `--help`; other errors for the file.
 pub fn parse<F: FromArgMatches>(command: Command, words: &[OsString]) -> Result<(F, Sources)> {
     let command = command.no_binary_name(true);
     let typed = without_requirements(&command).try_get_matches_from(words)?;
@@ -131,7 +132,7 @@ fn typed_settings(command: &Command, typed: &ArgMatches) -> Result<BTreeMap<Stri
     Ok(settings)
 }
 
-/// What the entries set. A later one replaces an earlier one, or adds to it.
+/// The settings from the entries. A later entry replaces an earlier one, or appends to it.
 fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String, Setting>> {
     let mut settings: BTreeMap<String, Setting> = BTreeMap::new();
     for entry in entries {
@@ -148,7 +149,7 @@ fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String
     Ok(settings)
 }
 
-/// The flag's own name and the values, which its parser has accepted.
+/// Returns the flag's canonical name and the entry's values, validated by the flag's parser.
 fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<String>)> {
     let written = entry.key.as_str();
     if NOT_KEYS.contains(&written) {
@@ -201,7 +202,7 @@ fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
     anyhow!("unknown key {key:?}; the nearest known key is {}", nearest(own, key))
 }
 
-/// The key that is most like this word.
+/// The key that is most similar to `word`.
 pub fn nearest(command: &Command, word: &str) -> String {
     let word = word.trim_start_matches('-').to_lowercase();
     let mut best = (0.0, "");
@@ -269,7 +270,7 @@ mod tests {
             ("detach: maybe", "expected true or false"),
             ("config: other.yaml", "can only be given on the command line"),
         ] {
-            // Also where a flag hides the entry.
+            // Also if a flag overrides the entry.
             let error = format!("{:#}", resolve(&[text], "--max-pods 1").unwrap_err());
             assert!(error.contains(expect), "{error}");
         }

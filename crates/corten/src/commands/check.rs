@@ -1,4 +1,4 @@
-//! `corten check`: what is wrong with the host or its cluster, and how to fix it.
+//! `corten check`: lists the problems of the host and its cluster, with remedies.
 
 use std::process::ExitCode;
 
@@ -68,7 +68,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         _ => None,
     });
-    // What needs attention is last, where a terminal shows it.
+    // Problems come last, where they stay visible in a terminal.
     findings.sort_by_key(|finding| (finding.problem().is_some(), finding.is_error()));
     let errors = findings.iter().filter(|finding| finding.is_error()).count();
     let warnings = findings.iter().filter_map(Finding::problem).count() - errors;

@@ -15,7 +15,7 @@ use crate::service::Service;
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Print each setting with its value and where that comes from
+    /// Print each setting with its value and its source
     Show(Flags),
 }
 
@@ -40,7 +40,7 @@ struct Row {
     source: String,
 }
 
-/// What the next start would use.
+/// The flags and settings that the next start would use.
 pub struct NextStart {
     pub flags: up::Flags,
     pub settings: Settings,
@@ -49,10 +49,10 @@ pub struct NextStart {
 }
 
 impl NextStart {
-    /// With these flags of `up`; without any, with those of the installed service. Changes nothing.
+    /// Resolves these flags of `up`, or those of the installed service if there are none. Changes nothing.
     ///
     /// # Errors
-    /// What that start would refuse.
+    /// If that start would fail validation.
     pub fn of(which: &Which, mut words: Vec<String>) -> Result<NextStart> {
         let service = Service::of(&which.directory()?).filter(|_| words.is_empty());
         match &service {
@@ -116,7 +116,7 @@ fn rows(sources: &Sources, exists: bool, wanted: &Settings, flag: &str) -> Vec<R
     rows
 }
 
-/// The flag's default, or what its help says of it.
+/// The flag's default value, or the `[default: …]` in its help.
 fn default_of(arg: &Arg) -> Vec<String> {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     match help.split_once("[default: ") {

@@ -1,5 +1,5 @@
-//! `corten stop` and `corten restart`: the cluster's process, through its service manager if it has one. Containers
-//! keep running.
+//! `corten stop` and `corten restart`: control the cluster's process, through its service manager if it has
+//! one. Containers keep running.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
 /// Stops the process of a data directory, so that no service manager starts it again.
 pub fn stop_process(directory: &Directory) -> Result<()> {
     let running = || process::running(&directory.pid_file());
-    // Also while it is waiting for its next attempt.
+    // Also if the service is waiting to be restarted.
     if let Some(service) = Service::of(directory) {
         service.stop()?;
     }
@@ -92,7 +92,7 @@ pub fn stop_process(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// Starts the stopped service, and prints what its start says until the node is Ready.
+/// Starts the stopped service, and prints its progress until the node is Ready.
 pub fn start_service(service: &Service, directory: &Directory) -> Result<()> {
     RunRecord::remove(directory);
     let manager = service.clone();
@@ -100,7 +100,7 @@ pub fn start_service(service: &Service, directory: &Directory) -> Result<()> {
     let (begin, mut printed) = (Instant::now(), 0);
     let advice = "(the service keeps trying: corten logs shows its log, corten stop stops it)";
     loop {
-        // Before the record is read, which has the better reason.
+        // Taken before the record is read, since the record has the better error message.
         let started = starting.take_if(|thread| thread.is_finished()).and_then(|thread| thread.join().ok());
         if let Some(record) = RunRecord::read(directory) {
             record.lines.iter().skip(printed).for_each(|line| println!("{line}"));
@@ -119,6 +119,6 @@ pub fn start_service(service: &Service, directory: &Directory) -> Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    // Only then does the manager call it active.
+    // The service manager reports it as active only after that.
     starting.and_then(|thread| thread.join().ok()).unwrap_or(Ok(()))
 }

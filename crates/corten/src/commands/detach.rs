@@ -23,7 +23,8 @@ pub fn is_detached() -> bool {
     std::env::var_os(DETACHED).is_some()
 }
 
-/// Runs this program with `words` in a process of its own, and prints what it says until the node is Ready.
+/// Runs this program with the arguments `words` in the background, and prints its output until the node is
+/// Ready.
 pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Result<()> {
     let program = std::env::current_exe().context("finding this program")?;
     directory.create()?;
@@ -43,9 +44,9 @@ pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Resu
         .spawn()
         .context("starting the cluster's process")?;
     pass_on_signals(child.id())?;
-    let said = child.stdout.take().context("reading what the cluster's process says")?;
+    let said = child.stdout.take().context("reading the output of the cluster's process")?;
     for line in BufReader::new(said).lines() {
-        let line = line.context("reading what the cluster's process says")?;
+        let line = line.context("reading the output of the cluster's process")?;
         println!("{line}");
         if progress::is_last_line(&line) {
             return Ok(());
@@ -62,7 +63,7 @@ pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Resu
     }
 }
 
-/// Ctrl-C while waiting for a detached start ends that start.
+/// Forwards Ctrl-C to the background process while it is starting.
 fn pass_on_signals(child: u32) -> Result<()> {
     use nix::sys::signal::{Signal, kill};
     let child = nix::unistd::Pid::from_raw(i32::try_from(child)?);
@@ -71,14 +72,14 @@ fn pass_on_signals(child: u32) -> Result<()> {
         let told = CancellationToken::new();
         runtime.block_on(cancel_on_signal(told.clone()));
         if told.is_cancelled() {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = kill(child, Signal::SIGTERM);
         }
     });
     Ok(())
 }
 
-/// What a process of ours said last before it failed, out of what it logged.
+/// Extracts the final error message of a failed process from its log.
 fn reason(log: &[u8]) -> Option<String> {
     let log = String::from_utf8_lossy(log);
     let from =

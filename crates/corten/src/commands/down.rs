@@ -45,7 +45,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// With `delete`, the service goes too: at the next boot it would create an empty cluster.
+/// With `delete`, the service is removed too, or it would create an empty cluster at the next boot.
 pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Result<()> {
     let directory = which.directory()?;
     let (settings, service) = (directory.settings()?, Service::of(&directory));
@@ -65,12 +65,12 @@ pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Re
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(wiring::teardown::run(&directory, &settings, max_grace))?;
-    // Releasing it removes one that a crash or an older version has left.
+    // Taking and releasing the lock removes a lock file left by a crash or an older version.
     drop(process::turn(process::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");
     remove_its_service()?;
     if delete {
-        // As it was given: the path that the cluster knows may be a link.
+        // The path as given, since the saved one may be a symlink.
         let directory = Directory::new(&which.path()?)?;
         purge(&directory).with_context(|| format!("deleting {}", directory.root.display()))?;
         let root = directory.root.display();
@@ -89,19 +89,20 @@ pub fn remove_service(service: &Service) -> Result<()> {
     Ok(())
 }
 
-/// Deletes what is the cluster's, and the directory if that was all. No link is followed, not even if it is one.
+/// Deletes the cluster's entries, and the directory if it is then empty. Follows no symlink, even if the
+/// directory is one.
 fn purge(directory: &Directory) -> Result<()> {
     let root = directory.root.as_path();
-    // A slash at the end would hide a link.
+    // A trailing slash would hide a symlink.
     if root.components().as_path().is_symlink() {
         let real = root.canonicalize()?;
         bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
     }
     nothing_mounted_in(root)?;
-    // What is stored elsewhere first: the data directory says what that is.
+    // Data outside the directory first, since the directory records where it is.
     wiring::volumes::purge(directory)?;
     wiring::pod_logs::purge(directory)?;
-    // Only an empty one goes.
+    // Removed only if it is empty.
     let _ = std::fs::remove_dir(directory.manifests());
     for file in remove_all_but_the_last(directory)? {
         std::fs::remove_file(file)?;
@@ -114,8 +115,8 @@ fn purge(directory: &Directory) -> Result<()> {
     }
 }
 
-/// Answers with what is left to remove, in order. Without the settings a purge that was cut off could not be repeated;
-/// without the pid file and its lock a cluster could start in what is being deleted.
+/// Returns the files that remain to be removed, in order. Without the settings, an interrupted purge could
+/// not be repeated; without the locked pid file, a cluster could start in the directory meanwhile.
 fn remove_all_but_the_last(directory: &Directory) -> Result<Vec<PathBuf>> {
     let last = [directory.settings_path(), directory.pid_file()];
     for entry in std::fs::read_dir(&directory.root)? {
@@ -124,7 +125,7 @@ fn remove_all_but_the_last(directory: &Directory) -> Result<Vec<PathBuf>> {
             continue;
         }
         if entry.file_type()?.is_dir() {
-            // Volumes are as deep as their containers liked.
+            // Containers can nest directories in volumes to any depth.
             kubelet::volumes::remove::tree(&entry.path())?;
         } else if !last.contains(&entry.path()) {
             std::fs::remove_file(entry.path())?;
@@ -133,7 +134,7 @@ fn remove_all_but_the_last(directory: &Directory) -> Result<Vec<PathBuf>> {
     Ok(last.into_iter().filter(|file| file.exists()).collect())
 }
 
-/// The cluster's own mounts are gone by now. What is left is somebody's disk or share, which would be emptied.
+/// The cluster's own mounts are gone by now. Any other is a user's disk or share, which a purge would empty.
 fn nothing_mounted_in(root: &Path) -> Result<()> {
     let real = root.canonicalize()?;
     match linux::mount::mounts_below(&real)?.iter().find(|mount| **mount != real) {
@@ -151,7 +152,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [root, outer, link] = ["root", "outer", "link"].map(|name| dir.path().join(name));
         std::fs::create_dir(&root).unwrap();
-        // From the inside out, so that no path grows long.
+        // Built from the inside out, so that no path gets long.
         for _ in 0..10_000 {
             std::fs::create_dir(&outer).unwrap();
             std::fs::rename(&root, outer.join("volumes")).unwrap();
@@ -163,7 +164,7 @@ mod tests {
             assert!(purge(&Directory { root: given }).unwrap_err().to_string().contains("is a link"));
         }
         assert!(link.is_symlink() && root.join("volumes").exists());
-        // Too little stack for a call at each level, however many descriptors are allowed.
+        // The stack is too small for recursion at each level, whatever the descriptor limit.
         let (thread, purged) = (std::thread::Builder::new().stack_size(256 << 10), root.clone());
         thread.spawn(move || purge(&Directory { root: purged })).unwrap().join().unwrap().unwrap();
         assert!(!root.exists());

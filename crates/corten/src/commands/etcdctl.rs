@@ -1,4 +1,4 @@
-//! `corten etcdctl`, or a link named `etcdctl` to this binary: the client of etcd.
+//! `corten etcdctl`, or a link named `etcdctl` to this binary: the etcd client.
 
 use std::ffi::OsString;
 use std::io::BufRead as _;
@@ -9,14 +9,15 @@ use clap::Args;
 use etcd::ctl;
 use tokio::sync::mpsc;
 
-/// Taken as they are: the client reads its command line as upstream's does.
+/// The raw arguments, which the client parses as upstream's does.
 #[derive(Args)]
 pub struct Flags {
+    /// The etcdctl command and its flags
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     arguments: Vec<OsString>,
 }
 
-/// The rest of `arguments` after the program's name, or after `etcdctl`. Clap would take a `--` out.
+/// The arguments after the program's name, or after `etcdctl`. They bypass clap, which would drop a `--`.
 fn own(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter();
     let program = arguments.next().map(std::path::PathBuf::from);
@@ -37,12 +38,12 @@ pub fn run() -> Result<ExitCode> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let code = runtime.block_on(ctl::run(arguments, world));
-    // The thread that reads the input may wait for more.
+    // The thread that reads standard input may still be blocked.
     runtime.shutdown_background();
     Ok(code.into())
 }
 
-/// The standard input, line by line, read in a thread of its own.
+/// The lines of standard input, read on a separate thread.
 fn lines() -> mpsc::UnboundedReceiver<bytes::Bytes> {
     let (sender, receiver) = mpsc::unbounded_channel();
     let read = move || {
@@ -56,7 +57,7 @@ fn lines() -> mpsc::UnboundedReceiver<bytes::Bytes> {
         }
     };
     let started = std::thread::Builder::new().name("input".to_owned()).spawn(read);
-    if let Err(error) = started.context("reading the input") {
+    if let Err(error) = started.context("reading standard input") {
         eprintln!("corten: {error:#}");
     }
     receiver

@@ -1,4 +1,4 @@
-//! `corten etcdutl`: upstream's tool for the files of an etcd that does not run.
+//! `corten etcdutl`: upstream's offline tool for etcd's files.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! `corten explain-pod`: why a pod has no node, and the smallest change that would give it one. Works on any cluster,
-//! whichever scheduler it has.
+//! `corten explain-pod`: why a pod is not scheduled, and the smallest change that would let it be. Works on
+//! any cluster, whichever scheduler it runs.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,14 +14,14 @@ use scheduler::{Config, Scheduler};
 use super::Which;
 use crate::wiring::World;
 
-/// How long the cluster is looked at, at most.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for reading the cluster's state.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 pub struct Flags {
-    /// NAMESPACE/NAME, or a NAME in the namespace default
+    /// The pod, as NAMESPACE/NAME, or NAME in the namespace default
     pod: String,
-    /// Of the cluster, if it is none that corten up made
+    /// The kubeconfig of the cluster [default: that of the data directory]
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Flags {
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let (namespace, name) = flags.pod.split_once('/').unwrap_or(("default", &flags.pod));
     if namespace.is_empty() || name.is_empty() || name.contains('/') {
-        bail!("{:?} is no pod: NAMESPACE/NAME is wanted", flags.pod);
+        bail!("invalid pod {:?}: expected NAMESPACE/NAME", flags.pod);
     }
     let kubeconfig = match flags.kubeconfig {
         Some(file) => file,
@@ -44,8 +44,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let world = World::real();
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let scheduler = Scheduler::build(Config::default(), client, world.clock, world.entropy, informers)?;
-        let answer = tokio::time::timeout(PATIENCE, scheduler.explain(&Key::new(namespace, name))).await;
-        let answer = answer.with_context(|| format!("the cluster did not answer within {PATIENCE:?}"))?;
+        let answer = tokio::time::timeout(TIMEOUT, scheduler.explain(&Key::new(namespace, name))).await;
+        let answer = answer.with_context(|| format!("the cluster did not respond within {TIMEOUT:?}"))?;
         let Some(answer) = answer else { bail!("there is no pod {namespace}/{name}") };
         print!("{answer}");
         Ok(ExitCode::SUCCESS)

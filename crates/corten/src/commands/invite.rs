@@ -18,18 +18,18 @@ pub struct Flags {
     which: Which,
     /// The new node's name
     name: String,
-    /// Its address, under which this machine reaches it
+    /// The new node's IP address, as this machine reaches it
     address: IpAddr,
 }
 
-/// Prints the file: whoever has it can be this node, so it is a secret.
+/// Prints the invitation. It is a secret: its holder can act as this node.
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let settings = directory
         .settings()?
-        .with_context(|| format!("no cluster in {}: corten up makes one", directory.root.display()))?;
+        .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
     if let Some(server) = &settings.server {
-        bail!("this machine is a node of {server}, which can invite others");
+        bail!("this machine is a node of {server}: run corten invite there");
     }
     let problems = apimachinery::names::is_dns1123_subdomain(&flags.name);
     if !problems.is_empty() || flags.name == settings.node_name {
@@ -41,7 +41,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         pki = pki.with_validity(seconds);
     }
     let authority = pki.authority("ca", "kubernetes", now)?;
-    // The kubelet shows one certificate to both sides.
+    // The kubelet uses one certificate as both client and server.
     let user = format!("system:node:{}", flags.name);
     let kubelet = Subject {
         organizations: vec!["system:nodes".to_owned()],

@@ -16,13 +16,13 @@ use crate::cluster::options::NodeOptions;
 use crate::cluster::{Directory, invitation, settings};
 use crate::components::kubelet_eviction::EvictionFlags;
 
-pub const ABOUT: &str = "Make this machine a node of the cluster that has invited it";
+pub const ABOUT: &str = "Join this machine to a cluster as a node, with an invitation file";
 
 #[derive(Args, Default)]
 pub struct Flags {
     #[command(flatten)]
     which: Which,
-    /// The file that `corten invite` wrote
+    /// The invitation file that `corten invite` wrote
     invitation: PathBuf,
     /// Return once the node is Ready, and leave it running
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// From the words after `join`, and the configuration file.
+    /// Parses the arguments after `join`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
         let command = arguments::command::<Flags>("corten join").about(ABOUT).after_help(REMEMBERED);
         let (flags, sources) = arguments::parse(command, words)?;
@@ -48,7 +48,8 @@ impl Flags {
     }
 }
 
-/// Where the invitation is read. A pipe gives it once, so the process that `--detach` starts takes the copy.
+/// The path to read the invitation from. A pipe can be read only once, so the process that `--detach` starts
+/// reads the saved copy.
 fn source(given: PathBuf, directory: &Directory, detached: bool) -> PathBuf {
     if detached { directory.node_conf() } else { given }
 }
@@ -57,13 +58,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let (flags, membership) = prepare(flags)?;
     if let Some(pid) = process::running(&directory.pid_file())? {
-        bail!("the node in {} runs already, as process {pid}", directory.root.display());
+        bail!("the node in {} is already running, as process {pid}", directory.root.display());
     }
     membership.save(&directory)?;
     up::run(flags)
 }
 
-/// What makes a data directory a node of a cluster.
+/// The files and settings that make a data directory a joined node.
 pub struct Membership {
     invitation: String,
     authority: String,
@@ -81,16 +82,16 @@ pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     if kept.as_ref().is_some_and(|kept| kept.server.is_none()) {
         bail!("{} holds a cluster of its own; give another --data-dir", directory.root.display());
     }
-    // By the key: addresses change, and an authority's certificate is renewed.
+    // Clusters are compared by CA key, since addresses change and the CA certificate is renewed.
     let authority = directory.authority();
     if let Some(server) = kept.as_ref().and_then(|kept| kept.server.as_ref())
         && authority.exists()
         && !signed_by(&invited.kubelet.certificate, &crate::components::read(&authority)?)
     {
         bail!(
-            "{} is a node of the cluster at {server}, and the invitation is another cluster's: \
-             corten down --purge forgets the old one, with this node's volumes; if it is the same cluster with \
-             a new authority, remove {}; nothing was changed",
+            "{} is a node of the cluster at {server}, and the invitation is another cluster's: corten \
+             down --purge leaves the old one and deletes this node's volumes; if it is the same \
+             cluster with a new CA, remove {}; nothing was changed",
             directory.root.display(),
             authority.display()
         );
@@ -142,7 +143,8 @@ mod tests {
         "2026-12-22T12:00:00Z".parse().unwrap()
     }
 
-    /// Why the node `a` of the cluster `own` does not take an invitation for `name`. It has changed nothing.
+    /// The error with which node `a` of the cluster `own` rejects an invitation for `name`. Asserts that
+    /// nothing has changed.
     fn refusal(own: &Authority, inviting: &Authority, name: &str) -> String {
         let temporary = tempfile::tempdir().unwrap();
         let which = Which { data_dir: Some(temporary.path().to_owned()) };
@@ -173,7 +175,7 @@ mod tests {
     #[test]
     fn the_invitation_of_another_node_changes_nothing() {
         let own = authority(None);
-        // An authority that was renewed is the same cluster's.
+        // A renewed CA still identifies the same cluster.
         let renewed = authority(Some(own.pair.key.as_str()));
         assert!(refusal(&own, &renewed, "b").starts_with("--node-name"));
     }

@@ -18,12 +18,12 @@ pub struct Flags {
     /// Keep printing new lines
     #[arg(short, long)]
     follow: bool,
-    /// Begin with this many of the last lines
+    /// The number of recent lines to print
     #[arg(short = 'n', long, value_name = "N", default_value_t = 200)]
     lines: u32,
 }
 
-/// Where the running process logs, or else the next or last one.
+/// Where the running process logs, or else where the next or last one does.
 pub fn location(directory: &Directory, running: Option<i32>) -> Log {
     let record = RunRecord::read(directory);
     let service = Service::of(directory).map(|service| match service.manager {

@@ -1,4 +1,4 @@
-//! What a user of a cluster types.
+//! The commands for users of a cluster, such as `up`, `status` and `snapshot`.
 
 pub mod arguments;
 pub mod check;
@@ -31,11 +31,11 @@ use clap::{Args, ValueEnum};
 use crate::cluster::{Directory, config_file};
 use crate::service::Service;
 
-/// Which cluster is meant.
+/// The flag that selects a cluster by its data directory.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Which {
-    /// The cluster's data directory; several clusters have several [default: /var/lib/corten; or the configuration
-    /// file's data-dir]
+    /// The cluster's data directory; each cluster on a machine has its own [default: /var/lib/corten; or the
+    /// configuration file's data-dir]
     #[arg(long, value_name = "D", env = "CORTEN_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
 }
@@ -50,7 +50,7 @@ impl Which {
         Ok(Directory::new(&self.path()?)?.under_known_path())
     }
 
-    /// The installed service's cluster, unless one is named.
+    /// Defaults to the installed service's data directory.
     pub fn or_service(self) -> Result<Which> {
         match Service::installed() {
             Some(service) if self.data_dir.is_none() => {
@@ -67,7 +67,7 @@ enum Format {
     Json,
 }
 
-/// How a command prints a state.
+/// The `--output` flag of commands that print a state.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Output {
     /// The output format

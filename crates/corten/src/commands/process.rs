@@ -1,4 +1,4 @@
-//! The one process of a cluster: `D/corten.pid` is locked while it runs.
+//! Ensures one process per cluster: it holds a lock on `D/corten.pid` while it runs.
 
 use std::fs::File;
 use std::io::Write;
@@ -10,13 +10,14 @@ use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-/// Held as long as the process runs; the lock goes with it, however it ends.
+/// The lock on the pid file. The kernel releases it however the process exits.
 #[derive(Debug)]
 pub struct Claim {
     _lock: Flock<File>,
 }
 
-/// For its owner alone, also if it is there already: whoever can read a file can lock it, and would pass for the cluster.
+/// Opens the file with mode 0600, even if it exists: any user who can read a file can lock it, and would pass
+/// for the cluster.
 fn open(path: &Path) -> Result<File> {
     std::fs::OpenOptions::new()
         .read(true)
@@ -29,22 +30,23 @@ fn open(path: &Path) -> Result<File> {
         .with_context(|| format!("opening {}", path.display()))
 }
 
-/// `D/corten.lock`, held while the pid file's lock is tried and its number written or read. So whoever finds that file
-/// locked finds its holder's number in it, and one who only looks is never taken for a holder.
+/// Locks `D/corten.lock`, which is held while the pid file's lock is tried and its PID is written or read. So
+/// a locked pid file always contains its holder's PID, and a process that only probes the lock is never
+/// mistaken for a holder.
 fn gate(path: &Path) -> Result<Flock<File>> {
     let path = path.with_extension("lock");
-    // Whoever can open it can keep the others waiting.
+    // Mode 0600: any user who can open it can block the others.
     let locked = (File::options().append(true).create(true).mode(0o600).open(&path))
         .and_then(|file| Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into()));
     locked.with_context(|| format!("locking {}", path.display()))
 }
 
-/// The file's lock, or the number of the process that has it.
+/// The file's lock, or the PID of its holder.
 fn try_lock(path: &Path) -> Result<Result<Flock<File>, i32>> {
     match Flock::lock(open(path)?, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Ok(lock)),
         Err((file, Errno::EWOULDBLOCK)) => {
-            // A signal to zero or less would go to whole groups of processes.
+            // A signal to PID zero or less would go to whole process groups.
             let pid = std::io::read_to_string(file)?.trim().parse().ok().filter(|pid| *pid > 0);
             pid.map(Err).with_context(|| format!("{} is locked, but names no process", path.display()))
         }
@@ -52,22 +54,22 @@ fn try_lock(path: &Path) -> Result<Result<Flock<File>, i32>> {
     }
 }
 
-/// Claims the directory for this process, or names the process that has it.
+/// Claims the directory for this process, or returns the PID of the process that has it.
 pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
     let _gate = gate(path)?;
     let mut lock = match try_lock(path)? {
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
     };
-    // Over the old number: on a full disk, a block that was given back may not be had again.
+    // Overwritten in place: on a full disk, a freed block may not be available again.
     let line = format!("{}\n", std::process::id());
     lock.write_all(line.as_bytes())?;
     lock.set_len(u64::try_from(line.len())?)?;
     Ok(Ok(Claim { _lock: lock }))
 }
 
-/// Clusters of one machine start one after the other: two that look for free ports and CIDRs at the same moment would
-/// find the same ones.
+/// Serializes the starts of clusters on one machine: two that search for free ports and CIDRs at once would
+/// pick the same ones.
 pub const START_LOCK: &str = "/run/corten-start.lock";
 
 /// A lock whose file exists only while it is held.
@@ -82,8 +84,8 @@ impl Drop for Turn {
     }
 }
 
-/// Waits for a turn that one process of the machine has at a time, and goes on without it after a while or where
-/// there is no place for the lock.
+/// Acquires a machine-wide lock. Returns `None` after the timeout `within`, or if the lock file cannot be
+/// created.
 pub fn turn(path: impl AsRef<Path>, within: Duration) -> Option<Turn> {
     let (path, begin) = (path.as_ref(), Instant::now());
     loop {
@@ -101,7 +103,7 @@ pub fn turn(path: impl AsRef<Path>, within: Duration) -> Option<Turn> {
     }
 }
 
-/// The process that runs the cluster, if one does.
+/// The PID of the cluster's process, if it runs.
 pub fn running(path: &Path) -> Result<Option<i32>> {
     if !path.exists() {
         return Ok(None);
@@ -135,9 +137,9 @@ mod tests {
         assert!(!path.exists() && turn(&path, Duration::ZERO).is_some());
     }
 
-    /// As a script does that calls `corten status` until `corten up` has started.
+    /// Like a script that polls `corten status` until `corten up` has started.
     #[test]
-    fn looking_keeps_nobody_out_and_finds_only_a_holder() {
+    fn probing_the_lock_blocks_no_claim_and_finds_only_a_holder() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("corten.pid");
         let own = i32::try_from(std::process::id()).unwrap();

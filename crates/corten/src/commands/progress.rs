@@ -1,4 +1,4 @@
-//! What a start tells the user who waits for it: on standard output, in the run record and to systemd.
+//! Reports the progress of a start: on standard output, in the run record and to systemd.
 
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
@@ -11,11 +11,11 @@ use crate::cluster::problems::{Problem, Severity};
 use crate::cluster::run_record::{Log, Outcome, RunRecord};
 use crate::service::notify;
 
-/// How the last line of a start begins: when all works, and when something does not.
+/// The prefixes of a start's last line, without and with errors.
 const READY: &str = "ready after";
 const WITH_ERRORS: &str = "running after";
 
-/// A step that takes this long is named, and named again at the interval.
+/// A step that takes this long is reported, and then again at each interval.
 const FIRST_NOTICE: Duration = Duration::from_secs(5);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -29,7 +29,8 @@ pub fn is_last_line(line: &str) -> bool {
 pub struct Progress {
     begin: Instant,
     pub started: jiff::Timestamp,
-    /// How long to wait for the node to be Ready; `None` where the user sees why it is not, and can stop it.
+    /// How long to wait for the node to be Ready; `None` in the foreground, where the user sees the reason
+    /// and can interrupt.
     pub ready_within: Option<Duration>,
     directory: Directory,
     record: Mutex<RunRecord>,
@@ -49,11 +50,11 @@ impl Progress {
         }
     }
 
-    /// Waits for something that may take long or never happen, saying what it is and, in the words of `why`, what
-    /// holds it up at this moment.
+    /// Awaits a step that may be slow or never finish. Meanwhile it periodically prints `what`, and the
+    /// current reason from `why`.
     ///
     /// # Errors
-    /// When it takes longer than `within`.
+    /// If the step takes longer than `within`.
     pub async fn patiently<T>(
         &self,
         what: &str,
@@ -83,7 +84,7 @@ impl Progress {
         self.print(&[format!("{:>6.2} s  {what}", self.begin.elapsed().as_secs_f64())], Outcome::Starting);
     }
 
-    /// Prints what is wrong, and then the last line, which says "ready" only if there is no error.
+    /// Prints the problems, and then the last line, which says "ready" only if none is an error.
     pub fn finish(&self, problems: &[Problem], usage: &str) {
         let last = last_line(problems, self.begin.elapsed(), usage);
         notify::status(&last);
@@ -114,7 +115,7 @@ impl Progress {
             if record.log == Log::File {
                 tracing::info!("{}", line.trim_start());
             }
-            // The reader may have left.
+            // The reader may have closed the pipe.
             let _ = writeln!(std::io::stdout(), "{line}");
         }
     }

@@ -1,5 +1,5 @@
-//! What is generated from the definition of the command line: the list of commands in `--help`, shell completions, man
-//! pages, and `docs/reference`.
+//! Output generated from the command-line definition: the list of commands in `--help`, shell completions,
+//! man pages, and `docs/reference`.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Data", &["snapshot", "image"]),
     ("Tools", &["etcdctl", "etcdutl"]),
     (
-        "Components, each alone and with upstream's flags",
+        "Standalone components, with upstream's flags",
         &["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"],
     ),
     ("Other", &["version", "completion"]),
 ];
 
-/// The command with its subcommands in groups in `--help`.
+/// Groups the subcommands under headings in `--help`.
 pub fn grouped(corten: Command) -> Command {
     let mut list = String::new();
     for (heading, names) in GROUPS {
@@ -38,7 +38,7 @@ pub fn grouped(corten: Command) -> Command {
 
 #[derive(Args)]
 pub struct CompletionFlags {
-    /// The shell: `source <(corten completion bash)`
+    /// The shell, as in `source <(corten completion bash)`
     shell: clap_complete::Shell,
 }
 
@@ -53,12 +53,13 @@ pub fn completion(flags: CompletionFlags, mut corten: Command) -> Result<ExitCod
 
 #[derive(Args)]
 pub struct ManFlags {
-    /// Where to write them
+    /// The directory to write them to
     directory: PathBuf,
 }
 
 pub fn man(flags: ManFlags, corten: Command) -> Result<ExitCode> {
-    // The components call themselves "Kubernetes" for `--version`, which would give all of them one file.
+    // The components' display name is "Kubernetes", for `--version`, which would give all of them the same
+    // file.
     let corten =
         corten.mut_subcommands(|command| command.display_name(clap::builder::Resettable::<String>::Reset));
     std::fs::create_dir_all(&flags.directory)

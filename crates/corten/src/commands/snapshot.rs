@@ -1,4 +1,4 @@
-//! `corten snapshot`: the cluster's state in one file, and a cluster from such a file.
+//! `corten snapshot`: saves, lists and restores snapshots of the cluster's state.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,29 +15,30 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::{snapshots, wiring};
 
-/// Whoever still knows a resource version from before must not take what comes for what it has seen: so revisions go on
-/// far behind those that can have been given out since the snapshot was taken. Upstream advises the same for
-/// `--bump-revision`.
+/// A restored store continues far above any revision that can have been issued since the snapshot, so that
+/// clients with an old resource version do not mistake new data for what they have cached. Upstream advises
+/// the same with `--bump-revision`.
 const SKIP_REVISIONS: i64 = 1_000_000_000;
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Write the cluster's state to a file; `corten up` does so by itself too
+    /// Save the cluster's state to a file; `corten up` also does so on a schedule
     Save {
         #[command(flatten)]
         which: Which,
-        /// [default: a name with the time, in the directory of the snapshots]
+        /// The file to write [default: a timestamped name in the snapshot directory]
         file: Option<PathBuf>,
     },
-    /// List the snapshots that there are
+    /// List the cluster's snapshots
     Ls {
         #[command(flatten)]
         which: Which,
     },
-    /// Put the cluster, which must be stopped, back to what a snapshot holds: one of these or of an etcd
+    /// Restore a stopped cluster from a snapshot of Corten or of etcd
     Restore {
         #[command(flatten)]
         which: Which,
+        /// The snapshot file
         file: PathBuf,
     },
 }
@@ -54,7 +55,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
 fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     let settings = directory
         .settings()?
-        .with_context(|| format!("no cluster in {}: corten up makes one", directory.root.display()))?;
+        .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
     if let Some(server) = &settings.server {
         bail!("this machine is a node of the cluster at {server}, which holds the state");
     }
@@ -64,11 +65,11 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
         directory.snapshots(Some(&settings)).join(name)
     });
     if let Some(parent) = file.parent() {
-        std::fs::create_dir_all(parent).with_context(|| format!("making {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
     }
     match process::claim(&directory.pid_file())? {
         Ok(_claim) if settings.etcd.is_none() => {
-            // Opening would make an empty one.
+            // Opening it would create an empty store.
             if !directory.store().join("meta").exists() {
                 bail!("there is no store in {}", directory.store().display());
             }
@@ -83,7 +84,7 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Has the running cluster write it, or its etcd, as `etcdctl snapshot save` would.
+/// Requests the snapshot from the running cluster or its external etcd, as `etcdctl snapshot save` would.
 fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let saved = runtime.block_on(async {
@@ -93,7 +94,7 @@ fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
         };
         etcd::ctl::save_snapshot(&client, file).await.map_err(anyhow::Error::msg)
     });
-    saved.context("asking the cluster for a snapshot")
+    saved.context("requesting a snapshot from the cluster")
 }
 
 fn ls(directory: &Directory) -> Result<()> {
@@ -101,7 +102,7 @@ fn ls(directory: &Directory) -> Result<()> {
     let place = directory.snapshots(settings.as_ref());
     let mark = settings.as_ref().map(snapshots::mark).unwrap_or_default();
     let mut names = snapshots::list(&place)?;
-    // One without a mark may be this cluster's too: of an older program, or moved here.
+    // A snapshot without a mark may be this cluster's too: written by an older version, or moved here.
     names.retain(|name| snapshots::plan::taken(name, &mark).or(snapshots::plan::taken(name, "")).is_some());
     names.sort();
     for name in &names {
@@ -115,7 +116,7 @@ fn ls(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// Makes the store anew beside the old one, which is kept until the new one is whole, and then under another name.
+/// Builds a new store beside the old one. Once it is complete, the old one is kept under another name.
 fn restore(directory: &Directory, file: &Path) -> Result<()> {
     if let Some(settings) = directory.settings()? {
         if settings.server.is_some() {
@@ -123,7 +124,8 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         }
         if settings.etcd.is_some() {
             bail!(
-                "the state is in the etcd of --etcd-servers: `corten etcdutl snapshot restore` makes its members"
+                "the state is in the etcd of --etcd-servers: restore its members with `corten etcdutl \
+                 snapshot restore`"
             );
         }
     } else if !directory.store().join("meta").exists()
@@ -136,17 +138,17 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     match checksum(&*snapshot).with_context(|| format!("reading {}", file.display()))? {
         Checksum::Right | Checksum::Missing => {}
         Checksum::Wrong { .. } => {
-            bail!("{} is damaged: its checksum is not that of its content", file.display())
+            bail!("{} is damaged: its checksum does not match its content", file.display())
         }
     }
     let contents = Contents::open(snapshot).with_context(|| format!("reading {}", file.display()))?;
     directory.create()?;
     let _claim = match process::claim(&directory.pid_file())? {
         Ok(claim) => claim,
-        Err(pid) => bail!("the cluster runs, as process {pid}: corten down stops it"),
+        Err(pid) => bail!("the cluster is running, as process {pid}: corten down stops it"),
     };
-    // `corten etcd` may run on it, and would go on writing to what is put aside. Nobody runs on an empty one, and
-    // locking would leave a file in it.
+    // `corten etcd` may be running on it, and would keep writing to the renamed directory. An empty directory
+    // is not locked: no process uses it, and locking would leave a file in it.
     let store = directory.store();
     let old = RealDisk::new(&store);
     let used = !snapshots::list(&store)?.is_empty();
@@ -154,7 +156,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
         bail!("another process has {} open", store.display());
     }
     let replaced = replace(directory, contents);
-    // Without a store it stays, and keeps `corten up` from making an empty cluster.
+    // If there is no old store, the partial one stays, and keeps `corten up` from creating an empty cluster.
     if replaced.is_err() && store.join("meta").exists() {
         let _ = remove(&directory.restored_store());
     }
@@ -163,7 +165,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A mount cannot be renamed, and finding that out later would cost what the last restore has put aside.
+/// A mount point cannot be renamed. Finding that out later would lose the backup from the previous restore.
 fn can_be_put_aside(store: &Path) -> Result<()> {
     if !store.is_symlink() && linux::mount::is_mount_point(store)? {
         bail!(
@@ -175,7 +177,7 @@ fn can_be_put_aside(store: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Answers with the new store's revision.
+/// Returns the new store's revision.
 fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
     let (store, fresh, before) =
         (directory.store(), directory.restored_store(), directory.root.join("store.before-restore"));
@@ -190,7 +192,7 @@ fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
     if store.exists() {
         remove(&before)?;
         std::fs::rename(&store, &before).with_context(|| format!("moving {}", store.display()))?;
-        println!("the state until now is kept in {}", before.display());
+        println!("the previous state is kept in {}", before.display());
         if before.is_symlink() {
             println!(
                 "{} was a link and becomes a directory: move it if it belongs elsewhere",
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_is_open_and_a_strangers_directory_stay() {
+    fn a_store_that_is_open_and_an_unrelated_directory_stay() {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, _) = cluster(temporary.path());
         let file = temporary.path().join("a.db");
@@ -267,7 +269,7 @@ mod tests {
         restore(&other, &temporary.path().join("none.db")).unwrap_err();
         assert!(!other.root.exists());
 
-        // The old store cannot be put aside while a file has that name.
+        // The old store cannot be renamed while a file has that name.
         let aside = other.root.join("store.before-restore");
         std::fs::create_dir_all(other.store()).unwrap();
         std::fs::write(&aside, "").unwrap();

@@ -1,4 +1,4 @@
-//! `corten status`: what runs, whether it is ready, and what is wrong.
+//! `corten status`: the state of the cluster's process, nodes and pods, and its problems.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -49,7 +49,7 @@ struct Status {
     service: Option<PathBuf>,
     pid: Option<i32>,
     resident_bytes: Option<u64>,
-    /// Of the running process, which after an upgrade may be older than this program.
+    /// The version of the running process, which may be older than this binary after an upgrade.
     version: Option<String>,
     kubernetes_version: Option<String>,
     server: Option<String>,
@@ -66,7 +66,7 @@ struct Status {
 #[serde(rename_all = "camelCase")]
 struct StoreStatus {
     healthy: bool,
-    /// Why it is not.
+    /// Why it is not healthy.
     message: Option<String>,
     /// `None` for an external etcd.
     size_bytes: Option<u64>,
@@ -154,7 +154,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
         false => Access::from_kubeconfig(&directory.admin_conf(), None)?,
     };
     let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
-    let version: tree::Value = client.get_path("/version").await.context("asking for the version")?;
+    let version: tree::Value = client.get_path("/version").await.context("requesting the version")?;
     status.kubernetes_version = version["gitVersion"].as_str().map(str::to_owned);
     if !joined {
         let health = client.raw(http::Request::get("/readyz/etcd").body(Default::default())?).await;

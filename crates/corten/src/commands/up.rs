@@ -20,10 +20,11 @@ use crate::service::{Manager, notify, units};
 use crate::text::shell_quote;
 use crate::{check, logging, wiring};
 
-/// A cluster that cannot become Ready does not keep the starts of others waiting for longer.
+/// The longest that a cluster which cannot become Ready delays the start of others.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The rest of the boot waits no longer for a node that is not Ready, such as one whose API server is down.
+/// The longest that the rest of the boot waits for a node that is not Ready, such as one whose API server is
+/// down.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
@@ -34,13 +35,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     endpoint.map_or(Ok(()), |endpoint| preflight::answers(endpoint))?;
     if let Some(pid) = process::running(&directory.pid_file())? {
         bail!(
-            "the cluster in {} runs already, as process {pid}; corten restart{} restarts it",
+            "the cluster in {} is already running, as process {pid}; corten restart{} restarts it",
             directory.root.display(),
             directory.as_flag()
         );
     }
     reserve::spend_if_needed(&directory);
-    // The configuration file may say `detach` to every process that reads it.
+    // `detach` may come from the configuration file, which the background process and the service also read.
     if flags.detach && !detach::is_detached() && Manager::of_this_process().is_none() {
         detach::run(&directory, std::env::args_os().skip(1))?;
     } else {
@@ -49,7 +50,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if this machine lacks something without which these settings cannot start.
+/// Fails if this machine lacks a prerequisite of these settings.
 pub fn check_machine(settings: &Settings) -> Result<()> {
     preflight::check(nix::unistd::geteuid().is_root(), settings.container_runtime_endpoint.is_none())?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::answers)
@@ -59,7 +60,7 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     directory.create()?;
     let _claim = match process::claim(&directory.pid_file())? {
         Ok(claim) => claim,
-        Err(pid) => bail!("the cluster in {} runs already, as process {pid}", directory.root.display()),
+        Err(pid) => bail!("the cluster in {} is already running, as process {pid}", directory.root.display()),
     };
     let log = match units::own_journal() {
         _ if detach::is_detached() || Manager::of_this_process() == Some(Manager::OpenRc) => Log::File,
@@ -85,7 +86,8 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     let address = settings.advertise_address;
     if address::is_missing(&settings) {
         progress.say(&format!(
-            "the node goes by {address}, which no interface has: others reach it only if that leads here (--node-ip gives it another)"
+            "the node IP {address} is not on any interface: other machines reach the node only if it \
+             is routed here (--node-ip sets another)"
         ));
     }
 
@@ -104,7 +106,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         };
         let cluster = wiring::cluster::start(directory, &settings, flags.moved, progress, &shutdown).await;
         let host = host.await.unwrap_or_default();
-        // One of them may be why it has failed.
+        // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;
         boot.abort();
         drop(turn);
@@ -115,12 +117,13 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             let _stop = shutdown.drop_guard_ref();
             let new = address::moved(directory, &settings).await;
             tracing::warn!(
-                "the node moves from {address} to {new}: starting again; containers go on, and keep the old one in their variables"
+                "the node IP changes from {address} to {new}: restarting; containers keep running, \
+                 with the old address in their environment"
             );
         });
         match tokio::join!(cluster.run(&shutdown), moving) {
             (Ok(()), Some(())) if !told.is_cancelled() => {
-                Err(start_again()).context("starting again at another address")
+                Err(start_again()).context("restarting with the new node IP")
             }
             (ended, _) => ended,
         }
@@ -128,7 +131,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     notify::stopping();
     runtime.shutdown_timeout(Duration::from_secs(2));
     if units::machine_is_stopping() {
-        // Without logind, or if it was not asked, nothing has stopped them yet.
+        // Without logind, or without an inhibitor lock, nothing has stopped the pods yet.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(wiring::teardown::stop_pods(directory, &settings, None))?;
     } else {
@@ -147,9 +150,10 @@ fn usage(directory: &Directory, settings: &Settings) -> String {
     }
 }
 
-/// Runs this command anew in this process: certificates, endpoints and the Node all have the address. Returns only if that fails.
+/// Re-executes this command, since the certificates, endpoints and Node all contain the node IP. Returns only
+/// on failure.
 fn start_again() -> std::io::Error {
-    // The process is named after the path. The other one holds also if the file was replaced.
+    // The process name comes from the path. `/proc/self/exe` works even if the binary was replaced.
     let program =
         std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
     let mut args = std::env::args_os();
@@ -160,7 +164,7 @@ fn start_again() -> std::io::Error {
         .exec()
 }
 
-/// The first SIGINT or SIGTERM asks for an orderly end.
+/// Cancels `shutdown` on the first SIGINT or SIGTERM.
 pub async fn cancel_on_signal(shutdown: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut interrupt), Ok(mut terminate)) =

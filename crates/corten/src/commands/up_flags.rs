@@ -15,26 +15,26 @@ use crate::cluster::ranges::Range;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 use crate::components::kubelet_eviction::EvictionFlags;
 
-/// Marks a start that the process has made itself, for another address.
+/// Set in the environment when the process re-executes itself for a new node IP.
 pub const MOVED: &str = "CORTEN_MOVED";
 
-pub const ABOUT: &str = "Start a cluster on this machine, or start it again as it was";
+pub const ABOUT: &str = "Start a cluster on this machine, or restart it with its saved settings";
 
 /// Shown below the flags of `up` and `join`.
-pub const REMEMBERED: &str = "The data directory remembers settings from start to start; --reset KEY forgets one. Every \
-flag is also a key of the configuration file. `corten config show` prints the result.";
+pub const REMEMBERED: &str = "Settings are saved in the data directory between starts; --reset KEY resets one. Every flag is also \
+ a key of the configuration file. `corten config show` prints the result.";
 
-/// How `up` and `join` start.
+/// The configuration and logging flags of `up` and `join`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct StartFlags {
     /// Read settings from this file and from FILE.d/*.yaml [default: /etc/corten/config.yaml; only for the default data
     /// directory]
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<String>,
-    /// Forget a setting that the data directory remembers
+    /// Reset a setting saved in the data directory to its default
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub reset: Vec<String>,
-    /// Log more: 0 to 5
+    /// Log verbosity, from 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
 }
@@ -48,7 +48,7 @@ pub struct RuntimeFlags {
     /// Pull a registry's images from a mirror: docker.io=http://127.0.0.1:5000 ("_default" for all others)
     #[arg(long, value_name = "REGISTRY=URL")]
     pub registry_mirror: Vec<String>,
-    /// Sysctls that pods on this node may set beside the safe ones: net.core.somaxconn,kernel.msg*
+    /// Unsafe sysctls that pods on this node may set: net.core.somaxconn,kernel.msg*
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Vec<String>,
 }
@@ -65,7 +65,7 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
-    /// The node IP [default: that of the default route; it follows the machine]
+    /// The node IP [default: the address of the default route; it is updated when that changes]
     #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
     pub node_ip: Option<IpAddr>,
     #[command(flatten, next_help_heading = "Node")]
@@ -80,10 +80,10 @@ pub struct Flags {
     /// Write the administrator's kubeconfig here [default: D/admin.conf]
     #[arg(long, value_name = "FILE")]
     pub write_kubeconfig: Option<PathBuf>,
-    /// The CIDR of pods [default: a free one, 10.244.0.0/16 first]
+    /// The pod CIDR [default: a free one, 10.244.0.0/16 first]
     #[arg(long, value_name = "CIDR")]
     pub cluster_cidr: Option<Range>,
-    /// The CIDR of Services [default: a free one, 10.96.0.0/16 first]
+    /// The Service CIDR [default: a free one, 10.96.0.0/16 first]
     #[arg(long, value_name = "CIDR", alias = "service-cidr")]
     pub service_cluster_ip_range: Option<Range>,
     /// The cluster's DNS domain [default: cluster.local]
@@ -106,8 +106,8 @@ pub struct Flags {
     /// Where snapshots are stored; several clusters may share it [default: D/snapshots]
     #[arg(long, value_name = "DIR", alias = "etcd-snapshot-dir")]
     pub snapshot_dir: Option<PathBuf>,
-    /// An EncryptionConfiguration: which resources are stored encrypted, and how. It is reloaded when it changes; empty
-    /// for none
+    /// An EncryptionConfiguration: which resources are encrypted at rest, and how. It is reloaded when it
+    /// changes; empty for none
     #[arg(long, value_name = "FILE")]
     pub encryption_provider_config: Option<String>,
     #[command(flatten, next_help_heading = "Eviction")]
@@ -123,7 +123,7 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// From the words after `up`, and the configuration file.
+    /// Parses the arguments after `up`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
         let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(REMEMBERED);
         let (flags, sources) = arguments::parse(command, words)?;
@@ -131,12 +131,12 @@ impl Flags {
     }
 }
 
-/// From what a renewal takes on a busy machine up to the life of the authority that signs.
+/// The minimum is what a renewal takes on a busy machine; the maximum is a third of the CA's lifetime.
 fn validity(text: &str) -> Result<Duration, String> {
     let given = crate::components::duration(text)?;
     let longest = Duration::from_secs(crate::certificates::issue::AUTHORITY_DAYS.unsigned_abs() * 86_400 / 3);
     if given < Duration::from_secs(15) || given > longest {
-        return Err(format!("from 15s to {}h is wanted", longest.as_secs() / 3600));
+        return Err(format!("must be between 15s and {}h", longest.as_secs() / 3600));
     }
     Ok(given)
 }

@@ -1,5 +1,6 @@
-//! Flags of upstream's programs that have nothing to set here: refused with the reason, taken where the value asks for
-//! what is done anyway, or taken with a note in the log, so that manifests for upstream's programs start.
+//! Upstream flags that Corten does not implement. Each is rejected with a reason, accepted if its value
+//! matches what Corten does anyway, or ignored with a warning, so that manifests written for upstream's
+//! components still start.
 
 use std::marker::PhantomData;
 
@@ -10,21 +11,22 @@ use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 use super::warnings::warn;
 
 pub enum Rule {
-    /// Unless the value is empty, this is why not.
+    /// Rejected with this reason, unless the value is empty.
     Refused(&'static str),
-    /// One of these values asks for what is done anyway; for others, this is why not.
+    /// These values match Corten's behaviour and are accepted. Any other is rejected with this reason.
     Only(&'static [&'static str], &'static str),
-    /// Has no effect: this is why.
+    /// Accepted and ignored, with a warning that gives this reason.
     Idle(Form, &'static str),
-    /// The same, but one of these values asks for what is done anyway, and needs no note.
+    /// Also ignored, but these values match Corten's behaviour and cause no warning.
     IdleUnless(Form, &'static [&'static str], &'static str),
-    /// A list with commas. Of each entry this says why it has no effect, or why it is refused.
+    /// A comma-separated list. For each entry the function returns why it is ignored (`Ok`) or rejected
+    /// (`Err`).
     Entries(fn(&str) -> Result<&'static str, &'static str>),
-    /// Names a version of Kubernetes (KEP-4330), which may be this one and no other.
+    /// A Kubernetes version (KEP-4330). Only this one is accepted.
     Version(&'static str),
 }
 
-/// What upstream takes as the value of a flag. A wrong one is refused though it would have no effect.
+/// The type of a flag's value upstream. A malformed value is rejected even if the flag is ignored.
 #[derive(Clone, Copy)]
 pub enum Form {
     Bool,
@@ -37,10 +39,10 @@ pub enum Form {
 impl Form {
     fn check(self, text: &str) -> Result<String, &'static str> {
         match self {
-            Bool if boolean(text).is_none() => Err("it is true or false"),
-            Integer if text.parse::<i64>().is_err() => Err("it is a whole number"),
-            Number if text.parse::<f64>().is_err() => Err("it is a number"),
-            Duration if parse_duration(text).is_err() => Err("it is a duration, such as 1m30s"),
+            Bool if boolean(text).is_none() => Err("expected true or false"),
+            Integer if text.parse::<i64>().is_err() => Err("expected an integer"),
+            Number if text.parse::<f64>().is_err() => Err("expected a number"),
+            Duration if parse_duration(text).is_err() => Err("expected a duration, such as 1m30s"),
             _ => Ok(text.to_owned()),
         }
     }
@@ -49,31 +51,31 @@ impl Form {
 use Form::{Bool, Duration, Integer, Number, Text};
 use Rule::{Entries, Idle, IdleUnless, Only, Refused, Version};
 
-/// By the flag's name. A flag that takes no value upstream may come without one.
+/// Flag names and their treatment. A flag that needs no value upstream needs none here.
 pub type Rules = &'static [(&'static str, Rule)];
 
-/// The rules of one program.
+/// The unsupported flags of one component.
 pub trait Table {
     const PARTS: &'static [Rules];
 }
 
 pub const EMULATION: &str = "no older version is emulated";
-pub const RATES: &str = "requests are not held back here: the API server shares itself out among its clients";
-pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not built";
-const PROFILING: &str = "profiling is not built";
+pub const RATES: &str = "there is no client-side rate limit: the API server applies priority and fairness";
+pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not supported";
+const PROFILING: &str = "profiling is not supported";
 const PULL_RATE: &str = "image pulls are not rate-limited";
-const CLOUD: &str = "a cloud has a controller manager of its own";
+const CLOUD: &str = "cloud providers run their own controller manager";
 
 const OF_BOTH: Rules = &[
     ("contention-profiling", IdleUnless(Bool, &["false"], PROFILING)),
     ("kube-api-burst", Idle(Integer, RATES)),
-    ("kube-api-content-type", Idle(Text, "what is spoken depends on the request")),
+    ("kube-api-content-type", Idle(Text, "the content type depends on the request")),
     ("kube-api-qps", Idle(Number, RATES)),
     ("profiling", IdleUnless(Bool, &["false"], PROFILING)),
 ];
 
 const OF_CONTROLLERS: Rules = &[
-    ("attach-detach-reconcile-sync-period", Idle(Duration, "attachments are watched")),
+    ("attach-detach-reconcile-sync-period", Idle(Duration, "attachments are watched, not polled")),
     ("cloud-config", Idle(Text, CLOUD)),
     ("cloud-provider", Only(&["", "external"], CLOUD)),
     ("cluster-name", IdleUnless(Text, &["kubernetes"], CLOUD)),
@@ -81,10 +83,10 @@ const OF_CONTROLLERS: Rules = &[
     ("controller-start-interval", IdleUnless(Duration, &["0s", "0"], "all controllers start at once")),
     (
         "enable-hostpath-provisioner",
-        IdleUnless(Bool, &["false"], "the provisioner kubernetes.io/host-path is not built"),
+        IdleUnless(Bool, &["false"], "the provisioner kubernetes.io/host-path is not supported"),
     ),
     ("flex-volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
-    ("min-resync-period", Idle(Duration, "changes are seen as they come")),
+    ("min-resync-period", Idle(Duration, "changes are watched, so no resync is needed")),
 ];
 
 const OF_KUBELET: Rules = &[
@@ -99,7 +101,7 @@ const OF_KUBELET: Rules = &[
     ("make-iptables-util-chains", IdleUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
     ("registry-burst", Idle(Integer, PULL_RATE)),
     ("registry-qps", IdleUnless(Integer, &["0"], PULL_RATE)),
-    ("runtime-cgroups", Idle(Text, "what the runtime itself uses is not measured")),
+    ("runtime-cgroups", Idle(Text, "the runtime's own resource usage is not measured")),
     (
         "streaming-connection-idle-timeout",
         Idle(Duration, "the kubelet does not close idle streams, as upstream"),
@@ -111,7 +113,7 @@ const OF_KUBELET: Rules = &[
 pub enum OfAll {}
 
 impl Table for OfAll {
-    const PARTS: &'static [Rules] = &[&[("vmodule", Idle(Text, "-v sets how much is logged"))]];
+    const PARTS: &'static [Rules] = &[&[("vmodule", Idle(Text, "-v sets the verbosity of all modules"))]];
 }
 
 pub enum OfKubelet {}
@@ -132,16 +134,16 @@ impl Table for OfControllers {
     const PARTS: &'static [Rules] = &[OF_BOTH, OF_CONTROLLERS];
 }
 
-/// The flags of a [`Table`], hidden from the help.
+/// The command-line flags generated from a [`Table`]. They are hidden from `--help`.
 #[derive(Clone, Debug)]
 pub struct Absent<T> {
-    /// What was given and has no effect: flag and why.
+    /// The flags that were set and are ignored, each with the reason.
     pub idle: Vec<(&'static str, &'static str)>,
     table: PhantomData<T>,
 }
 
 impl<T> Absent<T> {
-    /// Warns of each.
+    /// Warns about each ignored flag.
     pub fn note(&self) {
         for (flag, why) in &self.idle {
             warn(format!("--{flag} has no effect: {why}"));
@@ -149,7 +151,7 @@ impl<T> Absent<T> {
     }
 }
 
-/// Warns of the gates that have no effect.
+/// Warns about feature gates that have no effect.
 pub fn note_gates(gates: &Gates) {
     for name in gates.idle() {
         warn(format!("the feature gate {name} has no effect: the store itself is the watch cache"));
@@ -196,13 +198,13 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
     }
 }
 
-/// `true` and `false` stand for all of Go's words for them.
+/// `true` and `false` in `values` match every spelling that Go accepts for them.
 fn is_among(values: &[&str], given: &str) -> bool {
     let truth = boolean(given).map(|truth| if truth { "true" } else { "false" });
     values.iter().any(|value| *value == given || Some(*value) == truth)
 }
 
-/// Whether a list such as `1.36` or `kube=v1.36` has nothing but this version.
+/// Whether a list such as `1.36` or `kube=v1.36` contains only the version `own`.
 fn names_only(list: &str, own: &str) -> bool {
     list.split(',').filter(|entry| !entry.is_empty()).all(|entry| {
         let version = entry.strip_prefix("kube=").unwrap_or(entry);

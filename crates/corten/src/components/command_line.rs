@@ -1,5 +1,5 @@
-//! Command lines as Go reads them, where clap is stricter: installers write `--profiling=False`, and templates leave
-//! `--node-ip=`.
+//! Makes clap accept what Go's flag parser accepts. Installers write `--profiling=False`, and templates leave
+//! empty values such as `--node-ip=`.
 
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
@@ -9,15 +9,15 @@ use std::path::PathBuf;
 use apiserver::server::features::boolean;
 use clap::{Arg, ArgAction, Command};
 
-/// Flags that are not the same when empty as when left out, though clap knows no default of them.
+/// Flags for which an empty value differs from omitting the flag, although clap knows no default for them.
 const MEANT_EMPTY: &[&str] = &[
-    // Refused: the built-in store in its place would be a cluster without its data.
+    // Rejected: falling back to the built-in store would start the cluster without its data.
     "etcd-servers",
-    // None, and not the usual ones.
+    // Empty means no headers, not the default ones.
     "requestheader-extra-headers-prefix",
     "requestheader-group-headers",
     "requestheader-username-headers",
-    // These take back what the kubelet's file or its defaults say.
+    // Empty overrides the kubelet's configuration file or default.
     "cgroup-root",
     "cluster-domain",
     "eviction-hard",
@@ -32,28 +32,28 @@ const MEANT_EMPTY: &[&str] = &[
     "tls-min-version",
 ];
 
-/// Lets a flag that is true or false take all of Go's words for that.
+/// Lets a boolean flag accept every spelling that Go's `strconv.ParseBool` does.
 pub fn as_in_go(flag: Arg) -> Arg {
     if flag.get_value_parser().type_id() == TypeId::of::<bool>() { flag.value_parser(truth) } else { flag }
 }
 
 fn truth(text: &str) -> Result<bool, &'static str> {
-    boolean(text).ok_or("it is true or false")
+    boolean(text).ok_or("expected true or false")
 }
 
 /// What an empty value does in Go.
 enum Empty {
-    /// Nothing: to an address, and to a list that grows.
+    /// It is ignored: for an address, and for a list that repeated flags append to.
     Idle,
-    /// The last counts, and is as if the flag had not been given.
+    /// The last value wins, so the flag is unset.
     Unsets,
 }
 
-/// `None` where the flag is to judge for itself: an empty value takes the place of a default, and is no number.
+/// `None` if the flag's own parser must see the empty value: it overrides a default, or is an invalid number.
 fn empty(flag: &Arg) -> Option<Empty> {
     let is = |types: [TypeId; 2]| types.iter().any(|one| flag.get_value_parser().type_id() == *one);
     let is_list = flag.get_value_delimiter().is_some();
-    // Hidden ones have their rules in `absent`.
+    // Hidden flags are the unsupported ones, which have their own rules.
     if flag.is_hide_set() || MEANT_EMPTY.contains(&flag.get_long()?) {
         None
     } else if !is_list && is([TypeId::of::<IpAddr>(), TypeId::of::<SocketAddr>()]) {
@@ -67,7 +67,7 @@ fn empty(flag: &Arg) -> Option<Empty> {
     }
 }
 
-/// The words without those flags of `program` that say nothing because their value is empty.
+/// Removes from the arguments those flags of `program` whose empty value means "not set".
 pub fn without_empty(
     program: &Command,
     words: impl IntoIterator<Item = impl Into<OsString>>,
@@ -83,7 +83,7 @@ pub fn without_empty(
             kept.push(word);
             continue;
         };
-        // As one word it can be taken out again.
+        // Joined into one argument, so that a later empty value can remove it.
         if !text.contains('=')
             && let Some(value) = words.next_if(|next| !begins(next.as_os_str(), "--"))
         {
@@ -108,13 +108,13 @@ mod tests {
 
     use crate::Cli;
 
-    /// `''` is an empty word.
+    /// `''` stands for an empty argument.
     fn words(line: &str) -> Vec<OsString> {
         let given = ["corten"].into_iter().chain(line.split_whitespace());
         crate::arguments(given.map(|word| OsString::from(word.replace("''", ""))))
     }
 
-    /// `refusal` is a part of what is said; empty if the line is taken.
+    /// `refusal` is a substring of the expected error, or empty if the command line is valid.
     fn check(line: &str, refusal: &str) {
         let said = Cli::try_parse_from(words(line)).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{line}: {said}");
@@ -132,14 +132,14 @@ mod tests {
             let (_, given) = matches.subcommand().unwrap();
             assert_eq!(given.get_one::<bool>("leader_elect"), Some(&expect), "{flags}");
         }
-        check("kube-scheduler --kubeconfig=k --leader-elect=no", "it is true or false");
+        check("kube-scheduler --kubeconfig=k --leader-elect=no", "expected true or false");
         check(
             "kube-apiserver --service-account-signing-key-file=k --profiling=False --anonymous-auth=True",
             "",
         );
         check(
             "kube-apiserver --service-account-signing-key-file=k --profiling=True",
-            "profiling is not built",
+            "profiling is not supported",
         );
     }
 
@@ -153,7 +153,7 @@ mod tests {
                 "--tls-cert-file= --tls-private-key-file= --advertise-address= --tracing-config-file=",
                 "",
             ),
-            (server, "--tracing-config-file= --tracing-config-file=t", "tracing is not built"),
+            (server, "--tracing-config-file= --tracing-config-file=t", "tracing is not supported"),
             (server, "--service-account-signing-key-file=", "required arguments were not provided"),
             ("kube-controller-manager --kubeconfig=k", "--root-ca-file= --bind-address=", ""),
             ("kube-scheduler --kubeconfig=k", "--config= --client-ca-file ''", ""),
@@ -195,12 +195,12 @@ mod tests {
         for (flags, refusal) in [
             ("--kube-api-qps=0.5 --kube-api-burst=-1 --profiling --contention-profiling=F", ""),
             ("--min-resync-period 12h --controller-start-interval=0 --cloud-config=", ""),
-            ("--kube-api-qps=abc", "it is a number"),
-            ("--kube-api-qps=abc --kube-api-qps=5", "it is a number"),
+            ("--kube-api-qps=abc", "expected a number"),
+            ("--kube-api-qps=abc --kube-api-qps=5", "expected a number"),
             ("--kube-api-qps", "a value is required"),
-            ("--kube-api-burst=0.5", "it is a whole number"),
-            ("--profiling=no", "it is true or false"),
-            ("--min-resync-period=12", "it is a duration"),
+            ("--kube-api-burst=0.5", "expected an integer"),
+            ("--profiling=no", "expected true or false"),
+            ("--min-resync-period=12", "expected a duration"),
         ] {
             check(&format!("kube-controller-manager --kubeconfig=k {flags}"), refusal);
         }
@@ -245,7 +245,7 @@ mod tests {
         }
     }
 
-    /// What they set besides kubeadm's flags.
+    /// The flags that installers set in addition to kubeadm's.
     #[test]
     fn the_flags_of_installers() {
         let server = "kube-apiserver --service-account-signing-key-file=k";
@@ -278,7 +278,7 @@ mod tests {
             (server, "--etcd-servers-overrides=/events#a;", "group/resource#servers"),
             (server, "--etcd-servers-overrides=/events#a#b", "group/resource#servers"),
             (controllers, "--cloud-provider=external --attach-detach-reconcile-sync-period=1m0s", ""),
-            (controllers, "--cloud-provider=aws", "a cloud has a controller manager of its own"),
+            (controllers, "--cloud-provider=aws", "cloud providers run their own controller manager"),
             // Gardener
             (server, "--livez-grace-period=1m", ""),
             (server, "--livez-grace-period=-1m", "invalid value"),

@@ -1,4 +1,4 @@
-//! Configuration files of components: what is read, what is refused.
+//! Decodes the components' configuration files, and rejects unsupported fields.
 
 use anyhow::{Context, Result, bail};
 use apiserver::server::features::Gates;
@@ -9,15 +9,15 @@ use tree::Value;
 use super::absent::RATES;
 use super::warnings::warn;
 
-/// Decodes a file of this version and kind. `unbuilt` are upstream's other fields: tools write them without a value
-/// (`null`, `""`, `0s`, objects of nothing else), which asks for nothing; with a value they are an error, as every
-/// field is that neither `T` nor upstream knows.
+/// Decodes a file with this `apiVersion` and `kind`. `unbuilt` lists upstream's unsupported fields. Tools
+/// write them with zero values (`null`, `""`, `0s`, or objects of only those), which are accepted. Any other
+/// value is an error, and so is a field that neither `T` nor upstream knows.
 pub fn decode<T: DeserializeOwned>(text: &str, api_version: &str, kind: &str, unbuilt: &[&str]) -> Result<T> {
     decode_with(text, api_version, kind, unbuilt, &[], &[])
 }
 
-/// The same, where some of the `unbuilt` may have the one value, in JSON, that asks for what happens anyway.
-/// `idle` fields are taken, and the log says why they have no effect.
+/// Like [`decode`]. `anyway` gives, for some of the `unbuilt` fields, the one JSON value that matches
+/// Corten's behaviour and is accepted. `idle` fields are ignored, with a warning that gives the reason.
 pub fn decode_with<T: DeserializeOwned>(
     text: &str,
     api_version: &str,
@@ -27,16 +27,16 @@ pub fn decode_with<T: DeserializeOwned>(
     idle: &[(&str, &str)],
 ) -> Result<T> {
     let mut value = apimachinery::codec::yaml::settings(text).context("decoding it")?;
-    let object = value.as_object_mut().context("it is no object")?;
+    let object = value.as_object_mut().context("the file is not a YAML or JSON object")?;
     let (version, is) = (object.remove("apiVersion"), object.remove("kind"));
     if version != Some(api_version.into()) || is != Some(kind.into()) {
-        bail!("it is no {kind} of {api_version}");
+        bail!("the file is not a {kind} of {api_version}");
     }
-    // Here false does ask for something, unless the feature is off anyway.
+    // For a feature gate, `false` is not a zero value unless the gate is off by default.
     if let Some(Value::Object(gates)) = object.get("featureGates")
         && let Some(name) = gates.keys().map(|name| name.as_str()).find(|name| Gates::default().enabled(name))
     {
-        bail!("featureGates is not built: {name} cannot be set");
+        bail!("featureGates is not supported: {name} cannot be set");
     }
     for field in unbuilt {
         if let Some(given) = object.remove(*field)
@@ -44,8 +44,8 @@ pub fn decode_with<T: DeserializeOwned>(
         {
             match anyway.iter().find(|(name, _)| name == field) {
                 Some((_, only)) if serde_json::to_string(&given)? == *only => {}
-                Some((_, only)) => bail!("{field} is not built: it can only be {only}"),
-                None => bail!("{field} is not built"),
+                Some((_, only)) => bail!("{field} is not supported: it can only be {only}"),
+                None => bail!("{field} is not supported"),
             }
         }
     }
@@ -57,12 +57,12 @@ pub fn decode_with<T: DeserializeOwned>(
     tree::from_value(value).context("decoding it")
 }
 
-/// Whether a field says anything: tools write some without meaning it.
+/// Whether a field has a non-zero value. Tools write zero values for fields that the user has not set.
 pub fn asks(value: &Value) -> bool {
     !unset(value, false)
 }
 
-/// Fields of numbers and truth values within others have no other way to say nothing than zero and false.
+/// Nested numbers and booleans cannot be omitted, so zero and `false` count as unset there.
 fn unset(value: &Value, within: bool) -> bool {
     match value {
         Value::Null => true,
@@ -74,7 +74,8 @@ fn unset(value: &Value, within: bool) -> bool {
     }
 }
 
-/// How a component reaches the API server. Rates are not limited on this side: the server has its own fairness.
+/// The `clientConnection` section. There is no client-side rate limit: the API server has priority and
+/// fairness.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ClientConnection {
@@ -89,7 +90,7 @@ impl ClientConnection {
     pub fn check(&self) -> Result<()> {
         for text in [&self.accept_content_types, &self.content_type] {
             if !matches!(text.as_str(), "" | "application/json") {
-                bail!("clientConnection: {text:?} is not built, only application/json");
+                bail!("clientConnection: {text:?} is not supported, only application/json");
             }
         }
         if self.burst < 0 {
@@ -121,8 +122,8 @@ mod tests {
         check("kubeconfig: /a", Ok(()));
         check("kubeconfig: /a\nqps:\n---\n", Ok(()));
         check("logging: {verbosity: 0, options: {json: {infoBufferSize: '0'}}}\ntracing: null", Ok(()));
-        check("logging: {verbosity: 3}", Err("logging is not built"));
-        check("tracing: 0", Err("tracing is not built"));
+        check("logging: {verbosity: 3}", Err("logging is not supported"));
+        check("tracing: 0", Err("tracing is not supported"));
         check("kubeconfg: /a", Err("kubeconfg"));
         assert!(decode::<ClientConnection>("kind: K\napiVersion: w\n", "v", "K", &[]).is_err());
         for (burst, is_taken) in [(10, true), (-1, false)] {

@@ -1,9 +1,10 @@
-//! Flags for the components that run inside `up` and `join`: `--kubelet-arg max-pods=200` and its like, as in k3s.
+//! Flags for the components that run inside `up` and `join`, such as `--kubelet-arg max-pods=200`, as in k3s.
 //!
-//! They are parsed by the component's own flag definitions, after the flags that `up` would give it. Each component's
-//! `embedded` module then applies them with the code of the stand-alone program.
+//! The component's own flag definitions parse them, on top of the flags that `up` presets. Each component's
+//! `embedded` module then applies them with the code of the standalone program.
 //!
-//! **Invariant.** A flag takes effect, is refused, or causes a warning. Each `embedded` module tests that for all flags.
+//! **Invariant.** A flag takes effect, is rejected, or causes a warning. Each `embedded` module tests that
+//! for all flags.
 
 use std::any::TypeId;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,10 @@ use super::given::WithGiven;
 use super::warnings::{self, warn};
 use crate::cluster::problems::Problem;
 
-/// Flag names, each with one `*` at most, and why they are refused.
+/// Flag names, each with at most one `*` wildcard, and the reason why they are rejected.
 pub type ManagedFlags = &'static [(&'static [&'static str], &'static str)];
 
-/// Refused for every component.
+/// Rejected for every component.
 const MANAGED_FOR_ALL: ManagedFlags = &[
     (&["v"], "all components share one log; use -v"),
     (&["kubeconfig", "bootstrap-kubeconfig"], "Corten gives each component its credentials"),
@@ -43,13 +44,13 @@ pub const SERVING: (&[&str], &str) = (
 
 /// A component that runs inside `up` or `join`.
 pub struct Component {
-    /// Its upstream name. Its setting is `--NAME-arg`.
+    /// The upstream name. Flags are passed with `--NAME-arg`.
     pub name: &'static str,
     /// The flags that `up` manages itself, or that cannot take effect in one process.
     pub managed: ManagedFlags,
 }
 
-/// A flag that `up` gives a component unless the user gives the same one.
+/// A flag that `up` passes to a component unless the user sets the same one.
 pub struct Preset {
     flag: &'static str,
     value: String,
@@ -90,7 +91,7 @@ impl Component {
             let flag = self.find(&command, &name)?;
             let long = flag.get_long().unwrap_or_default();
             let preset = presets.iter().find(|preset| preset.flag == long);
-            // Hardening guides ask for much of what `up` does anyway.
+            // Hardening guides set many flags to the value that `up` uses anyway.
             let is_preset = preset.is_some_and(|preset| preset.value == value.unwrap_or("true"));
             if let Some(reason) = self.refusal(long).filter(|_| !is_preset) {
                 bail!("{long} cannot be set for {}: {reason}", self.name);
@@ -105,7 +106,7 @@ impl Component {
         let words = without_empty(&command, all.map(|(flag, value)| format!("--{flag}={value}")));
         let parsed = command.try_get_matches_from(words);
         parsed.and_then(|matches| WithGiven::from_arg_matches(&matches)).map_err(|error| {
-            // The rest is the stand-alone program's usage.
+            // Only the first paragraph: the rest is the standalone program's usage.
             let text = error.to_string();
             anyhow!(
                 "{}",
@@ -167,7 +168,7 @@ fn checked_value<'a>(flag: &Arg, value: Option<&'a str>) -> Result<&'a str> {
     Ok(value)
 }
 
-/// Arguments are remembered, and the next start may have another working directory.
+/// Arguments are saved, and the next start may have a different working directory.
 pub fn require_absolute(flag: &str, path: &Path) -> Result<()> {
     if path.is_relative() {
         bail!("{flag}={}: give an absolute path", path.display());
@@ -193,15 +194,16 @@ pub mod tests {
         line.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// Holds the invariant for every flag of `F`. `describe` applies arguments and prints all that they may change.
-    /// `samples` are the arguments to try for a flag whose value cannot be guessed; the flag's own comes last.
+    /// Checks the module's invariant for every flag of `F`. `describe` applies arguments and prints
+    /// everything that they may change. `samples` are the arguments to try for a flag whose value cannot be
+    /// guessed; the flag under test comes last.
     pub fn assert_no_flag_is_ignored<F: Args>(
         component: &Component,
         samples: &[&str],
         describe: impl Fn(Vec<String>) -> Result<String>,
     ) {
         let mut ignored = Vec::new();
-        // The hidden flags have their rules, and a test, in `absent`.
+        // Hidden flags are the unsupported ones, which have their own test.
         for flag in component.command::<F>().get_arguments().filter(|flag| !flag.is_hide_set()) {
             let name = flag.get_long().unwrap();
             if component.refusal(name).is_some() {

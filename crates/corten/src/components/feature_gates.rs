@@ -1,4 +1,5 @@
-//! `--feature-gates` of the components but the API server. Installers give all the same list, so all take the same.
+//! `--feature-gates` for all components except the API server. Installers pass the same list to each, so all
+//! accept the same gates.
 
 use anyhow::{Context, Result};
 use apiserver::server::features::Gates;
@@ -7,7 +8,7 @@ use clap::Args;
 use super::absent::note_gates;
 use super::warnings::warn;
 
-/// What controllers can do either way.
+/// The gates that the controllers support both on and off.
 pub const SCALE_TO_ZERO: &str = "HPAScaleToZero";
 pub const TOLERANCE: &str = "HPAConfigurableTolerance";
 pub const MAX_UNAVAILABLE: &str = "MaxUnavailableStatefulSet";
@@ -15,7 +16,7 @@ pub const STORAGE_VERSIONS: &str = "StorageVersionAPI";
 
 #[derive(Args, Clone, Debug)]
 pub struct Features {
-    /// Features to turn on or off, as NAME=true
+    /// Feature gates to turn on or off, as NAME=true or NAME=false
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     feature_gates: Vec<String>,
 }
@@ -23,7 +24,7 @@ pub struct Features {
 const CHANGEABLE: [&str; 4] = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
 
 impl Features {
-    /// Checks the gates for a component that depends on none of those that can be changed.
+    /// Validates the gates for a component that none of the changeable gates affects.
     pub fn check_unused(&self, component: &str) -> Result<()> {
         let (gates, defaults) = (self.gates()?, Gates::default());
         for name in CHANGEABLE.into_iter().filter(|name| gates.enabled(name) != defaults.enabled(name)) {
@@ -32,7 +33,7 @@ impl Features {
         Ok(())
     }
 
-    /// Only those can be changed that controllers can do either way.
+    /// Parses the gates. Only those that the controllers support both on and off can be changed.
     pub fn gates(&self) -> Result<Gates> {
         Gates::parse_among(&self.feature_gates.join(","), &CHANGEABLE)
             .inspect(note_gates)

@@ -1,25 +1,25 @@
-//! A command line as it was given: for `/flagz`, and for flags that come before a file.
+//! The parsed command line of a component: for `/flagz`, and to let flags override a configuration file.
 
 use std::{collections::BTreeMap, ffi::OsStr};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// A component's flags, and what they were read from.
+/// A component's flags, and the matches that they were built from.
 pub struct WithGiven<F>(pub F, pub Given);
 
-/// What was matched, before the fields of the flags took their values out of it.
+/// A copy of clap's matches, which also tells which flags were set explicitly.
 #[derive(Default)]
 pub struct Given(ArgMatches);
 
 impl Given {
-    /// Whether the flag of this field is not on the command line, whatever its default.
+    /// Whether the flag of this field is absent from the command line, even if it has a default.
     pub fn lacks(&self, field: &str) -> bool {
         let mut ids = self.0.ids().map(|id| id.as_str());
         !ids.any(|id| id == field && self.0.value_source(id) == Some(ValueSource::CommandLine))
     }
 
-    /// As [`Given::by_name`], without the flags that were not given.
+    /// Like [`Given::by_name`], but only the flags on the command line.
     pub fn on_command_line<F: Args>(&self) -> BTreeMap<String, String> {
         self.shown::<F>(|flag| !self.lacks(flag.get_id().as_str()))
     }
@@ -34,7 +34,7 @@ impl Given {
             let values = self.0.get_raw(flag.get_id().as_str()).into_iter().flatten();
             let text = values.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(",");
             let text = match (flag.is_hide_set(), flag.get_action()) {
-                // Hidden ones set nothing here, so they have no default to show.
+                // Hidden flags are unsupported, so they have no default to show.
                 (true, _) if text.is_empty() => return None,
                 (false, ArgAction::Append) => format!("[{text}]"),
                 _ => text,

@@ -1,4 +1,5 @@
-//! Who may see a component's pages: what upstream calls delegated authentication and authorization.
+//! Delegated authentication and authorization for a component's endpoints, as in upstream's
+//! `k8s.io/apiserver`: the API server decides, through TokenReview and SubjectAccessReview requests.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use super::request_header::RequestHeaderFlags;
 use super::{client_of, duration, read};
 use crate::wiring::World;
 
-/// How long the cluster's authorities are kept.
+/// How long the CAs read from the cluster are cached.
 const HOLDS: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
@@ -34,7 +35,7 @@ pub struct Delegation {
     /// Kubeconfig for TokenReview requests
     #[arg(long, value_name = "FILE")]
     authentication_kubeconfig: Option<PathBuf>,
-    /// Do not take the authorities that no flag names from the cluster
+    /// Do not look up missing CAs in the cluster's extension-apiserver-authentication ConfigMap
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
     authentication_skip_lookup: bool,
     /// Start even if the front proxy's CA cannot be read from the cluster
@@ -43,7 +44,7 @@ pub struct Delegation {
     /// Kubeconfig for SubjectAccessReview requests
     #[arg(long, value_name = "FILE")]
     authorization_kubeconfig: Option<PathBuf>,
-    /// Pages that anybody may see; a * at the end stands for any rest
+    /// Paths that skip authorization; a trailing * matches any suffix
     #[arg(long, value_name = "PATHS", value_delimiter = ',', default_values = ["/healthz", "/readyz", "/livez"], value_parser = open_path)]
     authorization_always_allow_paths: Vec<String>,
     /// How long the result of a TokenReview is cached
@@ -59,12 +60,12 @@ pub struct Delegation {
 
 fn open_path(text: &str) -> Result<String, String> {
     if text.strip_suffix('*').unwrap_or(text).contains('*') {
-        return Err("a * may only stand at the end".to_owned());
+        return Err("* is only allowed at the end".to_owned());
     }
     Ok(text.to_owned())
 }
 
-/// Whether a path is among those that are open. The first slash of either may be left out.
+/// Whether a path matches one of the always-allowed paths. The leading slash is optional in both.
 fn is_open(open: &[String], path: &str) -> bool {
     let path = path.strip_prefix('/').unwrap_or(path);
     let covers = |entry: &String| wildcard::covers(entry.strip_prefix('/').unwrap_or(entry), path);
@@ -94,7 +95,7 @@ impl Delegation {
         })
     }
 
-    /// Those of the files, as they are now.
+    /// Reads the CAs from their files.
     fn authorities(&self) -> Result<Authorities> {
         let pem = self.client_ca_file.as_deref().map(read).transpose()?;
         let certificates = pem.map(|pem| x509::Verifier::new(pem.as_bytes())).transpose();
@@ -108,12 +109,12 @@ impl Delegation {
 #[derive(Default)]
 struct Authorities {
     certificates: Option<x509::Verifier>,
-    /// Proxies in front that have asked for credentials themselves, and say in headers whose they were.
+    /// Verifies front proxies, which authenticate the user themselves and name it in request headers.
     proxies: Option<request_header::Verifier>,
 }
 
 impl Authorities {
-    /// Those that the API server believes.
+    /// The CAs that the API server trusts, from the ConfigMap that it publishes.
     async fn of_cluster(client: &Client, known: &Answers<BTreeMap<String, String>>) -> Result<Authorities> {
         let name = "extension-apiserver-authentication";
         let data = match known.get(name.as_bytes()) {
@@ -142,17 +143,18 @@ impl Authorities {
     }
 }
 
-/// Who may see more than the open pages: the API server says. Without anybody to ask, nobody.
+/// Authenticates and authorizes requests by asking the API server. Without a client for that, only the
+/// always-allowed paths are served to users outside `system:masters`.
 pub struct Guard {
     flags: Delegation,
     clock: Arc<dyn Clock>,
     authentication: Option<Reviews>,
     authorization: Option<Reviews>,
-    /// The cluster's authorities.
+    /// The cached ConfigMap with the cluster's CAs.
     published: Answers<BTreeMap<String, String>>,
 }
 
-/// A user as reviews name one.
+/// Converts a user to the type that reviews use.
 fn named(user: &apiserver::request::UserInfo) -> UserInfo {
     UserInfo {
         username: Some(user.name.clone()),
@@ -163,12 +165,13 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
 }
 
 fn failed(error: client::Error) -> StatusCode {
-    tracing::warn!(error = %error.chain(), "asking who may see a page");
+    tracing::warn!(error = %error.chain(), "delegated authentication or authorization failed");
     StatusCode::INTERNAL_SERVER_ERROR
 }
 
 impl Guard {
-    /// Fails if the flags want an answer of the cluster at the start, and there is none. That it has published nothing is an answer.
+    /// Looks up the cluster's CAs at startup, and fails if that fails and the flags do not tolerate it. A
+    /// missing ConfigMap is not a failure.
     pub async fn look_up(&self) -> Result<()> {
         let flags = &self.flags;
         let spared = flags.authentication_tolerate_lookup_failure
@@ -178,14 +181,15 @@ impl Guard {
         match Authorities::of_cluster(asked.client(), &self.published).await {
             Err(error) if !error.downcast_ref::<client::Error>().is_some_and(client::Error::is_not_found) => {
                 Err(error.context(
-                    "asking who signs certificates, with --authentication-tolerate-lookup-failure=false",
+                    "looking up the cluster's client CAs, with --authentication-tolerate-lookup-failure=false",
                 ))
             }
             _ => Ok(()),
         }
     }
 
-    /// What the files say, and the cluster where no flag names one. The files are read every time.
+    /// The CAs from the files, and from the cluster for those that no flag sets. The files are read on every
+    /// call.
     async fn authorities(&self) -> Result<Authorities> {
         let given = self.flags.authorities()?;
         let lacks = given.certificates.is_none() || given.proxies.is_none();
@@ -196,7 +200,7 @@ impl Guard {
         };
         let published = Authorities::of_cluster(asked.client(), &self.published)
             .await
-            .inspect_err(|error| tracing::warn!("asking who signs certificates: {error:#}"))
+            .inspect_err(|error| tracing::warn!("looking up the cluster's client CAs: {error:#}"))
             .unwrap_or_default();
         Ok(Authorities {
             certificates: given.certificates.or(published.certificates),
@@ -204,21 +208,23 @@ impl Guard {
         })
     }
 
-    /// A proxy's word comes first. A certificate that is good names the user, else a token does, else it is anybody: `None`.
+    /// Authenticates a request: by a front proxy's headers, else by a valid client certificate, else by a
+    /// token. `None` means anonymous.
     async fn sender<B>(
         &self,
         request: &Request<B>,
         chain: &Arc<[Vec<u8>]>,
     ) -> Result<Option<UserInfo>, StatusCode> {
-        let believed = if chain.is_empty() { Ok(Authorities::default()) } else { self.authorities().await };
-        let Authorities { certificates, proxies } = believed.map_err(|error| {
-            tracing::warn!("reading who signs certificates: {error:#}");
+        let authorities =
+            if chain.is_empty() { Ok(Authorities::default()) } else { self.authorities().await };
+        let Authorities { certificates, proxies } = authorities.map_err(|error| {
+            tracing::warn!("reading the client CAs: {error:#}");
             StatusCode::INTERNAL_SERVER_ERROR
         })?;
-        // A client of another authority speaks for itself, whatever its headers say.
+        // The headers of a client that is not a front proxy are ignored.
         let proxied = proxies
             .and_then(|proxies| proxies.authenticate(chain, request.headers(), self.clock.now()).ok()?);
-        // With nobody to ask about it, a token is no credential.
+        // Without a client for TokenReviews, a token is ignored.
         let token = http_plumbing::server::bearer_token(request.headers()).zip(self.authentication.as_ref());
         let verified = match certificates {
             Some(verifier) if proxied.is_none() => match verifier.authenticate(chain, self.clock.now()) {
@@ -237,7 +243,8 @@ impl Guard {
         }
     }
 
-    /// A wrong credential opens no page. One that cannot be checked closes no open one: the API server may be away.
+    /// Invalid credentials are rejected on every path. Credentials that cannot be checked, as when the API
+    /// server is down, still get the always-allowed paths.
     pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
         let sender = self.sender(request, chain).await;
         let is_wrong = sender.as_ref().is_err_and(|status| *status == StatusCode::UNAUTHORIZED);
@@ -284,7 +291,7 @@ mod tests {
         flags: Delegation,
     }
 
-    /// An API server that counts requests: any token but `wrong` is that of `u`, who may see `/metrics`.
+    /// An API server that counts requests. Any token except `wrong` belongs to `u`, who may get `/metrics`.
     #[derive(Default)]
     struct Counting(AtomicUsize);
 
@@ -378,7 +385,7 @@ mod tests {
         assert!(Program::try_parse_from(["", "--authorization-always-allow-paths=/*/x"]).is_err());
     }
 
-    /// An API server that answers everything with this code and reason.
+    /// An API server that responds to every request with this code and reason.
     struct Refusing(u16, &'static str);
 
     impl client::Transport for Refusing {

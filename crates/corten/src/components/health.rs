@@ -1,4 +1,5 @@
-//! The pages that a component serves about itself: health for everybody, metrics for those who may.
+//! The HTTP server for a component's own endpoints: health checks, which are public, and metrics, which need
+//! authorization.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,16 +36,17 @@ use crate::certificates::issue::{Authority, Subject};
 use crate::certificates::tls::Identity;
 use crate::wiring::World;
 
-/// A client that has not finished its handshake or its request's head by then is dropped.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Of one port. The oldest gives way: if new ones waited, a few silent clients could make a health check fail.
+/// The timeout for a client's TLS handshake and request headers.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Per port. The oldest connection is closed for a new one: if new ones queued, a few idle clients could make
+/// a health check fail.
 const MOST_CONNECTIONS: usize = 128;
 
-/// One answer.
+/// The response of an endpoint.
 pub struct Page {
     status: StatusCode,
     content_type: &'static str,
-    /// What share of the traffic a load balancer should send here.
+    /// The weight that a load balancer should give this node.
     weight: Option<usize>,
     body: String,
 }
@@ -91,11 +93,11 @@ impl Page {
     }
 }
 
-/// The page of a path; `None` for 404.
+/// Returns the response for a path; `None` means 404.
 pub type Pages = Arc<dyn Fn(&str) -> Option<Page> + Send + Sync>;
 
-/// The pages of a component that has a leader. `refresh` is called before metrics are read, and
-/// what it answers is added to them.
+/// The endpoints of a component with leader election. `refresh` is called before each scrape, and the text
+/// that it returns is appended to the metrics.
 pub fn leader_pages(
     name: &'static str,
     leads: Arc<AtomicBool>,
@@ -124,20 +126,23 @@ pub fn leader_pages(
     })
 }
 
-/// Where a component serves its pages over HTTPS.
+/// The flags of a component's HTTPS endpoints.
 #[derive(Args, Clone, Debug)]
 pub struct Serving {
+    /// The IP address that the HTTPS port listens on
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
-    /// 0 for none [default: 10257 for the controller manager, 10259 for the scheduler]
+    /// The HTTPS port for health checks and metrics; 0 disables it [default: 10257 for the controller
+    /// manager, 10259 for the scheduler]
     #[arg(long, value_name = "P")]
     secure_port: Option<u16>,
-    /// Listen although another process does, if that permits it too
+    /// Bind with SO_REUSEPORT, so that several processes can share the port
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     permit_port_sharing: bool,
-    /// The server's certificate [default: one that is made at the start]
+    /// The serving certificate [default: a self-signed one, generated at startup]
     #[arg(long, value_name = "FILE")]
     tls_cert_file: Option<PathBuf>,
+    /// The private key of --tls-cert-file
     #[arg(long, value_name = "FILE")]
     tls_private_key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -147,7 +152,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Files are followed until `shutdown`.
+    /// The serving certificate. Its files are reloaded on change until `shutdown`.
     fn identity(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<Identity>> {
         match (&self.tls_cert_file, &self.tls_private_key_file) {
             (Some(certificate), Some(key)) => {
@@ -157,7 +162,7 @@ impl Serving {
                 Ok(identity)
             }
             (None, None) => Identity::new(&self_signed(self.bind_address, world)?),
-            _ => bail!("--tls-cert-file and --tls-private-key-file go together"),
+            _ => bail!("--tls-cert-file and --tls-private-key-file must be set together"),
         }
     }
 
@@ -166,7 +171,7 @@ impl Serving {
         tls::server_config(identity, &self.handshake.agreement()?).context("preparing TLS")
     }
 
-    /// Listens from now on until `shutdown`.
+    /// Binds the port, and serves in the background until `shutdown`.
     pub async fn start(
         &self,
         name: &str,
@@ -188,7 +193,7 @@ impl Serving {
     }
 }
 
-/// Listens without TLS, for everybody; port 0 is nowhere.
+/// Serves plain HTTP without authentication until `shutdown`. Port 0 disables it.
 pub async fn start_plain(address: SocketAddr, pages: Pages, shutdown: &CancellationToken) -> Result<()> {
     if address.port() == 0 {
         return Ok(());
@@ -197,12 +202,12 @@ pub async fn start_plain(address: SocketAddr, pages: Pages, shutdown: &Cancellat
     Ok(())
 }
 
-/// The same on a port that is open already, until this is dropped.
+/// Serves plain HTTP on a bound listener until the returned handle is dropped.
 pub fn serve_plain(listener: TcpListener, pages: Pages) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, pages)))
 }
 
-/// As upstream does it for a component that is given none.
+/// A self-signed certificate, as upstream generates for a component without one.
 fn self_signed(address: IpAddr, world: &World) -> Result<Pair> {
     let now = world.clock.now();
     let addresses = if address.is_unspecified() {
@@ -238,7 +243,7 @@ fn spawn(
     tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, pages)).await });
 }
 
-/// Never ends; to drop it closes the port and its connections.
+/// Never returns. Dropping the future closes the listener and its connections.
 async fn serve(
     listener: TcpListener,
     tls: Option<Arc<rustls::ServerConfig>>,
@@ -282,36 +287,36 @@ async fn connection(
         })
     };
     let Some(config) = tls else {
-        // One request, so that one deadline does for a client that is slow to ask and one that is slow to read.
+        // No keep-alive, so that one timeout covers both a slow request and a slow read of the response.
         let served = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service(Arc::new([])));
-        if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, served).await {
-            tracing::debug!("a connection to the health pages: {error}");
+        if let Ok(Err(error)) = tokio::time::timeout(CLIENT_TIMEOUT, served).await {
+            tracing::debug!("serving a health or metrics connection: {error}");
         }
         return;
     };
-    let Ok(Ok(stream)) = tokio::time::timeout(PATIENCE, ::tls::accept(&config, stream)).await else {
+    let Ok(Ok(stream)) = tokio::time::timeout(CLIENT_TIMEOUT, ::tls::accept(&config, stream)).await else {
         return;
     };
     let sent = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let chain = sent.iter().map(|certificate| certificate.to_vec()).collect();
     let mut server = auto::Builder::new(TokioExecutor::new());
-    server.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+    server.http1().timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT);
     let ended = server.serve_connection(TokioIo::new(stream), service(chain)).await;
     if let Err(error) = ended {
-        tracing::debug!("a connection to the health pages: {error}");
+        tracing::debug!("serving a health or metrics connection: {error}");
     }
 }
 
-/// `chain` is what the client sent, not verified.
+/// `chain` is the client's certificate chain, not yet verified.
 async fn answer<B>(
     request: &Request<B>,
     chain: &Arc<[Vec<u8>]>,
     guard: Option<Arc<Guard>>,
     pages: &Pages,
 ) -> Page {
-    // Ports for everybody take any method, as upstream's: some load balancers ask with OPTIONS.
+    // Unauthenticated ports accept any method, as upstream's do: some load balancers probe with OPTIONS.
     if guard.is_some() && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Page::error(StatusCode::METHOD_NOT_ALLOWED);
     }
@@ -330,7 +335,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// The whole answer to a request such as `GET /`.
+    /// The raw response to a request such as `GET /`.
     pub async fn ask(mut stream: TcpStream, request: &str) -> std::io::Result<String> {
         stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await?;
         let mut answer = String::new();
@@ -347,7 +352,7 @@ pub(super) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        tokio::time::timeout(PATIENCE * 100, connection(stream, None, None, ok())).await.unwrap();
+        tokio::time::timeout(CLIENT_TIMEOUT * 100, connection(stream, None, None, ok())).await.unwrap();
     }
 
     #[tokio::test]

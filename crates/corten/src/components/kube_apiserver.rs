@@ -1,4 +1,4 @@
-//! `corten kube-apiserver`: the API server over a store of its own.
+//! `corten kube-apiserver`: the standalone API server, on the built-in store or an external etcd.
 
 pub mod embedded;
 
@@ -45,73 +45,80 @@ pub struct Flags {
     data_dir: PathBuf,
     #[command(flatten)]
     etcd: EtcdFlags,
-    /// An EncryptionConfiguration: which resources are stored encrypted, and by what
+    /// An EncryptionConfiguration: which resources are encrypted at rest, and by which providers
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
-    /// Take up changes of that file while running
+    /// Reload --encryption-provider-config when it changes
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     encryption_provider_config_automatic_reload: bool,
+    /// The IP address to listen on
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
+    /// The HTTPS port
     #[arg(long, value_name = "P", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
     secure_port: u16,
-    /// Where others reach this server [default: the bind address, or the address of the default route]
+    /// The IP address at which the cluster reaches this server [default: the bind address, or the address of
+    /// the default route]
     #[arg(long, value_name = "ADDRESS")]
     advertise_address: Option<IpAddr>,
-    /// The host name of the URLs that this server gives away [default: the advertised address]
+    /// The host name in external URLs, such as that of OpenID discovery [default: the advertised address]
     #[arg(long, value_name = "NAME")]
     external_hostname: Option<String>,
     #[command(flatten)]
     tls: TlsFlags,
-    /// Let containers be privileged
+    /// Allow privileged containers
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     allow_privileged: bool,
-    /// Regular expressions of the origins whose pages may read answers
+    /// Regular expressions of the origins that CORS allows
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     cors_allowed_origins: Vec<String>,
-    /// Of the Strict-Transport-Security header: max-age=SECONDS, includeSubDomains, preload
+    /// Directives of the Strict-Transport-Security header: max-age=SECONDS, includeSubDomains, preload
     #[arg(long, value_name = "DIRECTIVES", value_delimiter = ',')]
     strict_transport_security_directives: Vec<String>,
     #[command(flatten)]
     admission: AdmissionFlags,
-    /// Versions and resources to turn on or off: api/all, api/ga, api/beta, api/alpha, group/version,
+    /// API versions and resources to turn on or off: api/all, api/ga, api/beta, api/alpha, group/version,
     /// group/version/resource
     #[arg(long, value_name = "KEY=BOOL,...", default_value = "")]
     runtime_config: Vec<String>,
+    /// Feature gates to turn on or off
     #[arg(long, value_name = "NAME=BOOL,...", default_value = "")]
     feature_gates: Vec<String>,
-    /// With CoordinatedLeaderElection: how long other servers wait for the one that holds the elections
+    /// With CoordinatedLeaderElection: the duration of the Lease of the API server that coordinates elections
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     coordinated_leadership_lease_duration: Duration,
-    /// That server gives up when it could not renew its Lease for this long
+    /// How long the coordinating API server tries to renew its Lease before it stops leading
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     coordinated_leadership_renew_deadline: Duration,
-    /// Between two tries to take or renew that Lease
+    /// The interval between attempts to acquire or renew the coordinator's Lease
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     coordinated_leadership_retry_period: Duration,
     #[command(flatten)]
     authentication: AuthenticationFlags,
-    /// Go to the endpoints of an extension server's Service, not to its cluster IP
+    /// Send requests for aggregated APIs to the Service's endpoints instead of its cluster IP
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_aggregator_routing: bool,
-    /// Refuse what an extension server redirects elsewhere
+    /// Reject redirects from aggregated API servers instead of forwarding them to the client
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     aggregator_reject_forwarding_redirect: bool,
-    /// Through which proxies nodes, extension servers and webhooks are reached
+    /// An EgressSelectorConfiguration: the proxies for connections to nodes, aggregated API servers and
+    /// webhooks
     #[arg(long, value_name = "FILE")]
     egress_selector_config_file: Option<PathBuf>,
     #[command(flatten)]
     peers: PeerFlags,
     #[command(flatten)]
     load: LoadFlags,
+    /// The Service CIDR, or one IPv4 and one IPv6 CIDR with a comma between them
     #[arg(long, value_name = "RANGE", default_value = "10.96.0.0/12")]
     service_cluster_ip_range: String,
-    /// Ports that Services may have on every node
+    /// The port range of NodePort Services
     #[arg(long, value_name = "RANGE", default_value = "30000-32767", value_parser = ports)]
     service_node_port_range: (u16, u16),
     #[command(flatten)]
     kubelet: KubeletFlags,
-    /// How the endpoints of the kubernetes Service are kept: by leases of all API servers, or not at all
+    /// How the endpoints of the kubernetes Service are maintained: from the leases of all API servers, or not
+    /// at all
     #[arg(long, value_name = "TYPE", default_value = "lease", value_parser = ["lease", "none"])]
     endpoint_reconciler_type: String,
     #[command(flatten)]
@@ -120,36 +127,39 @@ pub struct Flags {
     other: Other,
 }
 
-/// Who asks, and whether they may.
+/// The flags for authentication and authorization.
 #[derive(Args)]
 struct AuthenticationFlags {
     /// The CA of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
+    /// A CSV file of static bearer tokens: token,user,uid,"group1,group2"
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
+    /// Accept bootstrap tokens, which are Secrets of type bootstrap.kubernetes.io/token in kube-system
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_bootstrap_token_auth: bool,
     #[command(flatten)]
     access: AccessFlags,
-    /// Of service account tokens; may be repeated, the first signs
+    /// The issuer of service account tokens. May be repeated: new tokens get the first, and all are accepted
     #[arg(long, value_name = "URL", default_value = api_server::ISSUER, value_parser = NonEmptyStringValueParser::new())]
     service_account_issuer: Vec<String>,
     #[command(flatten)]
     keys: KeyFlags,
-    /// Where relying parties find the keys [default: at this server]
+    /// The JWKS URI in the OpenID discovery document [default: this server's]
     #[arg(long, value_name = "URL")]
     service_account_jwks_uri: Option<String>,
-    /// Tokens whose service account, pod, node or secret is gone are worth nothing
+    /// Reject a token whose service account, pod, node or Secret no longer exists
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     service_account_lookup: bool,
-    /// Tokens are given for no longer than this, unless they are extended; 0s: for as long as asked, or as a signer allows
+    /// The maximum lifetime of a service account token, unless it is extended; 0s for no limit except an
+    /// external signer's
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     service_account_max_token_expiration: Duration,
-    /// Tokens of projected volumes last a year, for old clients
+    /// Extend the lifetime of projected tokens to a year, for clients that do not reload them
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     service_account_extend_token_expiration: bool,
-    /// Whom tokens must be for [default: the issuers]
+    /// The audiences that tokens must be issued for [default: the issuers]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     api_audiences: Vec<String>,
     #[command(flatten)]
@@ -157,12 +167,13 @@ struct AuthenticationFlags {
     /// The client certificate for requests to aggregated API servers
     #[arg(long, value_name = "FILE", requires = "proxy_client_key_file")]
     proxy_client_cert_file: Option<PathBuf>,
+    /// The private key of --proxy-client-cert-file
     #[arg(long, value_name = "FILE", requires = "proxy_client_cert_file")]
     proxy_client_key_file: Option<PathBuf>,
 }
 
 impl AuthenticationFlags {
-    /// The longest life of a token in seconds, if there is a limit.
+    /// The maximum lifetime of a token in seconds, if there is a limit.
     fn longest_token(&self) -> Result<Option<i64>> {
         let longest = self.service_account_max_token_expiration.as_secs();
         if longest != 0 && !(3600..=1 << 32).contains(&longest) {
@@ -171,7 +182,7 @@ impl AuthenticationFlags {
         Ok((longest != 0).then_some(longest as i64))
     }
 
-    /// Whom tokens must be for.
+    /// The audiences that tokens must be issued for.
     fn audiences(&self) -> Vec<String> {
         if self.api_audiences.is_empty() {
             self.service_account_issuer.clone()
@@ -181,66 +192,72 @@ impl AuthenticationFlags {
     }
 }
 
-/// How much at once, and for how long.
+/// The flags for concurrency limits, timeouts and shutdown.
 #[derive(Args)]
 struct LoadFlags {
-    /// Requests in flight that change nothing
+    /// The maximum number of non-mutating requests in flight
     #[arg(long, value_name = "N", default_value_t = 400)]
     max_requests_inflight: u32,
-    /// Requests in flight that change something
+    /// The maximum number of mutating requests in flight
     #[arg(long, value_name = "N", default_value_t = 200)]
     max_mutating_requests_inflight: u32,
-    /// Share what is in flight out by flow schemas and priority levels
+    /// Divide the in-flight limit among clients with API Priority and Fairness
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_priority_and_fairness: bool,
-    /// The part of requests after which an HTTP/2 client is asked to connect again, 0 to 0.02
+    /// The fraction of requests after which an HTTP/2 client gets a GOAWAY and reconnects, from 0 to 0.02
     #[arg(long, value_name = "PART", default_value_t = 0.0)]
     goaway_chance: f64,
-    /// For how long after the start /livez says yes though steps of the start are unfinished
+    /// How long after startup /livez succeeds although startup steps are unfinished
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     livez_grace_period: Duration,
-    /// For how long after the end was asked for requests are still served, while /readyz says no
+    /// How long to keep serving after a termination signal, while /readyz fails
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     shutdown_delay_duration: Duration,
-    /// After that delay, spread the ends of watches over at most this time, 200 a second or more; 0s: all at once
+    /// After the shutdown delay, close watches gradually within this time, at least 200 per second; 0s closes
+    /// all at once
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     shutdown_watch_termination_grace_period: Duration,
-    /// After that delay, keep listening until what is in flight is over, and answer new requests with 429
+    /// After the shutdown delay, keep listening until in-flight requests finish, and reject new ones with 429
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     shutdown_send_retry_after: bool,
+    /// The timeout of requests, except for watches and other long-running ones
     #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = positive_duration)]
     request_timeout: Duration,
-    /// Watches last this many seconds, or up to twice as many; 0: no limit
+    /// Watches time out after between this many seconds and twice as many; 0 for no limit
     #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
     min_request_timeout: u64,
+    /// How long events are kept
     #[arg(long, value_name = "DURATION", default_value = "1h0m0s", value_parser = duration)]
     event_ttl: Duration,
-    /// How far back watches and chunked lists reach at least; 0s: for ever
+    /// The compaction interval: the minimum history kept for watches and paginated lists; 0s disables
+    /// compaction
     #[arg(long, value_name = "DURATION", default_value = "5m0s", value_parser = duration)]
     etcd_compaction_interval: Duration,
 }
 
-/// The way to the kubelets.
+/// The flags for connections to kubelets.
 #[derive(Args)]
 struct KubeletFlags {
     /// The CA of kubelets' serving certificates [default: they are not verified]
     #[arg(long, value_name = "FILE")]
     kubelet_certificate_authority: Option<PathBuf>,
+    /// The client certificate for requests to kubelets
     #[arg(long, value_name = "FILE", requires = "kubelet_client_key")]
     kubelet_client_certificate: Option<PathBuf>,
+    /// The private key of --kubelet-client-certificate
     #[arg(long, value_name = "FILE", requires = "kubelet_client_certificate")]
     kubelet_client_key: Option<PathBuf>,
-    /// For nodes that name no port
+    /// The kubelet port of nodes that report none
     #[arg(long, value_name = "P", default_value_t = 10250)]
     kubelet_port: u16,
-    /// Under which of a node's addresses its kubelet is reached, the best first
+    /// The node address types used to reach kubelets, in order of preference
     #[arg(long, value_name = "TYPES", value_delimiter = ',', value_parser = ["Hostname", "InternalDNS", "InternalIP", "ExternalDNS", "ExternalIP"])]
     kubelet_preferred_address_types: Vec<String>,
 }
 
-/// `30000-32767`, or `30000+2767`.
+/// Parses `30000-32767` or `30000+2767`.
 fn ports(text: &str) -> Result<(u16, u16), String> {
-    let wrong = || format!("{text:?} is no range of ports");
+    let wrong = || format!("{text:?} is not a port range");
     let number = |part: &str| part.trim().parse::<u16>().map_err(|_| wrong());
     let (first, last) = match (text.split_once('-'), text.split_once('+')) {
         (Some((first, last)), _) => (number(first)?, number(last)?),
@@ -276,10 +293,10 @@ pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     })
 }
 
-/// Whom a certificate that this server makes for itself names: as upstream's.
+/// The subject of the self-signed serving certificate, with the same names as upstream's.
 fn subject(flags: &Flags, advertised: Option<IpAddr>) -> Subject {
     let names = ["kubernetes.default.svc", "kubernetes.default", "kubernetes", "localhost"];
-    // A range that does not read is refused later.
+    // An invalid CIDR is rejected later.
     let services = api_server::service_ranges(&flags.service_cluster_ip_range).unwrap_or_default();
     let bound =
         if flags.bind_address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { flags.bind_address };
@@ -308,8 +325,8 @@ async fn serve(
         bail!("--encryption-provider-config-automatic-reload needs --encryption-provider-config");
     }
     let encryption = api_server::encryption(file, reloads, Some(&flags.etcd), &opened.store, world).await?;
-    // Before the server reads it, so that no change falls in between.
-    let believed = flags.authentication.access.files().0.and_then(|file| read(file).ok());
+    // Read before the server reads it, so that no change is missed.
+    let initial = flags.authentication.access.files().0.and_then(|file| read(file).ok());
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
         config.egress = egress;
@@ -321,7 +338,7 @@ async fn serve(
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
-    follow_authentication(flags, believed, &server, shutdown.clone());
+    follow_authentication(flags, initial, &server, shutdown.clone());
     let serving = api_server::start(server, address, certificates, &agreement, auditor).await?;
     tracing::info!(address = %serving.address, "serving");
     shutdown.cancelled().await;
@@ -329,7 +346,7 @@ async fn serve(
     Ok(())
 }
 
-/// The files that are read again while the server runs.
+/// The files that are reloaded while the server runs.
 fn watched(
     flags: &Flags,
     server: &Arc<ApiServer>,
@@ -363,10 +380,10 @@ fn watched(
     all
 }
 
-/// Follows `--authorization-config`.
+/// Reloads `--authorization-config`.
 fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<Watched> {
     let file = flags.authentication.access.files().1?;
-    // What the store is followed for must stay.
+    // The modes that watch the store must stay configured.
     let modes: Vec<Mode> = server.authorizer.modes();
     Some(configuration(
         file,
@@ -392,8 +409,9 @@ fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<Watch
     ))
 }
 
-/// Follows `--authentication-config`. The old one stays until every issuer of the new one has given its keys: a wrong
-/// address or authority, or an issuer that is down, would lock its users out. `text` is that of the start.
+/// Reloads `--authentication-config`. The old configuration stays in use until the keys of every new issuer
+/// have been fetched: a wrong URL or CA, or an issuer that is down, would lock its users out. `text` is the
+/// file's content at startup.
 fn follow_authentication(
     flags: &Flags,
     text: Option<String>,
@@ -409,7 +427,7 @@ fn follow_authentication(
         file.into(),
         text,
         move |text| {
-            let (issuers, anonymous) = access.believed(text, &own, &server.settings.egress)?;
+            let (issuers, anonymous) = access.authenticators_of_file(text, &own, &server.settings.egress)?;
             let server = server.clone();
             let take: BoxFuture<'static, Result<()>> = Box::pin(async move {
                 for issuer in &issuers {
@@ -425,7 +443,7 @@ fn follow_authentication(
     tokio::spawn(shutdown.run_until_cancelled_owned(following));
 }
 
-/// A file of which `/metrics` tells which text is in use.
+/// Watches a configuration file whose reloads are reported in `/metrics`.
 fn configuration(
     file: &Path,
     server: &Arc<ApiServer>,
@@ -438,7 +456,7 @@ fn configuration(
         let text = texts.concat();
         let taken = apply(&server, &text);
         let counted = reloads(&server.metrics);
-        // The text that is in use is no reload, as upstream.
+        // As upstream, unchanged content does not count as a reload.
         if taken.is_err() || !counted.is_in_use(&text) {
             counted.tried(taken.is_ok().then_some(&text), server.clock.now());
         }
@@ -506,28 +524,29 @@ fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     Ok(())
 }
 
-/// Where relying parties find the keys, if a flag says so.
+/// The JWKS URI, if a flag determines it.
 fn jwks_uri(flags: &Flags) -> Option<String> {
     let at = |host: &str| format!("https://{host}:{}/openid/v1/jwks", flags.secure_port);
     flags.authentication.service_account_jwks_uri.clone().or(flags.external_hostname.as_deref().map(at))
 }
 
-/// Where other machines reach this server: as the flag says, else the address it listens on, else, where that
-/// one means nothing to others, the address of the default route. Nothing if there is none: the `kubernetes`
-/// Service is then not made.
+/// The address at which other machines reach this server: the flag, else the bind address, else (if that is
+/// unspecified or loopback) the address of the default route. With `None`, the `kubernetes` Service is not
+/// created.
 async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
     let bound = flags.bind_address;
     match flags.advertise_address {
         Some(address) => Ok(Some(address)),
         None if !bound.is_unspecified() && !bound.is_loopback() => Ok(Some(bound)),
         None => {
-            let netlink = linux::netlink::Netlink::connect().context("looking for --advertise-address")?;
+            let netlink = linux::netlink::Netlink::connect()
+                .context("detecting the address for --advertise-address")?;
             let found = netlink.primary_address(bound.is_ipv4()).await;
-            let found = found.context("looking for --advertise-address")?;
+            let found = found.context("detecting the address for --advertise-address")?;
             if found.is_none() {
                 tracing::warn!(
-                    "there is no default route, so nothing tells where this server is: pods do not find \
-                                it; name an --advertise-address"
+                    "there is no default route to derive this server's address from, so pods cannot \
+                     reach it; set --advertise-address"
                 );
             }
             Ok(found)
@@ -548,8 +567,8 @@ async fn options(
         && proxies.takes_for_proxies(clients.as_bytes())
     {
         bail!(
-            "--client-ca-file and --requestheader-client-ca-file have a certificate in common, so that every client could \
-             speak for anybody: name the proxies by --requestheader-allowed-names"
+            "--client-ca-file and --requestheader-client-ca-file have a certificate in common, so any \
+             client could impersonate any user: list the proxies in --requestheader-allowed-names"
         );
     }
     who.longest_token()?;
@@ -591,10 +610,10 @@ fn options_with(
     })
 }
 
-/// Files of a certificate and its key, and what was read there.
+/// The paths of a certificate and its key, and the identity loaded from them.
 type Read = ([PathBuf; 2], Arc<Identity>);
 
-/// Who this server is to others, and who vouches for kubelets.
+/// This server's client certificates, and the CA that verifies kubelets.
 struct Shown {
     of_kubelets: Option<Arc<Authorities>>,
     kubelets: Option<Read>,
@@ -631,7 +650,7 @@ impl Shown {
 
 fn kubelets(shown: &Shown) -> api_server::Kubelets {
     if shown.of_kubelets.is_none() {
-        tracing::warn!("without --kubelet-certificate-authority, kubelets are not asked who they are");
+        tracing::warn!("without --kubelet-certificate-authority, kubelet certificates are not verified");
     }
     let identity = shown.kubelets.as_ref().map(|(_, identity)| identity.clone() as _);
     api_server::Kubelets { authority: shown.of_kubelets.clone(), identity }
@@ -685,7 +704,7 @@ mod tests {
         let authority = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&authority, rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
         let flag = format!("--kubelet-certificate-authority={}", authority.path().display());
-        // Without the server's own certificates and keys for others, which are not there to be read.
+        // Without the flags for client certificates and keys, whose files do not exist here.
         let shows =
             |word: &&str| word.starts_with("--kubelet-client-") || word.starts_with("--proxy-client-");
         let others = KUBEADM.split_whitespace().filter(|word| !shows(word));

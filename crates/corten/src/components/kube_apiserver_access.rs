@@ -1,5 +1,5 @@
-//! `kube-apiserver`'s flags about who is believed and who is asked besides the server itself: configuration files of
-//! authentication and authorization, OpenID Connect, webhooks.
+//! `kube-apiserver`'s flags for authentication and authorization: structured configuration files, OpenID
+//! Connect and webhooks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,16 +18,17 @@ use super::{duration, read};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct AccessFlags {
-    /// Whose tokens are good, and which paths are open to anybody; read again when it changes
+    /// An AuthenticationConfiguration with JWT issuers and anonymous paths; it is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     authentication_config: Option<PathBuf>,
     /// An AuthorizationConfiguration; it is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
-    /// Let requests without a credential in; never with the mode AlwaysAllow [default: true]
+    /// Treat requests without credentials as system:anonymous; always off with the mode AlwaysAllow [default:
+    /// true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     anonymous_auth: Option<bool>,
-    /// Asked one after the other: ABAC, AlwaysAllow, AlwaysDeny, Node, RBAC, Webhook [default: Node,RBAC]
+    /// The authorizers, in order: ABAC, AlwaysAllow, AlwaysDeny, Node, RBAC, Webhook [default: Node,RBAC]
     #[arg(long, value_name = "MODES", value_delimiter = ',')]
     authorization_mode: Vec<String>,
     /// The ABAC policies, one JSON object per line
@@ -41,54 +42,56 @@ pub struct AccessFlags {
 
 #[derive(Clone, Debug, Default, clap::Args)]
 struct WebhookFlags {
-    /// A kubeconfig that leads to the program that knows what users may do
+    /// The kubeconfig of the authorization webhook
     #[arg(long, value_name = "FILE")]
     authorization_webhook_config_file: Option<PathBuf>,
-    /// Of the SubjectAccessReviews that are sent [default: v1beta1]
+    /// The API version of the SubjectAccessReviews sent to the webhook [default: v1beta1]
     #[arg(long, value_name = "VERSION")]
     authorization_webhook_version: Option<String>,
-    /// [default: 5m0s]
+    /// How long an 'allowed' response of the authorization webhook is cached [default: 5m0s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     authorization_webhook_cache_authorized_ttl: Option<Duration>,
-    /// [default: 30s]
+    /// How long a 'denied' response of the authorization webhook is cached [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     authorization_webhook_cache_unauthorized_ttl: Option<Duration>,
-    /// A kubeconfig that leads to the program that knows tokens
+    /// The kubeconfig of the token authentication webhook
     #[arg(long, value_name = "FILE")]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// Of the TokenReviews that are sent [default: v1beta1]
+    /// The API version of the TokenReviews sent to the webhook [default: v1beta1]
     #[arg(long, value_name = "VERSION")]
     authentication_token_webhook_version: Option<String>,
-    /// [default: 2m0s]
+    /// How long a response of the token authentication webhook is cached [default: 2m0s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     authentication_token_webhook_cache_ttl: Option<Duration>,
 }
 
 #[derive(Clone, Debug, Default, clap::Args)]
 struct OidcFlags {
-    /// Whose tokens are good
+    /// The URL of the OpenID Connect issuer whose ID tokens are accepted
     #[arg(long, value_name = "URL")]
     oidc_issuer_url: Option<String>,
-    /// Whom they must be for
+    /// The client ID that ID tokens must be issued for
     #[arg(long, value_name = "ID")]
     oidc_client_id: Option<String>,
     /// The CA of the issuer's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     oidc_ca_file: Option<PathBuf>,
-    /// [default: sub]
+    /// The claim that holds the user name [default: sub]
     #[arg(long, value_name = "CLAIM")]
     oidc_username_claim: Option<String>,
-    /// [default: the issuer and #; none for email]
+    /// A prefix for user names [default: the issuer URL and #; none for the claim email]
     #[arg(long, value_name = "PREFIX")]
     oidc_username_prefix: Option<String>,
+    /// The claim that holds the user's groups
     #[arg(long, value_name = "CLAIM")]
     oidc_groups_claim: Option<String>,
+    /// A prefix for group names
     #[arg(long, value_name = "PREFIX")]
     oidc_groups_prefix: Option<String>,
-    /// [default: RS256]
+    /// The accepted signing algorithms [default: RS256]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     oidc_signing_algs: Vec<String>,
-    /// Claims that tokens must have; may be repeated
+    /// A claim and value that ID tokens must have; may be repeated
     #[arg(long, value_name = "CLAIM=VALUE")]
     oidc_required_claim: Vec<String>,
 }
@@ -138,17 +141,18 @@ impl OidcFlags {
     }
 }
 
-/// Who is believed, and who may come without a credential.
-type Believed = (Vec<Arc<oidc::Issuer>>, configuration::Anonymous);
+/// The trusted JWT issuers, and the rules for anonymous requests.
+type Authenticators = (Vec<Arc<oidc::Issuer>>, configuration::Anonymous);
 
 impl AccessFlags {
-    /// The files that are read again when they change: of authentication, and of authorization.
+    /// The paths of `--authentication-config` and `--authorization-config`, which are reloaded when they
+    /// change.
     pub fn files(&self) -> (Option<&Path>, Option<&Path>) {
         (self.authentication_config.as_deref(), self.authorization_config.as_deref())
     }
 
-    /// Adds to the configuration what the flags and their files say. `own` are the issuers of service account tokens,
-    /// `audiences` those of the server.
+    /// Adds the authenticators from the flags and their files to `config`. `own` are the issuers of service
+    /// account tokens, and `audiences` are the server's.
     pub fn authenticate(
         &self,
         config: &mut authentication::Config,
@@ -163,9 +167,9 @@ impl AccessFlags {
                     format!("failed to load authentication configuration from file \"{file}\"")
                 };
                 let text = read(file).with_context(wrong)?;
-                self.believed(&text, own, egress).with_context(wrong)?
+                self.authenticators_of_file(&text, own, egress).with_context(wrong)?
             }
-            None => self.believed_by_flags(own)?,
+            None => self.authenticators_of_flags(own)?,
         };
         config.issuers = issuers;
         config.anonymous = anonymous.enabled;
@@ -184,8 +188,13 @@ impl AccessFlags {
         Ok(())
     }
 
-    /// What the text of `--authentication-config` says.
-    pub fn believed(&self, text: &str, own: &[String], egress: &Egress) -> Result<Believed> {
+    /// Parses the content of `--authentication-config`.
+    pub fn authenticators_of_file(
+        &self,
+        text: &str,
+        own: &[String],
+        egress: &Egress,
+    ) -> Result<Authenticators> {
         let config = configuration::Configuration::parse(text)?;
         if !config.jwt.is_empty() && !self.oidc.is_empty() {
             bail!("authentication-config file and oidc-* flags are mutually exclusive");
@@ -201,7 +210,7 @@ impl AccessFlags {
         Ok((issuers, config.anonymous.unwrap_or_else(|| self.anonymous())))
     }
 
-    fn believed_by_flags(&self, own: &[String]) -> Result<Believed> {
+    fn authenticators_of_flags(&self, own: &[String]) -> Result<Authenticators> {
         if self.oidc.is_empty() {
             return Ok((Vec::new(), self.anonymous()));
         }
@@ -209,7 +218,8 @@ impl AccessFlags {
         Ok((issuers(&config, own, &self.oidc.algorithms(), &Egress::default())?, self.anonymous()))
     }
 
-    /// As upstream, AlwaysAllow turns it off even where it is asked for: anybody who reaches the port would own the cluster.
+    /// As upstream, AlwaysAllow turns anonymous access off even if the flag enables it: any client that
+    /// reaches the port would control the cluster.
     fn anonymous(&self) -> configuration::Anonymous {
         let asked = self.anonymous_auth.unwrap_or(true);
         let allows_all = self.authorization_mode.iter().any(|mode| mode == "AlwaysAllow");
@@ -219,7 +229,7 @@ impl AccessFlags {
         configuration::Anonymous::everywhere(asked && !allows_all)
     }
 
-    /// Who is asked, in order.
+    /// The authorizers, in order.
     pub fn asked(&self, way: &Way) -> Result<Vec<Asked>> {
         let webhooks = &self.webhooks;
         let file = &webhooks.authorization_webhook_config_file;
@@ -306,7 +316,7 @@ fn issuers(
         .collect()
 }
 
-/// What the text of `--authorization-config` says. `required` are modes that must be among it.
+/// Parses the content of `--authorization-config`. It must include the modes in `required`.
 pub fn asked(text: &str, required: &[Mode], way: &Way) -> Result<Vec<Asked>> {
     let is_file = |path: &Path| match std::fs::metadata(path) {
         Err(error) => Err(format!("error loading file: {error}")),
@@ -339,8 +349,8 @@ mod tests {
         flags: AccessFlags,
     }
 
-    /// What the flags come to: issuers, who may be anonymous, who is asked; or why not. `{}` stands for the directory of
-    /// the files.
+    /// Describes the issuers, anonymous access and authorizers that the flags configure, or the error. `{}`
+    /// stands for the directory of the files.
     fn outcome(files: &[(&str, &str)], flags: &str) -> String {
         let directory = tempfile::tempdir().unwrap();
         let here = directory.path().display().to_string();

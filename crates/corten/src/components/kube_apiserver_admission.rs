@@ -1,4 +1,4 @@
-//! `corten kube-apiserver`: which admission plugins are on, and how they are set.
+//! `kube-apiserver`'s flags that enable and configure admission plugins.
 
 use std::path::PathBuf;
 
@@ -11,26 +11,26 @@ use super::read;
 
 #[derive(Args, Debug)]
 pub struct AdmissionFlags {
-    /// Plugins that are on besides those that are by default
+    /// Admission plugins to enable in addition to the default ones
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]
     enable_admission_plugins: Vec<String>,
-    /// Plugins that are off though they are on by default
+    /// Default admission plugins to disable
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(names()))]
     disable_admission_plugins: Vec<String>,
-    /// An AdmissionConfiguration: how plugins are set, and what webhooks are shown
+    /// An AdmissionConfiguration: the settings of plugins, and the credentials for webhooks
     #[arg(long, value_name = "FILE")]
     admission_control_config_file: Option<PathBuf>,
-    /// How long pods that do not say stay on a node that is not ready
+    /// The tolerationSeconds for not-ready:NoExecute of pods that have no such toleration
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     default_not_ready_toleration_seconds: i64,
-    /// How long pods that do not say stay on a node that cannot be reached
+    /// The tolerationSeconds for unreachable:NoExecute of pods that have no such toleration
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     default_unreachable_toleration_seconds: i64,
 }
 
 impl AdmissionFlags {
     /// # Errors
-    /// For plugins that are to be both on and off, and for a configuration that cannot be read.
+    /// If a plugin is both enabled and disabled, or the configuration cannot be read.
     pub fn chain(&self) -> Result<Chain> {
         let enabled: Vec<&str> = self.enable_admission_plugins.iter().map(String::as_str).collect();
         let disabled: Vec<&str> = self.disable_admission_plugins.iter().map(String::as_str).collect();
@@ -50,7 +50,7 @@ impl AdmissionFlags {
                 .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
         }
         if let Some(plugin) = enabled.iter().find(|name| configuration.lacks(name)) {
-            bail!("the admission plugin {plugin} has to be set in an --admission-control-config-file");
+            bail!("the admission plugin {plugin} must be configured in --admission-control-config-file");
         }
         Ok(Chain::new(&enabled, &disabled, configuration))
     }
@@ -105,8 +105,8 @@ mod tests {
         for (line, expect) in [
             (limited.as_str(), "plugin EventRateLimit: "),
             ("--enable-admission-plugins=None", "invalid value 'None'"),
-            ("--enable-admission-plugins=EventRateLimit", "EventRateLimit has to be set"),
-            ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook has to be set"),
+            ("--enable-admission-plugins=EventRateLimit", "EventRateLimit must be configured"),
+            ("--enable-admission-plugins=ImagePolicyWebhook", "ImagePolicyWebhook must be configured"),
             (
                 "--enable-admission-plugins=Priority --disable-admission-plugins=Priority",
                 "Priority in enable-admission-plugins and disable-admission-plugins overlapped",

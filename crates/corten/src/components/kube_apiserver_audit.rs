@@ -18,52 +18,56 @@ const VERSION: &str = "audit.k8s.io/v1";
 
 #[derive(Args, Debug)]
 pub struct AuditFlags {
-    /// Which requests are recorded, and how much of them; without it none are
+    /// The audit policy: which requests are recorded, and at what level; without it, none are
     #[arg(long, value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
-    /// The file that events are written to, one a line; - for standard output
+    /// The audit log file, with one event per line; - for standard output
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// Old files are deleted after so many days; 0: never
+    /// Delete rotated audit logs after this many days; 0 for never
     #[arg(long, value_name = "DAYS", default_value_t = 366)]
     audit_log_maxage: u32,
-    /// So many old files are kept; 0: all
+    /// The number of rotated audit logs to keep; 0 keeps all
     #[arg(long, value_name = "N", default_value_t = 100)]
     audit_log_maxbackup: usize,
-    /// A file is put aside when it reaches so many megabytes; 0: never
+    /// Rotate the audit log at this size in megabytes; 0 for never
     #[arg(long, value_name = "MB", default_value_t = 100)]
     audit_log_maxsize: u64,
-    /// Compress files that are put aside
+    /// Compress rotated audit logs with gzip
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     audit_log_compress: bool,
+    /// The format of the audit log
     #[arg(long, value_name = "FORMAT", default_value = "json", value_parser = ["json"])]
     audit_log_format: String,
+    /// The API version of the events in the audit log
     #[arg(long, value_name = "VERSION", default_value = VERSION, value_parser = [VERSION])]
     audit_log_version: String,
-    /// Whether requests wait until their events are written
+    /// Whether requests wait for their events to be written: batch, blocking or blocking-strict
     #[arg(long, value_name = "MODE", default_value = "blocking", value_parser = mode)]
     audit_log_mode: Mode,
-    /// How many events may wait to be written
+    /// The number of events buffered for the audit log
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     audit_log_batch_buffer_size: usize,
-    /// The kubeconfig of another program that gets the events
+    /// The kubeconfig of the audit webhook
     #[arg(long, value_name = "FILE")]
     audit_webhook_config_file: Option<PathBuf>,
+    /// The API version of the events sent to the webhook
     #[arg(long, value_name = "VERSION", default_value = VERSION, value_parser = [VERSION])]
     audit_webhook_version: String,
-    /// Whether requests wait until their events are delivered
+    /// Whether requests wait for their events to be delivered: batch, blocking or blocking-strict
     #[arg(long, value_name = "MODE", default_value = "batch", value_parser = mode)]
     audit_webhook_mode: Mode,
-    /// How many events may wait to be delivered
+    /// The number of events buffered for the audit webhook
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     audit_webhook_batch_buffer_size: usize,
-    /// How many events are delivered at once
+    /// The maximum number of events in a batch
     #[arg(long, value_name = "N", default_value_t = Batches::default().size)]
     audit_webhook_batch_max_size: usize,
-    /// How long an event waits for others
+    /// How long to wait before sending a batch that is not full
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     audit_webhook_batch_max_wait: Duration,
-    /// The wait after a delivery has failed. It grows by half, and the fifth try is the last
+    /// The delay before the first retry of a failed delivery. It grows by half each time, for five attempts
+    /// in all
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     audit_webhook_initial_backoff: Duration,
 }
@@ -73,11 +77,11 @@ fn mode(text: &str) -> Result<Mode, String> {
         "batch" => Ok(Mode::Batch),
         "blocking" => Ok(Mode::Blocking),
         "blocking-strict" => Ok(Mode::BlockingStrict),
-        _ => Err("it is batch, blocking or blocking-strict".into()),
+        _ => Err("expected batch, blocking or blocking-strict".into()),
     }
 }
 
-/// How many events may wait. Requests do not wait for a batch, so what finds no room is lost.
+/// Validates a buffer size. In batch mode requests do not wait, so events that do not fit are dropped.
 fn room(backend: &str, mode: Mode, size: usize) -> Result<usize> {
     if mode == Mode::Batch && size == 0 {
         bail!("--audit-{backend}-batch-buffer-size must be a positive number");
@@ -95,7 +99,7 @@ impl AuditFlags {
         }
     }
 
-    /// The policy, if there is one. Warns if it has no backend, or a backend has none.
+    /// The policy, if there is one. Warns about a policy without a backend, and a backend without a policy.
     fn policy(&self) -> Result<Option<Policy>> {
         let has_backend = self.audit_log_path.is_some() || self.audit_webhook_config_file.is_some();
         let Some(file) = &self.audit_policy_file else {
@@ -120,7 +124,7 @@ impl AuditFlags {
         Endpoint::from_kubeconfig(path, way).map(Some).context("--audit-webhook-config-file")
     }
 
-    /// Finds what [`AuditFlags::start`] would refuse, without creating the log.
+    /// Finds the errors that [`AuditFlags::start`] would return, without creating the log.
     pub fn check(&self, way: &Way) -> Result<()> {
         if self.policy()?.is_none() {
             return Ok(());
@@ -134,7 +138,7 @@ impl AuditFlags {
         self.webhook(way).map(drop)
     }
 
-    /// The auditor, if there is a policy and somewhere for its events to go.
+    /// Starts the auditor, if there is a policy and a backend.
     pub fn start(&self, way: &Way) -> Result<Option<Arc<Auditor>>> {
         let Some(policy) = self.policy()? else { return Ok(None) };
         let mut sinks = Vec::new();
@@ -178,7 +182,7 @@ mod tests {
         };
         assert_eq!(rotation(&[]), (100 << 20, 100, 366, false));
         assert_eq!(rotation(&["--audit-log-maxsize=0", "--audit-log-compress"]), (0, 100, 366, true));
-        // 2^44 + 1 megabytes are not one.
+        // 2^44 + 1 megabytes must not wrap around to one megabyte.
         assert_eq!(rotation(&["--audit-log-maxsize=17592186044417"]).0, u64::MAX);
     }
 

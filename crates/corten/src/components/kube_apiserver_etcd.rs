@@ -1,4 +1,4 @@
-//! Flags for an API server whose store is an etcd elsewhere.
+//! The `--etcd-*` flags, for an API server that stores its data in an external etcd.
 
 use std::path::PathBuf;
 
@@ -8,13 +8,14 @@ use etcd::client::{self, Tls};
 use etcd::mirror;
 use serde::{Deserialize, Serialize};
 
-/// What is superseded is kept so long as it fits: for watches that begin in the past, and for lists in pieces.
+/// The memory for superseded revisions, which serve watches from past revisions and paginated lists.
 const MEMORY: usize = 256 << 20;
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdFlags {
-    /// Keep the data in an etcd, upstream's or Corten's, at these addresses [default: the built-in store]
+    /// Store the data in an external etcd, upstream's or Corten's, at these URLs [default: the built-in
+    /// store]
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     etcd_servers: Vec<String>,
     /// The CA of etcd's serving certificates
@@ -23,16 +24,17 @@ pub struct EtcdFlags {
     /// The client certificate for etcd
     #[arg(long, value_name = "FILE", requires = "etcd_keyfile")]
     etcd_certfile: Option<PathBuf>,
-    /// The key of that certificate
+    /// The private key of --etcd-certfile
     #[arg(long, value_name = "FILE", requires = "etcd_certfile")]
     etcd_keyfile: Option<PathBuf>,
-    /// What the keys in etcd begin with
+    /// The prefix of all keys in etcd
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,
 }
 
 impl EtcdFlags {
-    /// What was given, to be kept for starts from elsewhere; `None` when nothing was. Servers without a name are none.
+    /// The flags in a form that can be saved: absolute paths, and no empty server URLs. `None` if
+    /// `--etcd-servers` was not set.
     pub fn kept(&self) -> Result<Option<EtcdFlags>> {
         if self.etcd_servers.is_empty() {
             return Ok(None);
@@ -41,7 +43,7 @@ impl EtcdFlags {
         kept.etcd_servers.retain(|server| !server.is_empty());
         for file in [&mut kept.etcd_cafile, &mut kept.etcd_certfile, &mut kept.etcd_keyfile] {
             let absolute = file.as_ref().map(std::path::absolute).transpose();
-            *file = absolute.context("finding the certificates for etcd")?;
+            *file = absolute.context("resolving the paths of etcd's certificates")?;
         }
         Ok(Some(kept))
     }

@@ -1,4 +1,4 @@
-//! `kube-apiserver`'s flags about the keys of service account tokens: in files, or with a signer.
+//! `kube-apiserver`'s flags for the keys of service account tokens: key files, or an external signer.
 
 use std::path::PathBuf;
 
@@ -12,13 +12,13 @@ use crate::wiring::api_server::TokenKeys;
 
 #[derive(Args)]
 pub struct KeyFlags {
-    /// The key that signs tokens
+    /// The private key that signs service account tokens
     #[arg(long, value_name = "FILE", required_unless_present = "service_account_signing_endpoint")]
     service_account_signing_key_file: Option<PathBuf>,
-    /// Keys that verify tokens; may be repeated [default: the signing key]
+    /// Keys that verify service account tokens; may be repeated [default: the signing key]
     #[arg(long, value_name = "FILE")]
     service_account_key_file: Vec<PathBuf>,
-    /// In place of both: the socket of a program that signs tokens and tells its keys; a path, or @NAME for an abstract one
+    /// The socket of an external JWT signer, instead of key files: a path, or @NAME for an abstract socket
     #[arg(
         long,
         value_name = "SOCKET",
@@ -34,23 +34,23 @@ fn endpoint(text: &str) -> Result<String, &'static str> {
     };
     match text.strip_prefix('@') {
         Some(name) if !name.split('.').all(is_word) => {
-            Err("an abstract socket is named by words of letters, digits, _ and -, with dots between them")
+            Err("an abstract socket name must be dot-separated words of letters, digits, _ and -")
         }
         _ => Ok(text.to_owned()),
     }
 }
 
 impl KeyFlags {
-    /// Waits for a signer, a minute at most.
+    /// Loads the keys. Waits up to a minute for an external signer.
     pub async fn keys(&self, world: &World) -> Result<TokenKeys> {
         if let Some(endpoint) = &self.service_account_signing_endpoint {
-            tracing::info!(%endpoint, "asking the signer of tokens for its keys");
+            tracing::info!(%endpoint, "fetching the keys of the external token signer");
             let started = Signer::start(endpoint, signer::TIMEOUT, world.clock.clone()).await;
             let flag = || format!("--service-account-signing-endpoint {endpoint}");
             return started.map(TokenKeys::Signer).map_err(anyhow::Error::msg).with_context(flag);
         }
         let file = self.service_account_signing_key_file.as_deref();
-        let signing = read(file.context("--service-account-signing-key-file is needed")?)?;
+        let signing = read(file.context("--service-account-signing-key-file is required")?)?;
         let mut verifying: Vec<String> =
             self.service_account_key_file.iter().map(|path| read(path)).collect::<Result<_>>()?;
         if verifying.is_empty() {

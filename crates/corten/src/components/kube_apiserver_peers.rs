@@ -1,4 +1,4 @@
-//! `kube-apiserver`'s flags about the other API servers of its cluster.
+//! `kube-apiserver`'s `--peer-*` flags, for proxying to the other API servers of the cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ pub struct PeerFlags {
     /// The CA of the other API servers. With it, requests for resources that only they serve are proxied to them
     #[arg(long, value_name = "FILE", requires = "proxy_client_cert_file")]
     peer_ca_file: Option<PathBuf>,
-    /// Where they reach this server; counts only with the port [default: the advertised address]
+    /// The IP address at which peers reach this server; needs --peer-advertise-port [default: the advertised
+    /// address]
     #[arg(long, value_name = "ADDRESS")]
     peer_advertise_ip: Option<String>,
-    /// Counts only with the address [default: the secure port]
+    /// The port at which peers reach this server; needs --peer-advertise-ip [default: the secure port]
     #[arg(long, value_name = "P")]
     peer_advertise_port: Option<u16>,
 }
@@ -35,7 +36,9 @@ impl PeerFlags {
             );
         }
         if host.is_some() != port.is_some() {
-            tracing::warn!("--peer-advertise-ip and --peer-advertise-port do nothing without each other");
+            tracing::warn!(
+                "--peer-advertise-ip and --peer-advertise-port have no effect unless both are set"
+            );
         }
         let authority = self.peer_ca_file.as_deref().map(read).transpose()?;
         authority.as_deref().map(Authorities::new).transpose().context("--peer-ca-file")?;
@@ -46,7 +49,7 @@ impl PeerFlags {
         let server = server.clone();
         Some(Watched::new(vec![self.peer_ca_file.clone()?], move |texts| {
             let authority = texts.concat();
-            // An empty file would stand for all whom this machine trusts.
+            // Rejects an empty file, which would mean the system's CAs.
             Authorities::new(&authority)?;
             if let Some(peers) = &server.peers {
                 peers.trust(&authority);

@@ -1,4 +1,4 @@
-//! `kube-apiserver`'s flags about TLS: what a handshake may agree on, and which certificate whoever is asked for shows.
+//! `kube-apiserver`'s TLS flags: versions, cipher suites, and the serving certificates, chosen by SNI.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,32 +19,33 @@ use crate::certificates::tls::Identity;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFlags {
-    /// The server's certificate [default: apiserver.crt in --cert-dir]
+    /// The serving certificate [default: apiserver.crt in --cert-dir]
     #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]
     tls_cert_file: Option<PathBuf>,
-    /// Its key [default: apiserver.key in --cert-dir]
+    /// The private key of --tls-cert-file [default: apiserver.key in --cert-dir]
     #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
     tls_private_key_file: Option<PathBuf>,
-    /// Where they are otherwise; they are made if neither is there
+    /// The directory of the default certificate and key; they are generated if neither exists
     #[arg(long, value_name = "D", default_value = "/var/run/kubernetes")]
     cert_dir: PathBuf,
     #[command(flatten)]
     handshake: HandshakeFlags,
-    /// A certificate and its key for some host names, `certificate,key:names`; without names for those in the
+    /// A certificate for some SNI host names, as `certificate,key:names`; without names, for those in the
     /// certificate. May be repeated
     #[arg(long, value_name = "FILES")]
     tls_sni_cert_key: Vec<String>,
 }
 
 impl TlsFlags {
-    /// Of the server's certificate, and of its key.
+    /// The paths of the serving certificate and its key.
     pub fn files(&self) -> [PathBuf; 2] {
         [(&self.tls_cert_file, "apiserver.crt"), (&self.tls_private_key_file, "apiserver.key")]
             .map(|(given, name)| given.clone().unwrap_or_else(|| self.cert_dir.join(name)))
     }
 
-    /// Makes them where none are named and none are there. The certificate is followed by that of its authority, so that
-    /// clients can trust the file; it lives as long as that, whose key is forgotten.
+    /// Generates a certificate and key if no flag names them and neither exists. The CA's certificate is
+    /// appended, so that clients can use the file as their CA. The CA's key is discarded, so the certificate
+    /// is valid as long as the CA.
     pub fn provide(&self, subject: &Subject, now: Timestamp) -> Result<()> {
         let [certificate, key] = self.files();
         if self.tls_cert_file.is_some() || certificate.exists() || key.exists() {
@@ -56,16 +57,16 @@ impl TlsFlags {
             .with_context(|| format!("--cert-dir {}", self.cert_dir.display()))?;
         write_file(&key, pair.key.as_bytes(), 0o600)?;
         write_file(&certificate, (pair.certificate + &authority.pair.certificate).as_bytes(), 0o644)?;
-        tracing::info!(file = %certificate.display(), "made a certificate for this server");
+        tracing::info!(file = %certificate.display(), "generated a self-signed serving certificate");
         Ok(())
     }
 
-    /// What a handshake may agree on.
+    /// The permitted TLS versions and cipher suites.
     pub fn agreement(&self) -> Result<Agreement> {
         self.handshake.agreement()
     }
 
-    /// Reads what `--tls-sni-cert-key` names, and checks the flags of the handshake.
+    /// Reads the files of `--tls-sni-cert-key`, and validates the flags for versions and cipher suites.
     pub fn check(&self) -> Result<()> {
         self.named()?;
         self.agreement().map(drop)
@@ -77,7 +78,7 @@ impl TlsFlags {
         pairs.flat_map(|pair| pair.split(',')).map(Path::new)
     }
 
-    /// The certificates by the names that clients ask for.
+    /// The resolver that picks a certificate by SNI name.
     pub fn certificates(&self, default: Arc<Identity>) -> Result<Arc<ByName>> {
         Ok(Arc::new(ByName { named: self.named()?, default }))
     }
@@ -99,14 +100,14 @@ impl TlsFlags {
 
 #[derive(Debug)]
 struct Named {
-    /// Empty: those in the certificate.
+    /// If empty, the names in the certificate apply.
     names: Vec<String>,
     /// Certificate and key.
     files: [PathBuf; 2],
     identity: Arc<Identity>,
 }
 
-/// Which certificate is shown to whom.
+/// Picks the serving certificate by the client's SNI name.
 #[derive(Debug)]
 pub struct ByName {
     named: Vec<Named>,
@@ -114,7 +115,7 @@ pub struct ByName {
 }
 
 impl ByName {
-    /// The certificates that have names of their own, with the files of certificate and key.
+    /// The SNI certificates, each with the paths of its certificate and key.
     pub fn named(&self) -> impl Iterator<Item = (&[PathBuf; 2], &Arc<Identity>)> {
         self.named.iter().map(|named| (&named.files, &named.identity))
     }
@@ -142,7 +143,7 @@ impl Named {
 impl ResolvesServerCert for ByName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default().to_lowercase();
-        // Names that were given count before names that are in certificates.
+        // Names from the flag take precedence over names in certificates.
         let given = self.named.iter().filter(|named| !named.names.is_empty());
         let found = given.chain(self.named.iter().filter(|named| named.names.is_empty()));
         let found = found.into_iter().find(|named| !host.is_empty() && named.is_for(&host));
@@ -169,7 +170,7 @@ mod tests {
         (pair, certificate.der().to_vec(), flag)
     }
 
-    /// Shakes hands in memory: the certificate that was shown, the version and the suite agreed on.
+    /// Runs a handshake in memory. Returns the server's certificate, the TLS version and the cipher suite.
     fn shake(
         server: Arc<rustls::ServerConfig>,
         host: &str,
@@ -249,7 +250,7 @@ mod tests {
         let only = config(&flags("", &[chosen]));
         let (_, version, suite) = shake(only.clone(), host, &old).unwrap();
         assert_eq!((version, suite.as_str()), (ProtocolVersion::TLSv1_2, Some(chosen)));
-        // Those of 1.3 stay.
+        // The TLS 1.3 suites are not affected.
         let (_, version, _) = shake(only, host, rustls::DEFAULT_VERSIONS).unwrap();
         assert_eq!(version, ProtocolVersion::TLSv1_3);
         let new = config(&flags("VersionTLS13", &[]));
@@ -270,7 +271,7 @@ mod tests {
         let table: [Row<'_>; 6] = [
             (flags("", &[]), Ok((false, 0))),
             (flags("VersionTLS13", &[]), Ok((true, 0))),
-            (flags("VersionTLS11", &[]), Err("TLS 1.2 is the oldest version that is built")),
+            (flags("VersionTLS11", &[]), Err("TLS 1.2 is the oldest supported version")),
             (flags("1.3", &[]), Err("unknown tls version")),
             (
                 flags(
@@ -279,7 +280,7 @@ mod tests {
                 ),
                 Ok((false, 2)),
             ),
-            (flags("", &["TLS_RSA_WITH_AES_128_CBC_SHA"]), Err("is not supported: there are TLS_")),
+            (flags("", &["TLS_RSA_WITH_AES_128_CBC_SHA"]), Err("is not supported: choose from TLS_")),
         ];
         for (flags, expect) in table {
             match (flags.agreement(), expect) {

@@ -1,4 +1,4 @@
-//! `corten kube-controller-manager`: the controllers over HTTPS.
+//! `corten kube-controller-manager`: the standalone controller manager.
 
 pub mod embedded;
 
@@ -39,50 +39,55 @@ pub struct Flags {
     tuning: Tuning,
     #[command(flatten)]
     single: super::kube_controller_manager_flags::Controllers,
-    /// Let every controller act as its own service account of kube-system
+    /// Give each controller its own service account in kube-system
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     use_service_account_credentials: bool,
     #[arg(long, value_name = "LIST", default_value = "*", value_delimiter = ',', allow_hyphen_values = true, help = controllers::help())]
     controllers: Vec<String>,
-    /// The certificates that kube-root-ca.crt carries into every namespace, and Secrets with tokens [default: the
-    /// authority in the kubeconfig]
+    /// The CA bundle for the kube-root-ca.crt ConfigMaps and for token Secrets [default: the CA in the
+    /// kubeconfig]
     #[arg(long, value_name = "FILE")]
     root_ca_file: Option<PathBuf>,
-    /// Give nodes their parts of the cluster's range
+    /// Allocate a pod CIDR to each node from --cluster-cidr
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     allocate_node_cidrs: bool,
+    /// The pod CIDRs of the cluster, for --allocate-node-cidrs
     #[arg(long, value_name = "RANGE", default_value = "")]
     cluster_cidr: String,
-    /// The prefix length of a node's addresses in a cluster with one range [default: 24, for IPv6 64]
+    /// The prefix length of a node's pod CIDR in a single-stack cluster [default: 24; 64 for IPv6]
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size: Option<u8>,
+    /// The prefix length of a node's IPv4 pod CIDR [default: 24]
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv4: Option<u8>,
+    /// The prefix length of a node's IPv6 pod CIDR [default: 64]
     #[arg(long, value_name = "BITS")]
     node_cidr_mask_size_ipv6: Option<u8>,
-    /// How long a node may be silent before it is taken for lost, in seconds
+    /// How long a node may go without a heartbeat before it is marked unreachable
     #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = duration)]
     node_monitor_grace_period: Duration,
+    /// How often the health of nodes is checked
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = positive_duration)]
     node_monitor_period: Duration,
-    /// Nodes per second and zone whose pods are evicted while the zone is healthy
+    /// The number of nodes per second whose pods are evicted in a healthy zone
     #[arg(long, value_name = "RATE", default_value_t = 0.1)]
     node_eviction_rate: f64,
-    /// Have volumes made on demand
+    /// Enable dynamic provisioning of volumes
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_dynamic_provisioning: bool,
-    /// Let a node that is not ready keep the volumes that it uses until it is tainted as out of service
+    /// Do not force-detach volumes from a node that is not ready, until it has the out-of-service taint
     #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     disable_force_detach_on_timeout: bool,
+    /// The number of terminated pods above which the oldest are deleted; 0 for no limit
     #[arg(long, value_name = "N", default_value_t = 12500)]
     terminated_pod_gc_threshold: usize,
-    /// The range of Service addresses, which nodes get no part of
+    /// The Service CIDRs, which are excluded from the nodes' pod CIDRs
     #[arg(long, value_name = "RANGE", default_value = "")]
     service_cluster_ip_range: String,
 }
 
-/// The prefix lengths of a node's addresses, from the three flags about them: the one without a family is that of a
-/// cluster with a single range.
+/// The IPv4 and IPv6 prefix lengths of a node's pod CIDR. `one` is `--node-cidr-mask-size`, which is valid
+/// only in a single-stack cluster.
 fn mask_sizes(ranges: &str, one: Option<u8>, [v4, v6]: [Option<u8>; 2]) -> Result<[u8; 2]> {
     if one.is_some() && ranges.contains(',') {
         bail!("usage of --node-cidr-mask-size is not allowed with dual-stack clusters");
@@ -91,7 +96,7 @@ fn mask_sizes(ranges: &str, one: Option<u8>, [v4, v6]: [Option<u8>; 2]) -> Resul
 }
 
 impl Flags {
-    /// `authority` is what `kube-root-ca.crt` carries, in PEM.
+    /// `authority` is the content of `kube-root-ca.crt`, in PEM.
     fn config(&self, authority: &str) -> Result<controllers::Config> {
         let own = [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6];
         let mut config = controllers::Config {

@@ -1,5 +1,5 @@
-//! Flags of `kube-controller-manager` that single controllers have: the autoscaler, those of endpoints, and node
-//! lifecycle.
+//! `kube-controller-manager`'s flags for individual controllers: the HorizontalPodAutoscaler, endpoints and
+//! node lifecycle.
 
 use std::time::Duration;
 
@@ -13,72 +13,76 @@ use super::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
 pub struct Autoscaler {
+    /// The number of HorizontalPodAutoscalers that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_horizontal_pod_autoscaler_syncs: usize,
-    /// How often every autoscaler is looked at
+    /// How often each HorizontalPodAutoscaler is synced
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = positive_duration)]
     horizontal_pod_autoscaler_sync_period: Duration,
-    /// An autoscaler goes down no further than it recommended within this time
+    /// An autoscaler does not scale below its highest recommendation within this period
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     horizontal_pod_autoscaler_downscale_stabilization: Duration,
-    /// The least change of a metric, from its target as 1, that is worth scaling
+    /// The minimum deviation from 1.0 of the ratio of a metric to its target that causes scaling
     #[arg(long, value_name = "SHARE", default_value_t = 0.1)]
     horizontal_pod_autoscaler_tolerance: f64,
     /// How long after a pod's start its CPU samples may be skipped
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     horizontal_pod_autoscaler_cpu_initialization_period: Duration,
-    /// A change of readiness this soon after a pod's start is taken for its first
+    /// A readiness change within this time after a pod's start counts as its initial readiness
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     horizontal_pod_autoscaler_initial_readiness_delay: Duration,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Endpoints {
+    /// The number of Services whose Endpoints are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_endpoint_syncs: usize,
-    /// Gather changes of pods for so long before Endpoints change
+    /// How long pod changes are batched before Endpoints are updated
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     endpoint_updates_batch_period: Duration,
+    /// The number of Services whose EndpointSlices are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_service_endpoint_syncs: usize,
-    /// Gather changes of pods for so long before EndpointSlices change
+    /// How long pod changes are batched before EndpointSlices are updated
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     endpointslice_updates_batch_period: Duration,
-    /// Endpoints in one slice, at most
+    /// The maximum number of endpoints in an EndpointSlice
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = slice_size)]
     max_endpoints_per_slice: usize,
+    /// The number of Endpoints that are mirrored to EndpointSlices concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     mirroring_concurrent_service_endpoint_syncs: usize,
-    /// Gather changes of mirrored slices for so long
+    /// How long changes are batched before mirrored EndpointSlices are updated
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     mirroring_endpointslice_updates_batch_period: Duration,
-    /// Addresses of a subset that are mirrored, at most
+    /// The maximum number of addresses mirrored from one Endpoints subset
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = slice_size)]
     mirroring_max_endpoints_per_subset: usize,
 }
 
-/// The API server takes no larger slice.
+/// The API server rejects larger slices.
 fn slice_size(text: &str) -> Result<usize, &'static str> {
-    at_least_one(text).ok().filter(|size| *size <= 1000).ok_or("it must be a number from 1 to 1000")
+    at_least_one(text).ok().filter(|size| *size <= 1000).ok_or("must be a number from 1 to 1000")
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Nodes {
-    /// How long a node that has never reported may be silent
+    /// How long a new node may go without its first status before it is marked unreachable
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     node_startup_grace_period: Duration,
-    /// Nodes per second whose pods are evicted in a large zone that is not healthy
+    /// The number of nodes per second whose pods are evicted in a large, unhealthy zone
     #[arg(long, value_name = "RATE", default_value_t = 0.01)]
     secondary_node_eviction_rate: f64,
-    /// A zone of more nodes is large
+    /// A zone with more nodes than this counts as large
     #[arg(long, value_name = "N", default_value_t = 50)]
     large_cluster_size_threshold: usize,
-    /// From which share of nodes that are not ready, at least three, a zone is not healthy
+    /// The fraction of not-ready nodes (at least three) at which a zone counts as unhealthy
     #[arg(long, value_name = "SHARE", default_value_t = 0.55)]
     unhealthy_zone_threshold: f64,
 }
 
-/// All of them.
+/// The flags of all these controllers.
 #[derive(Args, Clone, Debug)]
 pub struct Controllers {
     #[command(flatten)]
@@ -92,7 +96,7 @@ pub struct Controllers {
 }
 
 impl Controllers {
-    /// The configuration with what these flags say.
+    /// Returns `config` with these flags applied.
     pub fn apply(&self, config: Config) -> Result<Config> {
         let Controllers { features, autoscaler, endpoints, nodes } = self;
         let gates = features.gates()?;

@@ -1,4 +1,4 @@
-//! The flags of the controller manager about certificates and tokens that it signs.
+//! `kube-controller-manager`'s flags for signing certificates and service account tokens.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,39 +14,45 @@ use crate::certificates::authority_files;
 
 #[derive(Args, Clone, Debug)]
 pub struct Signing {
-    /// The certificate of the authority that signs CertificateSigningRequests; read again when it changes
+    /// The certificate of the CA that signs CertificateSigningRequests; it is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     cluster_signing_cert_file: Option<PathBuf>,
-    /// Its key
+    /// The private key of --cluster-signing-cert-file
     #[arg(long, value_name = "FILE")]
     cluster_signing_key_file: Option<PathBuf>,
-    /// The same for kubernetes.io/kubelet-serving alone; signers without an authority of their own then sign nothing
+    /// The CA certificate of the signer kubernetes.io/kubelet-serving. With any per-signer CA, signers
+    /// without one sign nothing
     #[arg(long, value_name = "FILE")]
     cluster_signing_kubelet_serving_cert_file: Option<PathBuf>,
+    /// The private key of --cluster-signing-kubelet-serving-cert-file
     #[arg(long, value_name = "FILE")]
     cluster_signing_kubelet_serving_key_file: Option<PathBuf>,
-    /// The same for kubernetes.io/kube-apiserver-client-kubelet
+    /// The CA certificate of the signer kubernetes.io/kube-apiserver-client-kubelet
     #[arg(long, value_name = "FILE")]
     cluster_signing_kubelet_client_cert_file: Option<PathBuf>,
+    /// The private key of --cluster-signing-kubelet-client-cert-file
     #[arg(long, value_name = "FILE")]
     cluster_signing_kubelet_client_key_file: Option<PathBuf>,
-    /// The same for kubernetes.io/kube-apiserver-client
+    /// The CA certificate of the signer kubernetes.io/kube-apiserver-client
     #[arg(long, value_name = "FILE")]
     cluster_signing_kube_apiserver_client_cert_file: Option<PathBuf>,
+    /// The private key of --cluster-signing-kube-apiserver-client-cert-file
     #[arg(long, value_name = "FILE")]
     cluster_signing_kube_apiserver_client_key_file: Option<PathBuf>,
-    /// The same for kubernetes.io/legacy-unknown
+    /// The CA certificate of the signer kubernetes.io/legacy-unknown
     #[arg(long, value_name = "FILE")]
     cluster_signing_legacy_unknown_cert_file: Option<PathBuf>,
+    /// The private key of --cluster-signing-legacy-unknown-cert-file
     #[arg(long, value_name = "FILE")]
     cluster_signing_legacy_unknown_key_file: Option<PathBuf>,
-    /// How long certificates live at most; requests may ask for less
+    /// The maximum validity of signed certificates; a request may ask for less
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = duration)]
     cluster_signing_duration: Duration,
-    /// Signs the tokens in Secrets of type kubernetes.io/service-account-token; without it they get none
+    /// The private key that signs the tokens in Secrets of type kubernetes.io/service-account-token; without
+    /// it they get none
     #[arg(long, value_name = "FILE")]
     service_account_private_key_file: Option<PathBuf>,
-    /// Tokens that old clusters made for every service account go when nobody has used them for this long
+    /// Delete auto-generated legacy service account tokens that have been unused for this long
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = positive_duration)]
     legacy_service_account_token_clean_up_period: Duration,
 }
@@ -92,12 +98,12 @@ impl Signing {
                  same time"
             ),
             (Some(certificate), Some(key)) => Ok(Signers::all(&authority_files(certificate, key))),
-            // Upstream signs nothing then, and says so.
+            // With only one of the two files, upstream signs nothing and logs that.
             _ => Ok(Signers::default()),
         }
     }
 
-    /// Takes the flags over.
+    /// Applies the flags to `config`.
     pub fn apply(&self, config: &mut Config) -> Result<()> {
         config.signers = self.signers()?;
         config.signing_duration = self.cluster_signing_duration;

@@ -1,4 +1,4 @@
-//! The flags of the controller manager about how hard its controllers work.
+//! `kube-controller-manager`'s flags for the controllers' concurrency and resync periods.
 
 use std::time::Duration;
 
@@ -7,25 +7,34 @@ use controllers::{Concurrency, Config};
 
 use super::duration;
 
-/// What they do stands with the fields that they set.
+/// Worker counts and resync periods.
 #[derive(Args, Clone, Debug)]
 pub struct Tuning {
+    /// The number of Deployments that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_deployment_syncs: usize,
+    /// The number of workers of the device taint eviction controller
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = at_least_one)]
     concurrent_device_taint_eviction_syncs: usize,
+    /// The number of workers of the garbage collector
     #[arg(long, value_name = "N", default_value_t = 20)]
     concurrent_gc_syncs: usize,
+    /// The number of Jobs that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_job_syncs: usize,
+    /// The number of CronJobs that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_cron_job_syncs: usize,
+    /// The number of workers of the TTL-after-finished controller
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_ttl_after_finished_syncs: usize,
+    /// The number of namespaces that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 10)]
     concurrent_namespace_syncs: usize,
+    /// The number of ReplicaSets that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_replicaset_syncs: usize,
+    /// The number of ReplicationControllers that are synced concurrently
     #[arg(
         long = "concurrent_rc_syncs",
         alias = "concurrent-rc-syncs",
@@ -33,34 +42,39 @@ pub struct Tuning {
         default_value_t = 5
     )]
     concurrent_rc_syncs: usize,
+    /// The number of ResourceQuotas that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_resource_quota_syncs: usize,
+    /// The number of workers of the ResourceClaim controller
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = at_least_one)]
     concurrent_resourceclaim_syncs: usize,
+    /// The number of workers of the service account token controller
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_serviceaccount_token_syncs: usize,
+    /// The number of StatefulSets that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_statefulset_syncs: usize,
+    /// The number of workers of the ValidatingAdmissionPolicy status controller
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = at_least_one)]
     concurrent_validating_admission_policy_status_syncs: usize,
-    /// Delete what nobody owns any more
+    /// Run the garbage collector, which deletes objects whose owners are gone
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     enable_garbage_collector: bool,
-    /// How often a namespace that is being deleted is looked at, at least
+    /// The longest interval between syncs of a terminating namespace
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     namespace_sync_period: Duration,
-    /// How often a quota is counted anew, at least
+    /// The longest interval between recalculations of a ResourceQuota's usage
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     resource_quota_sync_period: Duration,
 }
 
-/// For the controllers that upstream does not start without a worker.
+/// Parses a worker count for the controllers that upstream refuses to start with zero workers.
 pub(super) fn at_least_one(text: &str) -> Result<usize, &'static str> {
-    text.parse::<usize>().ok().filter(|workers| *workers > 0).ok_or("it must be a number greater than 0")
+    text.parse::<usize>().ok().filter(|workers| *workers > 0).ok_or("must be a number greater than 0")
 }
 
 impl Tuning {
-    /// Takes the flags over.
+    /// Applies the flags to `config`.
     pub fn apply(&self, config: &mut Config) {
         config.concurrency = Concurrency {
             deployment: self.concurrent_deployment_syncs,

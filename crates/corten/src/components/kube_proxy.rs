@@ -1,4 +1,4 @@
-//! `corten kube-proxy`: the Service proxy over HTTPS.
+//! `corten kube-proxy`: the standalone Service proxy.
 
 pub mod embedded;
 
@@ -23,7 +23,7 @@ pub struct Flags {
     common: Common,
     #[command(flatten)]
     features: Features,
-    /// A KubeProxyConfiguration; flags come before what it says
+    /// A KubeProxyConfiguration; flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Kubeconfig with the API server's address and this component's credentials
@@ -32,35 +32,36 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
-    /// Ranges of all pods
+    /// The pod CIDRs of the cluster
     #[arg(long, value_name = "RANGES", value_delimiter = ',', action = clap::ArgAction::Set)]
     cluster_cidr: Option<Vec<String>>,
-    /// Node ports answer on this machine's addresses in these ranges; primary: on the node's own [default: primary]
+    /// Serve node ports on the local addresses in these CIDRs; primary means the node IPs [default: primary]
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]
     nodeport_addresses: Option<Vec<String>>,
-    /// nftables is the only mode built
+    /// The proxy mode; only nftables is supported
     #[arg(long, value_name = "MODE")]
     proxy_mode: Option<String>,
+    /// Masquerade all traffic to cluster IPs [default: false]
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     masquerade_all: Option<bool>,
-    /// Where the health pages are; port 0 for nowhere [default: 0.0.0.0:10256]
+    /// The address of the health endpoints; port 0 disables them [default: 0.0.0.0:10256]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = |text: &str| bind_address(text, pages::HEALTH.port()))]
     healthz_bind_address: Option<SocketAddr>,
-    /// Where the metrics are; port 0 for nowhere [default: 127.0.0.1:10249]
+    /// The address of the metrics endpoint; port 0 disables it [default: 127.0.0.1:10249]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = |text: &str| bind_address(text, pages::METRICS.port()))]
     metrics_bind_address: Option<SocketAddr>,
-    /// How many connections the kernel tracks per CPU; 0 leaves that alone [default: 0]
+    /// The maximum number of conntrack entries per CPU; 0 leaves the limit unchanged [default: 0]
     #[arg(long, value_name = "N")]
     conntrack_max_per_core: Option<u32>,
-    /// How eagerly the kernel kills this process for memory: -1000 to 1000
+    /// The oom_score_adj of this process, from -1000 to 1000
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     oom_score_adj: Option<i32>,
-    /// Remove this proxy's rules and leave
+    /// Remove the proxy's rules and exit
     #[arg(long)]
     cleanup: bool,
 }
 
-/// To name none is to ask for the node's own, as in upstream's nftables mode: other interfaces may face the world.
+/// An empty list means the node IPs, as in upstream's nftables mode: other interfaces may be public.
 fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
     if given.iter().all(|text| text == "primary") {
         return Ok(NodePortAddresses::Primary);
@@ -70,12 +71,12 @@ fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
 }
 
 impl Flags {
-    /// What `--config` says.
+    /// The settings from `--config`.
     fn file(&self) -> Result<Said> {
         Ok(self.config.as_deref().map(load).transpose()?.unwrap_or_default())
     }
 
-    /// The settings of the file, with those of the flags in their place.
+    /// The file's settings, overridden by the flags.
     fn over(self, mut file: Said) -> Result<Said> {
         self.features.check_unused("kube-proxy")?;
         file.conntrack.max_per_core = self.conntrack_max_per_core.or(file.conntrack.max_per_core);
@@ -94,10 +95,10 @@ impl Flags {
     }
 }
 
-/// Sets in `config` what flags and file say about the rules, and leaves the rest.
+/// Applies the settings that affect the rules to `config`.
 fn apply(said: &Said, config: &mut Config) -> Result<()> {
     if let Some(mode) = said.mode.as_ref().filter(|mode| *mode != "nftables") {
-        bail!("--proxy-mode {mode}: only nftables is built");
+        bail!("--proxy-mode {mode}: only nftables is supported");
     }
     if let Some(addresses) = &said.node_port_addresses {
         config.node_ports = node_ports(addresses)?;
@@ -125,7 +126,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if cleanup {
             return proxy::cleanup(&config).await.context("removing the rules");
         }
-        let kubeconfig = said.kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
+        let kubeconfig =
+            said.kubeconfig.context("--kubeconfig or clientConnection.kubeconfig is required")?;
         let client = client_of(&kubeconfig, "kube-proxy")?;
         oom_score::adjust(said.oom_score_adj)?;
         said.conntrack.apply().await.context("conntrack")?;

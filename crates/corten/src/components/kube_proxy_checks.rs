@@ -1,4 +1,4 @@
-//! Serves the Services' health check node ports, as the proxy has planned them.
+//! Serves the health check node ports of Services, as listed by the proxy's plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ use crate::wiring::World;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Serves them from now on until `shutdown`.
+/// Serves them in the background until `shutdown`.
 pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown: &CancellationToken) {
     let events = Recorder::start(client, "kube-proxy", node, world.clock.clone(), shutdown.clone());
     let (node, shutdown) = (node.to_owned(), shutdown.clone());
     let complain = move |check: &HealthCheck, fault: String| {
-        let message = format!("node {node} cannot answer health checks on {fault}; this is tried again");
+        let message = format!("node {node} cannot serve health checks on {fault}; retrying");
         tracing::warn!(namespace = %check.namespace, service = %check.service, "{message}");
         let about = ObjectReference {
             api_version: Some("v1".to_owned()),
@@ -39,10 +39,10 @@ pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown:
     tokio::spawn(async move { shutdown.run_until_cancelled(serving).await });
 }
 
-/// Whether the proxy keeps up.
+/// Reports whether the proxy's rules are up to date.
 type Healthy = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Opens and closes ports as `wanted` changes. `complain` hears once of each that cannot be opened.
+/// Opens and closes ports as `wanted` changes. `complain` is called once for each port that cannot be bound.
 async fn keep_open(
     mut wanted: watch::Receiver<HealthChecks>,
     healthy: Healthy,
@@ -52,7 +52,8 @@ async fn keep_open(
     let mut failed: BTreeSet<SocketAddr> = BTreeSet::new();
     loop {
         let mut missing = HealthChecks::clone(&wanted.borrow_and_update());
-        // What is open and still wanted stays, and is not missing; the rest is closed.
+        // Closes the ports that are no longer wanted, and leaves in `missing` those that are still to be
+        // opened.
         open.retain(|address, _| missing.remove(address).is_some());
         let known = std::mem::take(&mut failed);
         for (address, check) in missing {
@@ -77,7 +78,7 @@ async fn keep_open(
     }
 }
 
-/// The same for every path, in upstream's layout.
+/// The same response for every path, formatted as upstream's.
 fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: Healthy) -> Pages {
     Arc::new(move |_: &str| {
         let HealthCheck { namespace, service, local_endpoints } = wanted.borrow().get(&address)?.clone();
@@ -115,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_opens_once_it_is_free_follows_its_service_and_closes() {
-        // An address of its own, so that no other test takes the port meanwhile.
+        // A loopback address of its own, so that no other test takes the port meanwhile.
         let other = TcpListener::bind("127.0.2.56:0").await.unwrap();
         let address = other.local_addr().unwrap();
         let checks = |local_endpoints: usize| {

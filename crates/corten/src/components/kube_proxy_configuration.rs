@@ -1,4 +1,4 @@
-//! `KubeProxyConfiguration`, as far as its fields are built.
+//! Reads the supported fields of a `KubeProxyConfiguration`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tree::Value;
 use super::configuration::{ClientConnection, asks, decode};
 use super::{duration, read};
 
-/// Upstream's fields of what is not built.
+/// Upstream's fields that are not supported.
 const UNBUILT: &[&str] = &[
     "bindAddressHardFail",
     "detectLocal",
@@ -23,7 +23,7 @@ const UNBUILT: &[&str] = &[
     "winkernel",
 ];
 
-/// What a file says; what it leaves out is `None`.
+/// The proxy's settings from a file or from flags. Unset ones are `None`.
 #[derive(Debug, Default)]
 pub struct Said {
     pub kubeconfig: Option<PathBuf>,
@@ -92,11 +92,11 @@ fn given(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// An address with a port, or without one for `port`.
+/// Parses an address with an optional port, which defaults to `port`.
 pub fn bind_address(text: &str, port: u16) -> Result<SocketAddr> {
     let at = text.parse::<SocketAddr>();
     let at = at.or_else(|_| text.parse().map(|ip: std::net::IpAddr| SocketAddr::new(ip, port)));
-    at.with_context(|| format!("{text:?} is no address with a port"))
+    at.with_context(|| format!("{text:?} is not an IP address with an optional port"))
 }
 
 fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
@@ -124,27 +124,28 @@ fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
 
 fn parse(text: &str, directory: &Path) -> Result<Said> {
     let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNBUILT)?;
-    // A file that names the mode nftables says nothing by these, as upstream. Without a mode they are meant.
+    // As upstream, these sections are ignored if the mode is nftables. Without a mode, the user expects them
+    // to apply.
     for (name, section) in [("ipvs", &file.ipvs), ("iptables", &file.iptables)] {
         if file.mode != "nftables" && section.as_ref().is_some_and(asks) {
-            bail!("{name} is not built");
+            bail!("{name} is not supported");
         }
     }
     file.client_connection.check()?;
     if file.enable_profiling {
-        bail!("enableProfiling is not built");
+        bail!("enableProfiling is not supported");
     }
     if file.nftables.masquerade_bit.is_some_and(|bit| bit != 14) {
-        bail!("nftables.masqueradeBit: only 14 is built");
+        bail!("nftables.masqueradeBit: only 14 is supported");
     }
     if !matches!(file.detect_local_mode.as_str(), "" | "ClusterCIDR") {
-        bail!("detectLocalMode {:?}: only ClusterCIDR is built", file.detect_local_mode);
+        bail!("detectLocalMode {:?}: only ClusterCIDR is supported", file.detect_local_mode);
     }
-    // It decides the family that comes first, which the Services' own addresses do here.
+    // Upstream uses it to choose the primary IP family. Here the Services' own addresses decide that.
     if !matches!(file.bind_address.as_str(), "" | "0.0.0.0" | "::") {
-        bail!("bindAddress {:?}: only the unspecified address is built", file.bind_address);
+        bail!("bindAddress {:?}: only the unspecified address is supported", file.bind_address);
     }
-    // How often everything is told again; here nothing is forgotten.
+    // The informers' resync period. It is only validated, since no resync is needed.
     period(file.config_sync_period).context("configSyncPeriod")?;
     Ok(Said {
         kubeconfig: given(file.client_connection.kubeconfig).map(|path| directory.join(path)),
@@ -206,7 +207,7 @@ mod tests {
             "nodePortAddresses: [primary]",
             Ok(|s| s.node_port_addresses == Some(vec!["primary".to_owned()])),
         );
-        check("iptables: {masqueradeAll: true}", Err("iptables is not built"));
+        check("iptables: {masqueradeAll: true}", Err("iptables is not supported"));
         check("conntrack: {maxPerCore: 7}", Ok(|s| s.conntrack.max_per_core == Some(7)));
         check("conntrack: {min: null, udpTimeout: 0s}", Ok(|s| s.conntrack == Conntrack::default()));
         check("conntrack: {udpTimeout: 1m0s}", Ok(|s| s.conntrack.udp_timeout.as_secs() == 60));

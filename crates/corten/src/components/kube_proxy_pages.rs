@@ -1,4 +1,4 @@
-//! What the Service proxy says about itself.
+//! The health and metrics endpoints of the Service proxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use tree::{Value, json};
 
 use super::health::{self, Page, Pages};
 
-/// Where load balancers ask whether to use this node.
+/// The default address at which load balancers check this node.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10256);
 pub const METRICS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10249);
 
-/// Go's zero of a time.
+/// Go's zero `time.Time`.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 pub fn health_pages(proxy: Handle, clock: Arc<dyn Clock>) -> Pages {
@@ -34,8 +34,8 @@ pub fn metrics_pages(proxy: Handle) -> Pages {
     })
 }
 
-/// For `up` and `join`: of several clusters on a machine, the first has the default ports. Returns why each of the two
-/// is not served.
+/// For `up` and `join`: with several clusters on a machine, only the first gets the default ports. Returns
+/// the bind error, if any, of each of the two addresses.
 pub async fn start_where_free(
     [health_at, metrics_at]: [SocketAddr; 2],
     proxy: Handle,
@@ -51,14 +51,15 @@ pub async fn start_where_free(
         let started = health::start_plain(address, pages, shutdown).await;
         errors.push(
             started
-                .inspect_err(|error| tracing::info!("the proxy goes without its {what} port: {error:#}"))
+                .inspect_err(|error| tracing::info!("the proxy runs without its {what} port: {error:#}"))
                 .err(),
         );
     }
     errors
 }
 
-/// Whether all is well, and the body. `/livez` does not ask about the node: that it goes is no reason to restart its proxy.
+/// Whether the check passes, and the response body. `/livez` ignores the node's state: deleting a node is no
+/// reason to restart its proxy.
 fn report(path: &str, health: Health, now: Timestamp) -> Option<(bool, Value)> {
     let healthy = health.healthy;
     let (well, mut body) = match path {
@@ -67,7 +68,7 @@ fn report(path: &str, health: Health, now: Timestamp) -> Option<(bool, Value)> {
         _ => return None,
     };
     let synced = health.since_sync.and_then(|ago| now.checked_sub(ago).ok());
-    // Upstream's clients take a recent time for a sign of health, also when there was nothing to do.
+    // Upstream's clients treat a recent time as a sign of health, even if there was nothing to sync.
     let updated = if well { Some(now) } else { synced };
     body["lastUpdated"] = json!(updated.map_or_else(|| NEVER.to_owned(), |at| at.to_string()));
     body["currentTime"] = json!(now.to_string());

@@ -1,4 +1,4 @@
-//! `corten kube-scheduler`: the scheduler over HTTPS.
+//! `corten kube-scheduler`: the standalone scheduler.
 
 pub mod embedded;
 
@@ -25,7 +25,7 @@ const NAME: &str = "kube-scheduler";
 pub struct Flags {
     #[command(flatten)]
     common: Common,
-    /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* come before what it says
+    /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Kubeconfig with the API server's address and this component's credentials
@@ -51,9 +51,9 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);
         }
         let kubeconfig =
-            flags.kubeconfig.context("--kubeconfig is needed, or clientConnection.kubeconfig")?;
+            flags.kubeconfig.context("--kubeconfig or clientConnection.kubeconfig is required")?;
         let (client, mut registry) = measured(client_of(&kubeconfig, NAME)?, &kubeconfig)?;
-        // As whom upstream's tells of the election: the first of its schedulers.
+        // As upstream, the source of leader election events is the first profile's scheduler name.
         let author = config.profiles.first().and_then(|first| first.scheduler_name.clone());
         let author = author.unwrap_or_else(|| "default-scheduler".to_owned());
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
@@ -77,7 +77,7 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
     })
 }
 
-/// The pages with `/debug/explain-pod/NAMESPACE/NAME` beside them.
+/// Adds `/debug/explain-pod/NAMESPACE/NAME` to the endpoints.
 fn with_explanations(pages: health::Pages, view: View) -> health::Pages {
     Arc::new(move |path| match path.strip_prefix("/debug/explain-pod/") {
         Some(pod) => {

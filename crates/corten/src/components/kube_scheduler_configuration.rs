@@ -1,4 +1,4 @@
-//! `KubeSchedulerConfiguration`.
+//! Reads a `KubeSchedulerConfiguration`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,9 +24,9 @@ struct File {
     pod_max_backoff_seconds: Option<u64>,
     profiles: Option<Vec<Profile>>,
     extenders: Option<Vec<Extender>>,
-    /// One thread decides, whatever this says.
+    /// Only validated: scheduling runs on one thread.
     parallelism: Option<i32>,
-    /// Caches are filled by whoever leads, in any case.
+    /// Ignored: only the leader fills its caches.
     #[serde(rename = "delayCacheUntilActive")]
     _delay_cache_until_active: bool,
 }
@@ -43,7 +43,8 @@ struct LeaderElection {
     resource_namespace: String,
 }
 
-/// Sets in `config` and `leadership` what the file sets and no flag, and says where its kubeconfig is.
+/// Applies the file to `config` and `leadership`, except where a flag overrides it. Returns the file's
+/// kubeconfig path.
 pub fn load(
     path: &Path,
     config: &mut Config,
@@ -64,7 +65,7 @@ fn apply(
     let file: File = decode(text, "kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", &[])?;
     file.client_connection.check()?;
     if file.enable_profiling || file.enable_contention_profiling {
-        bail!("enableProfiling is not built");
+        bail!("enableProfiling is not supported");
     }
     if let Some(percentage) = file.percentage_of_nodes_to_score {
         config.percentage_of_nodes_to_score = percentage;
@@ -82,7 +83,7 @@ fn apply(
     config.extenders = file.extenders.unwrap_or_default();
     let election = file.leader_election;
     if !matches!(election.resource_lock.as_str(), "" | "leases") {
-        bail!("leaderElection.resourceLock {:?}: leases is wanted", election.resource_lock);
+        bail!("leaderElection.resourceLock {:?}: only leases is supported", election.resource_lock);
     }
     if given.lacks("leader_elect") {
         leadership.leader_elect = election.leader_elect.unwrap_or(leadership.leader_elect);

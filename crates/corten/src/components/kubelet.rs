@@ -1,4 +1,4 @@
-//! `corten kubelet`: the kubelet over HTTPS, beside any container runtime.
+//! `corten kubelet`: the standalone kubelet, for any CRI runtime.
 
 pub mod embedded;
 
@@ -46,51 +46,52 @@ pub struct Flags {
     /// Renew the client certificate through CertificateSigningRequests
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     rotate_certificates: Option<bool>,
-    /// Do not start unless the kernel is set as upstream's kubelet would set it
+    /// Refuse to start unless the kernel's sysctls have the values that upstream's kubelet would set
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     protect_kernel_defaults: Option<bool>,
-    /// Where the certificates lie that the kubelet is not given
+    /// The directory for the certificates that the kubelet generates or requests
     #[arg(long, value_name = "D", default_value = "/var/lib/kubelet/pki")]
     cert_dir: PathBuf,
-    /// A KubeletConfiguration; flags come before what it says
+    /// A KubeletConfiguration; flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// [default: unix:///run/containerd/containerd.sock]
+    /// The CRI socket of the container runtime [default: unix:///run/containerd/containerd.sock]
     #[arg(long, value_name = "URL")]
     container_runtime_endpoint: Option<String>,
-    /// How long a call to the container runtime may take, but for pulls and streams [default: 2m]
+    /// The timeout of requests to the container runtime, except for pulls and streams [default: 2m]
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     runtime_request_timeout: Option<Duration>,
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME")]
     hostname_override: Option<String>,
-    /// The node's addresses: one, or one of each family
+    /// The node IP, or one IPv4 and one IPv6 address
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', action = clap::ArgAction::Set)]
     node_ip: Vec<IpAddr>,
-    /// Labels of the node when it is made
+    /// Labels to add when the node is registered
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels)]
     node_labels: Vec<BTreeMap<String, String>>,
-    /// What the machine is called where it was made
+    /// The machine's ID at its cloud provider (the Node's spec.providerID)
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
-    /// Taints of the node when it is made
+    /// Taints to add when the node is registered
     #[arg(long, value_name = "KEY=VALUE:EFFECT")]
     register_with_taints: Option<String>,
+    /// The directory for the kubelet's state, such as the volumes of pods
     #[arg(long, value_name = "D", default_value = "/var/lib/kubelet")]
     root_dir: PathBuf,
-    /// [default: 0.0.0.0]
+    /// The IP address that the kubelet's API listens on [default: 0.0.0.0]
     #[arg(long, value_name = "ADDRESS")]
     address: Option<IpAddr>,
-    /// [default: 10250]
+    /// The port of the kubelet's API [default: 10250]
     #[arg(long, value_name = "P")]
     port: Option<u16>,
-    /// There is none: only 0 is taken
+    /// The read-only port is not supported; only 0 is accepted
     #[arg(long, value_name = "P")]
     read_only_port: Option<u16>,
-    /// 0 for none [default: 10248]
+    /// The port of the /healthz endpoint; 0 disables it [default: 10248]
     #[arg(long, value_name = "P")]
     healthz_port: Option<u16>,
-    /// [default: 127.0.0.1]
+    /// The IP address of the /healthz endpoint [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS")]
     healthz_bind_address: Option<IpAddr>,
     /// Treat requests without credentials as system:anonymous [default: false]
@@ -99,52 +100,55 @@ pub struct Flags {
     /// How requests are authorized [default: Webhook]
     #[arg(long, value_name = "MODE", value_parser = ["Webhook", "AlwaysAllow"])]
     authorization_mode: Option<String>,
-    /// [default: one that is made, in --cert-dir]
+    /// The serving certificate [default: a self-signed one in --cert-dir]
     #[arg(long, value_name = "FILE")]
     tls_cert_file: Option<PathBuf>,
+    /// The private key of --tls-cert-file
     #[arg(long, value_name = "FILE")]
     tls_private_key_file: Option<PathBuf>,
-    /// Cipher suites of TLS 1.2 [default: all that there are]
+    /// The permitted TLS 1.2 cipher suites [default: all supported ones]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     tls_cipher_suites: Option<Vec<String>>,
-    /// The oldest version of TLS: VersionTLS12 or VersionTLS13 [default: VersionTLS12]
+    /// The minimum TLS version: VersionTLS12 or VersionTLS13 [default: VersionTLS12]
     #[arg(long, value_name = "VERSION")]
     tls_min_version: Option<String>,
+    /// The CA of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
+    /// The IP addresses of the cluster DNS, for pods with dnsPolicy ClusterFirst
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     cluster_dns: Option<Vec<IpAddr>>,
-    /// [default: cluster.local]
+    /// The cluster's DNS domain, for the search list of pods [default: cluster.local]
     #[arg(long, value_name = "DOMAIN")]
     cluster_domain: Option<String>,
     /// The resolv.conf that pods inherit from; empty for none [default: /etc/resolv.conf]
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<String>,
-    /// [default: 110]
+    /// The maximum number of pods on this node [default: 110]
     #[arg(long, value_name = "N")]
     max_pods: Option<u32>,
-    /// [default: /]
+    /// The parent cgroup of all pods [default: /]
     #[arg(long, value_name = "GROUP")]
     cgroup_root: Option<String>,
     /// The cgroup driver, if the container runtime does not name its own: cgroupfs or systemd [default: cgroupfs]
     #[arg(long, value_name = "DRIVER")]
     cgroup_driver: Option<kubelet::config::CgroupDriver>,
-    /// Manifests of static pods
+    /// The directory of static pod manifests
     #[arg(long, value_name = "D")]
     pod_manifest_path: Option<PathBuf>,
-    /// From this size on a container's log is rotated; a negative one for never [default: 10Mi]
+    /// Rotate a container's log at this size; a negative size disables rotation [default: 10Mi]
     #[arg(long, value_name = "QUANTITY", allow_negative_numbers = true)]
     container_log_max_size: Option<String>,
-    /// How many files of a container's log are kept [default: 5]
+    /// The maximum number of log files per container [default: 5]
     #[arg(long, value_name = "N")]
     container_log_max_files: Option<usize>,
-    /// Unused images are removed when their file system is so full; 100 for never [default: 85]
+    /// The disk usage at which unused images are removed; 100 disables that [default: 85]
     #[arg(long, value_name = "PERCENT")]
     image_gc_high_threshold: Option<u32>,
-    /// Images are removed until their file system is only so full [default: 80]
+    /// The disk usage down to which unused images are removed [default: 80]
     #[arg(long, value_name = "PERCENT")]
     image_gc_low_threshold: Option<u32>,
-    /// A younger image is not removed [default: 2m]
+    /// The minimum age of an unused image before it is removed [default: 2m]
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     minimum_image_ttl_duration: Option<Duration>,
     /// Resources that are reserved for the operating system: cpu=500m,memory=500Mi
@@ -153,7 +157,7 @@ pub struct Flags {
     /// Resources that are reserved for Kubernetes' own components
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     kube_reserved: Option<Vec<String>>,
-    /// Sysctls that pods may set beside the safe ones: net.core.somaxconn,kernel.msg*
+    /// Unsafe sysctls that pods may set: net.core.somaxconn,kernel.msg*
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     allowed_unsafe_sysctls: Option<Vec<String>>,
     /// Pull one image at a time [default: true]
@@ -179,24 +183,24 @@ pub struct Flags {
     file_check_frequency: Option<Duration>,
 }
 
-/// Empty entries are passed over, as upstream does.
+/// Empty entries are skipped, as upstream.
 fn labels(list: &str) -> Result<BTreeMap<String, String>, &'static str> {
     let label = |text: &str| match text.split_once('=').unwrap_or((text, "")) {
-        ("", _) => Err("KEY=VALUE is wanted"),
+        ("", _) => Err("expected KEY=VALUE"),
         (key, value) => Ok((key.to_owned(), value.to_owned())),
     };
     list.split(',').filter(|text| !text.is_empty()).map(label).collect()
 }
 
-/// Reads `KEY=VALUE:EFFECT`, which was given to `flag`.
+/// Parses `KEY=VALUE:EFFECT`. `flag` names the flag in errors.
 pub fn taint(flag: &str, text: &str) -> Result<Taint> {
-    let wanted = || format!("{flag} {text:?}: KEY=VALUE:EFFECT is wanted");
+    let wanted = || format!("{flag} {text:?}: expected KEY=VALUE:EFFECT");
     let (pair, effect) = text.split_once(':').with_context(wanted)?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     if !TAINT_EFFECTS.contains(&effect) {
         bail!("{}, with one of the effects {}", wanted(), TAINT_EFFECTS.join(", "));
     }
-    // The API server would refuse the node, again and again.
+    // Otherwise the API server would reject every attempt to register the node.
     let faults = [names::is_qualified_name(key), names::is_label_value(value)].concat();
     if !faults.is_empty() {
         bail!("{flag} {text:?}: {}", faults.join("; "));
@@ -209,7 +213,7 @@ pub fn taint(flag: &str, text: &str) -> Result<Taint> {
     })
 }
 
-/// Reads `RESOURCE=AMOUNT` entries. The last amount of a resource counts.
+/// Parses `RESOURCE=AMOUNT` entries. The last amount of a resource wins.
 pub fn reservations(entries: &[String]) -> Result<BTreeMap<String, String>> {
     let mut amounts = BTreeMap::new();
     for entry in entries.iter().filter(|entry| !entry.is_empty()) {
@@ -242,7 +246,7 @@ fn reserved(flags: &Flags) -> Result<Option<BTreeMap<String, String>>> {
     kubelet_reserved::sum(system.into_iter().chain(kube)).map(Some)
 }
 
-/// Flags come before the file, the file before upstream's defaults.
+/// Flags override the file, which overrides upstream's defaults.
 fn configure(flags: Flags) -> Result<(Config, Asked)> {
     let mut config = Config::new(&node_name(flags.hostname_override.as_deref())?);
     let asked = load_file(&flags, &mut config)?;
@@ -272,7 +276,8 @@ fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Co
     set(&mut config.tls_private_key_file, flags.tls_private_key_file);
     if config.tls_cert_file.as_os_str().is_empty() != config.tls_private_key_file.as_os_str().is_empty() {
         bail!(
-            "--tls-cert-file and --tls-private-key-file go together, as do tlsCertFile and tlsPrivateKeyFile"
+            "--tls-cert-file and --tls-private-key-file must be set together, as must tlsCertFile and \
+             tlsPrivateKeyFile"
         );
     }
     if let Some(names) = &flags.tls_cipher_suites {
@@ -282,7 +287,7 @@ fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Co
         config.tls_agreement.only_tls13 = tls_names::only_tls13("--tls-min-version", oldest)?;
     }
     if flags.read_only_port.is_some_and(|port| port != 0) {
-        bail!("--read-only-port is not built: it can only be 0");
+        bail!("--read-only-port is not supported: it can only be 0");
     }
     config.root_dir = flags.root_dir;
     config.container_runtime_endpoint =

@@ -1,5 +1,5 @@
-//! What `corten kubelet` has certificates from: an authority of its own for the one that it serves with when it is given
-//! none, and a kubeconfig for bootstrapping for the one by which the API server knows it. What kubeadm writes fits.
+//! The certificates of the standalone kubelet: a self-signed serving certificate if none is configured, and
+//! TLS bootstrapping of its client certificate. It works with the files that kubeadm writes.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ use crate::certificates::requested::{Requested, bytes};
 use crate::certificates::store::{Store, write_file};
 use crate::wiring::World;
 
-/// How often to look at the serving certificate.
+/// How often the serving certificate is checked for renewal.
 const LOOK_EVERY: Duration = Duration::from_secs(600);
 
-/// A serving certificate by an authority of the kubelet's own, for a kubelet that is given none: made when it is
-/// missing or old. Answers with the files of certificate and key.
+/// Creates or renews the serving certificate of a kubelet that has none configured, signed by the kubelet's
+/// own CA. Returns the paths of the certificate and its key.
 pub fn serving(
     directory: &Path,
     node: &str,
@@ -40,7 +40,7 @@ pub fn serving(
     Ok((store.certificate_path("kubelet"), store.key_path("kubelet")))
 }
 
-/// Keeps the serving certificate young; the server reads it again when it has changed.
+/// Renews the serving certificate until `shutdown`. The server reloads it when it changes.
 pub async fn keep_serving(
     directory: PathBuf,
     node: String,
@@ -60,8 +60,8 @@ pub async fn keep_serving(
     }
 }
 
-/// Asks for a first client certificate as whoever the kubeconfig `from` names, unless `kubeconfig` can be used already,
-/// and writes that. Waits until somebody approves and signs, however long that takes.
+/// Unless `kubeconfig` is already usable, requests a first client certificate with the credentials of the
+/// kubeconfig `from`, and writes `kubeconfig`. Waits for the CSR to be approved and signed.
 pub async fn bootstrap(
     own: &Requested,
     from: &Path,
@@ -76,12 +76,12 @@ pub async fn bootstrap(
     }
     let access = super::access(from)?;
     let client = client_of(access.clone())?;
-    tracing::info!("asking for a first certificate");
+    tracing::info!("requesting the first client certificate");
     own.renew(&client, shutdown).await?;
     write_file(kubeconfig, render(&access, &own.current()).as_bytes(), 0o600)
 }
 
-/// Whether an access needs no bootstrapping: its certificate has not run out, or it has a token or a password.
+/// Whether credentials need no bootstrapping: an unexpired certificate, a token or a password.
 fn usable(access: &Access, now: Timestamp) -> bool {
     match bytes(access.client_certificate.as_ref()) {
         Ok(Some(pem)) => {
@@ -93,11 +93,11 @@ fn usable(access: &Access, now: Timestamp) -> bool {
 }
 
 pub fn client_of(access: Access) -> Result<Client> {
-    let transport = HttpTransport::new(access).context("preparing the way to the API server")?;
+    let transport = HttpTransport::new(access).context("creating the API client")?;
     Ok(Client::new(std::sync::Arc::new(transport), "kubelet"))
 }
 
-/// The kubeconfig of a kubelet that has got its certificate.
+/// The kubeconfig to write after bootstrapping.
 fn render(bootstrap: &Access, certificate: &Path) -> String {
     let authority = match &bootstrap.certificate_authority {
         Some(Secret::Inline(pem)) => format!("\n    certificate-authority-data: {}", STANDARD.encode(pem)),
@@ -140,7 +140,7 @@ mod tests {
             ..Access::default()
         };
         assert!(kept.adopt(Access::default()).is_err());
-        // The kubeconfig's is the first; an older one does not come back.
+        // The kubeconfig's certificate is adopted first, and an older one never replaces it.
         let adopted = kept.adopt(access.clone()).unwrap();
         assert_eq!(adopted.client_certificate, Some(Secret::File(kept.current())));
         let text = std::fs::read_to_string(kept.current()).unwrap();

@@ -1,5 +1,5 @@
-//! `KubeletConfiguration`, as far as its fields are built; any other field is an error, since what it asks for would
-//! not happen, unless it only tunes what is not there (`kubelet_unbuilt`).
+//! Reads the supported fields of a `KubeletConfiguration`. Any other field is an error, since it would not
+//! take effect, unless it only tunes something that Corten does not have (see `kubelet_unbuilt`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +18,7 @@ use super::configuration::decode_with;
 use super::kubelet_unbuilt::{ANYWAY, IDLE, UNBUILT};
 use super::{duration, kubelet_reserved, read, tls_names};
 
-/// What the file asks for beside the kubelet's own configuration.
+/// The file's settings for the process, which are not part of [`Config`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
     pub rotate_certificates: bool,
@@ -162,7 +162,7 @@ struct WebhookAuthorization {
     cache_unauthorized_ttl: Option<String>,
 }
 
-/// Sets in `config` what the file sets. Relative paths are relative to the file's directory, as upstream's.
+/// Applies the file to `config`. As upstream, relative paths are resolved against the file's directory.
 pub fn load(path: &Path, config: &mut Config) -> Result<Asked> {
     apply(&read(path)?, path.parent().unwrap_or(Path::new("")), config)
         .with_context(|| format!("reading the kubelet's configuration {}", path.display()))
@@ -174,7 +174,7 @@ fn set<T>(field: &mut T, given: Option<T>) {
     }
 }
 
-/// Empty and zero durations are upstream's defaults.
+/// As upstream, an empty or zero duration means the default.
 fn set_duration(field: &mut Duration, given: Option<&str>, name: &str) -> Result<()> {
     if let Some(text) = given {
         let given = duration(text).map_err(|error| anyhow::anyhow!("{name} {text:?}: {error}"))?;
@@ -219,13 +219,13 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         file.authorization.webhook.cache_authorized_ttl.as_deref(),
         file.authorization.webhook.cache_unauthorized_ttl.as_deref(),
     ];
-    // Upstream's defaults, which the server has.
+    // The kubelet's server has upstream's defaults built in.
     for (given, built) in times.into_iter().zip(["2m0s", "5m0s", "30s"]) {
         if given.is_some_and(|given| !["", "0s", built].contains(&given)) {
-            bail!("the webhooks' cache times: only {built} is built here");
+            bail!("the cache TTLs of the webhooks cannot be changed: only {built} is supported");
         }
     }
-    // An empty path is none; joined, it would be the file's own directory.
+    // An empty path means unset. Joining it would give the file's own directory.
     let whole = |path: Option<PathBuf>| {
         path.filter(|path| !path.as_os_str().is_empty()).map(|path| directory.join(path))
     };
@@ -247,13 +247,13 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
         config.client_ca_file = Some(path);
     }
     if file.authentication.webhook.enabled == Some(false) {
-        bail!("authentication.webhook.enabled: only true is built");
+        bail!("authentication.webhook.enabled: only true is supported");
     }
     set(&mut config.anonymous_auth, file.authentication.anonymous.enabled);
     match file.authorization.mode.as_deref() {
         None | Some("" | "Webhook") => {}
         Some("AlwaysAllow") => config.authorization = Authorization::AlwaysAllow,
-        Some(other) => bail!("authorization.mode {other:?}: AlwaysAllow or Webhook is wanted"),
+        Some(other) => bail!("authorization.mode {other:?}: expected AlwaysAllow or Webhook"),
     }
     set(&mut config.cluster_dns, file.cluster_dns);
     set(&mut config.cluster_domain, file.cluster_domain);
@@ -435,8 +435,8 @@ volumeStatsAggPeriod: 0s
         for (field, value) in ANYWAY {
             check(&format!("{field}: {value}"), Ok(|_| true));
         }
-        check("readOnlyPort: 10255", Err("readOnlyPort is not built: it can only be 0"));
-        check("enableServer: false", Err("enableServer is not built"));
+        check("readOnlyPort: 10255", Err("readOnlyPort is not supported: it can only be 0"));
+        check("enableServer: false", Err("enableServer is not supported"));
     }
 
     #[test]
@@ -455,8 +455,8 @@ volumeStatsAggPeriod: 0s
         check("systemReserved: {cpu: much}", Err("cpu \"much\""));
         check("enforceNodeAllocatable: [pods]", Ok(|c| c.reserved.is_empty()));
         check("enforceNodeAllocatable: [none]\ncgroupsPerQOS: false", Ok(|c| !c.cgroups_per_qos));
-        check("enforceNodeAllocatable: [none, pods]", Err("must stand alone"));
-        check("enforceNodeAllocatable: [pods, kube-reserved]", Err("only pods is built"));
+        check("enforceNodeAllocatable: [none, pods]", Err("cannot be combined"));
+        check("enforceNodeAllocatable: [pods, kube-reserved]", Err("only pods is supported"));
         check("enforceNodeAllocatable: [pods]\ncgroupsPerQOS: false", Err("needs cgroupsPerQOS"));
     }
 
@@ -553,7 +553,7 @@ volumeStatsAggPeriod: 0s
         let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();
         assert_eq!(asked, Asked { rotate_certificates: true, ..Asked::default() });
         let fresh = Config::new("n");
-        // What is empty or zero is the default.
+        // Empty and zero values mean the default.
         assert_eq!(config.container_runtime_endpoint, fresh.container_runtime_endpoint);
         assert_eq!(config.node_status_update_frequency, fresh.node_status_update_frequency);
         assert_eq!(config.static_pod_path.as_deref(), Some(Path::new("/etc/kubernetes/manifests")));
@@ -595,7 +595,7 @@ volumeStatsAggPeriod: 0s
         check("syncFrequency: 1m30s", Ok(|c| c.sync_frequency == Duration::from_secs(90)));
         check("runtimeRequestTimeout: 15m", Ok(|c| c.runtime_request_timeout.as_secs() == 900));
         check("syncFrequency: 0s", Ok(|c| c.sync_frequency == Duration::from_secs(60)));
-        // What kubeadm writes without meaning anything.
+        // The zero values that kubeadm writes.
         check(
             "memorySwap: {}\nimageMinimumGCAge: 0s\nlogging: {verbosity: 0}\ncgroupDriver: cgroupfs",
             Ok(|_| true),
@@ -603,12 +603,12 @@ volumeStatsAggPeriod: 0s
         check("authorization: {webhook: {cacheAuthorizedTTL: 0s}}", Ok(|_| true));
         check("authorization: {webhook: {cacheAuthorizedTTL: 1s}}", Err("only 5m0s"));
         check("cgroupDriver: runc", Err("cgroupDriver \"runc\""));
-        check("serverTLSBootstrap: true", Err("serverTLSBootstrap is not built"));
+        check("serverTLSBootstrap: true", Err("serverTLSBootstrap is not supported"));
         check("featureGates: {KubeletInUserNamespace: false}", Ok(|_| true));
         check("featureGates: {ImageVolume: false}", Err("ImageVolume cannot be set"));
         check("cgroupDrivr: cgroupfs", Err("cgroupDrivr"));
         check("authentication: {x509: {ca: x}}", Err("ca"));
-        check("authentication: {webhook: {enabled: false}}", Err("only true is built"));
+        check("authentication: {webhook: {enabled: false}}", Err("only true is supported"));
         check("syncFrequency: soon", Err("syncFrequency \"soon\""));
         let mut config = Config::new("n");
         let asked =

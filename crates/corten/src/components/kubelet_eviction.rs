@@ -1,5 +1,5 @@
-//! The flags for eviction, of the kubelet and of `up` and `join`. Each takes the place of all that a file or an earlier
-//! start has said of the same.
+//! The eviction flags of the kubelet, `up` and `join`. Each replaces the same setting from a configuration
+//! file or an earlier start.
 
 use std::time::Duration;
 
@@ -12,41 +12,42 @@ use super::duration;
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EvictionFlags {
-    /// Evict pods at once when less is left; 0% for never. Signals that are not named keep their threshold under `up`
-    /// and `join`, and have none under `kubelet` [default: memory.available<100Mi, nodefs.available<10%,
-    /// imagefs.available<15% and 5% of the inodes of both; `up` and `join` ask for less of a disk]
+    /// Evict pods immediately below these thresholds; 0% disables one. Omitted signals keep their threshold
+    /// under `up` and `join`, and have none under `kubelet` [default: memory.available<100Mi,
+    /// nodefs.available<10%, imagefs.available<15% and 5% of the inodes of both; `up` and `join` use lower
+    /// disk thresholds]
     #[arg(long, value_name = "THRESHOLDS")]
     eviction_hard: Option<String>,
-    /// Evict pods when less has been left for a grace period
+    /// Evict pods after a grace period below these thresholds: memory.available<500Mi
     #[arg(long, value_name = "THRESHOLDS")]
     eviction_soft: Option<String>,
-    /// One for each soft threshold: memory.available=1m30s
+    /// The grace period of each soft threshold: memory.available=1m30s
     #[arg(long, value_name = "SIGNAL=TIME")]
     eviction_soft_grace_period: Option<String>,
-    /// The most that a pod is given to end for a soft threshold
+    /// The maximum termination grace period of a pod that is evicted for a soft threshold
     #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
     eviction_max_pod_grace_period: Option<i32>,
-    /// How much more than a threshold must be free before eviction ends: nodefs.available=1Gi
+    /// How much to reclaim beyond a threshold before eviction stops: nodefs.available=1Gi
     #[arg(long, value_name = "SIGNAL=AMOUNT")]
     eviction_minimum_reclaim: Option<String>,
-    /// How long a condition of pressure outlasts its cause [default: 5m]
+    /// How long a pressure condition stays after its cause has gone [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     eviction_pressure_transition_period: Option<Duration>,
 }
 
-/// `a<1,b<2`, with `<` for `between`.
+/// Parses a list such as `a<1,b<2`, where `between` is `<`.
 fn statements(text: &str, between: char) -> Result<Statements, String> {
     let mut out = Statements::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (signal, value) =
-            part.split_once(between).ok_or_else(|| format!("{part:?}: SIGNAL{between}VALUE is wanted"))?;
+            part.split_once(between).ok_or_else(|| format!("{part:?}: expected SIGNAL{between}VALUE"))?;
         out.insert(signal.trim().to_owned(), value.trim().to_owned());
     }
     Ok(out)
 }
 
 impl EvictionFlags {
-    /// These, and of `kept` those that are not given.
+    /// These flags, with the unset ones taken from `kept`.
     pub fn or(self, kept: EvictionFlags) -> EvictionFlags {
         EvictionFlags {
             eviction_hard: self.eviction_hard.or(kept.eviction_hard),
@@ -66,7 +67,7 @@ impl EvictionFlags {
         *self == EvictionFlags::default()
     }
 
-    /// As upstream's kubelet: hard thresholds that `--eviction-hard` does not name go.
+    /// As in upstream's kubelet, `--eviction-hard` removes the hard thresholds that it omits.
     pub fn apply(&self, eviction: &mut Eviction) -> Result<(), String> {
         if self.eviction_hard.is_some() {
             eviction.hard.clear();
@@ -74,7 +75,7 @@ impl EvictionFlags {
         self.merge_into(eviction)
     }
 
-    /// Hard thresholds that are not named stay.
+    /// Like [`Self::apply`], but keeps the hard thresholds that are omitted.
     pub fn merge_into(&self, eviction: &mut Eviction) -> Result<(), String> {
         if let Some(text) = &self.eviction_hard {
             eviction.merge_hard(&statements(text, '<')?)?;

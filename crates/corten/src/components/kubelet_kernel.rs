@@ -1,4 +1,4 @@
-//! `protectKernelDefaults` and `failSwapOn`: the kubelet does not start on a kernel that is set otherwise than upstream's wants it.
+//! The host checks of `protectKernelDefaults` and `failSwapOn`, which keep the kubelet from starting.
 
 use anyhow::{Result, bail};
 
@@ -12,13 +12,13 @@ const WANTED: [(&str, &str); 6] = [
 ];
 
 /// # Errors
-/// With every setting that `read` finds otherwise.
+/// Lists every sysctl for which `read` returns an unexpected value.
 pub fn check(read: impl Fn(&str) -> Result<String>) -> Result<()> {
     let mut faults = Vec::new();
     for (name, wanted) in WANTED {
         let found = read(name)?;
         if found != wanted {
-            faults.push(format!("{name} is {found}, and {wanted} is wanted"));
+            faults.push(format!("{name} is {found}, expected {wanted}"));
         }
     }
     if !faults.is_empty() {
@@ -28,7 +28,7 @@ pub fn check(read: impl Fn(&str) -> Result<String>) -> Result<()> {
 }
 
 /// # Errors
-/// If the machine has any `bytes` of swap.
+/// If `bytes`, the machine's total swap, is not zero.
 pub fn check_swap(bytes: u64) -> Result<()> {
     if bytes > 0 {
         bail!("failSwapOn: this machine has {bytes} bytes of swap: switch it off, or set failSwapOn: false");

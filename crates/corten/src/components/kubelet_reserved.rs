@@ -1,4 +1,4 @@
-//! What pods cannot have of a node: `kubeReserved` and `systemReserved`.
+//! The node resources that pods cannot use: `kubeReserved` and `systemReserved`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use apimachinery::quantity::Quantity;
 
 const RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 
-/// By resource. For whom it is held back makes no difference to pods.
+/// Sums the amounts by resource. Pods are affected equally by both kinds of reservation.
 pub fn sum(amounts: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<String, String>> {
     let mut sums: BTreeMap<String, Quantity> = BTreeMap::new();
     for (name, text) in amounts {
@@ -23,16 +23,16 @@ pub fn sum(amounts: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<S
     Ok(sums.into_iter().map(|(name, sum)| (name, sum.canonical())).collect())
 }
 
-/// Only the group of all pods gets limits.
+/// Validates `enforceNodeAllocatable`. Only the cgroup of all pods gets limits.
 pub fn check_enforced(upon: &[String], cgroups_per_qos: bool) -> Result<()> {
     if upon.iter().any(|name| name == "none") {
         if upon.len() > 1 {
-            bail!("enforceNodeAllocatable: none must stand alone");
+            bail!("enforceNodeAllocatable: none cannot be combined with other values");
         }
         return Ok(());
     }
     if let Some(other) = upon.iter().find(|name| *name != "pods") {
-        bail!("enforceNodeAllocatable {other:?}: only pods is built");
+        bail!("enforceNodeAllocatable {other:?}: only pods is supported");
     }
     if !upon.is_empty() && !cgroups_per_qos {
         bail!("enforceNodeAllocatable needs cgroupsPerQOS");

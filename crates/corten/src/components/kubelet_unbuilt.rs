@@ -1,8 +1,8 @@
-//! The fields of a `KubeletConfiguration` that have nothing to set here.
+//! The fields of a `KubeletConfiguration` that Corten does not implement.
 
 use super::absent::{FLEX_VOLUMES, RATES};
 
-/// Refused, if they ask for anything.
+/// Rejected, unless they have a zero value.
 pub const UNBUILT: &[&str] = &[
     "enableServer",
     "staticPodURL",
@@ -55,7 +55,7 @@ pub const UNBUILT: &[&str] = &[
     "userNamespaces",
 ];
 
-/// Values of those that say what this kubelet does.
+/// Values of those fields that match this kubelet's behaviour, and are accepted.
 pub const ANYWAY: &[(&str, &str)] = &[
     ("enableServer", "true"),
     ("readOnlyPort", "0"),
@@ -76,9 +76,10 @@ pub const ANYWAY: &[(&str, &str)] = &[
     ("containerLogMaxWorkers", "1"),
 ];
 
-const LIMITS: &str = "only the group of pods gets limits";
+const LIMITS: &str = "only the cgroup of all pods gets limits";
 
-/// These only tune what is not there: taken, so that installers' files are. With the reason.
+/// Ignored with a warning that gives the reason, so that installers' files load. They only tune something
+/// that Corten does not have.
 pub const IDLE: &[(&str, &str)] = &[
     ("hairpinMode", "the pod network decides that, as upstream"),
     ("streamingConnectionIdleTimeout", "idle streams are not closed by the kubelet, as upstream"),
@@ -87,10 +88,10 @@ pub const IDLE: &[(&str, &str)] = &[
     ("kubeAPIBurst", RATES),
     ("eventRecordQPS", RATES),
     ("eventBurst", RATES),
-    ("httpCheckFrequency", "static pods come from files alone"),
-    ("cpuManagerReconcilePeriod", "no processors are given to single containers"),
-    ("volumeStatsAggPeriod", "there is no such period"),
-    ("maxOpenFiles", "the limit is raised at the start, as far as the hard one allows"),
+    ("httpCheckFrequency", "static pods are read only from files"),
+    ("cpuManagerReconcilePeriod", "the CPU manager is not supported"),
+    ("volumeStatsAggPeriod", "volume statistics have no aggregation period"),
+    ("maxOpenFiles", "the limit is raised to the hard limit at startup"),
     ("kubeReservedCgroup", LIMITS),
     ("systemReservedCgroup", LIMITS),
 ];

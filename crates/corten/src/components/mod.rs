@@ -1,5 +1,5 @@
-//! One upstream program each, with upstream's flag names. Flags that do not apply are not accepted silently:
-//! what is not listed is refused.
+//! The standalone components, each under its upstream name and with upstream's flags. No flag is ignored
+//! silently, and an unknown one is rejected.
 
 mod absent;
 pub mod command_line;
@@ -64,14 +64,14 @@ use crate::wiring::World;
 /// Flags of every component.
 #[derive(Args, Clone, Debug)]
 pub struct Common {
-    /// Log more: 0 to 5
+    /// Log verbosity, from 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
     #[command(flatten)]
     absent: Absent<OfAll>,
 }
 
-/// How a component finds the API server.
+/// The flag with which a component connects to the API server.
 #[derive(Args, Clone, Debug)]
 pub struct Kubeconfig {
     /// Kubeconfig with the API server's address and this component's credentials
@@ -88,12 +88,10 @@ impl Kubeconfig {
         client_of(&self.kubeconfig, agent)
     }
 
-    /// The certificates by which the API server is known, in PEM; empty if there are none.
+    /// The CA bundle that verifies the API server, in PEM; empty if there is none.
     fn authority(&self) -> Result<String> {
         match self.access()?.certificate_authority {
-            Some(Secret::Inline(bytes)) => {
-                String::from_utf8(bytes).context("reading the kubeconfig's authority")
-            }
+            Some(Secret::Inline(bytes)) => String::from_utf8(bytes).context("reading the kubeconfig's CA"),
             Some(Secret::File(path)) => read(&path),
             None => Ok(String::new()),
         }
@@ -106,11 +104,11 @@ fn access(kubeconfig: &Path) -> Result<Access> {
 }
 
 fn client_of(kubeconfig: &Path, agent: &str) -> Result<Client> {
-    let transport = HttpTransport::new(access(kubeconfig)?).context("preparing the way to the API server")?;
+    let transport = HttpTransport::new(access(kubeconfig)?).context("creating the API client")?;
     Ok(Client::new(Arc::new(transport), agent))
 }
 
-/// A client that counts its requests, and the registry of what is counted.
+/// Adds request metrics to a client, and returns it with their registry.
 fn measured(client: Client, kubeconfig: &Path) -> Result<(Client, Registry)> {
     let (metrics, mut registry) = (client::Metrics::default(), Registry::default());
     metrics.register(&mut registry);
@@ -122,31 +120,32 @@ fn measured(client: Client, kubeconfig: &Path) -> Result<(Client, Registry)> {
 /// Leader election among several instances of one component.
 #[derive(Args, Clone, Debug)]
 pub struct Leadership {
-    /// Work only while holding the lease
+    /// Run only while holding the leader election Lease
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub leader_elect: bool,
-    /// How long others wait after the last renewal that they saw
+    /// How long candidates wait after the last observed renewal before they take over
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     pub leader_elect_lease_duration: Duration,
-    /// How long the leader tries to renew before it gives up
+    /// How long the leader tries to renew the Lease before it stops leading
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub leader_elect_renew_deadline: Duration,
-    /// How long to wait between tries
+    /// The interval between attempts to acquire or renew the Lease
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub leader_elect_retry_period: Duration,
-    /// The lease [default: the program's name]
+    /// The name of the Lease [default: the component's name]
     #[arg(long, value_name = "NAME")]
     pub leader_elect_resource_name: Option<String>,
+    /// The namespace of the Lease
     #[arg(long, value_name = "NAMESPACE", default_value = "kube-system")]
     pub leader_elect_resource_namespace: String,
-    /// The kind of object that is held; there is only one
+    /// The resource used as the lock; only leases is supported
     #[arg(long, value_name = "KIND", default_value = "leases", value_parser = ["leases"])]
     pub leader_elect_resource_lock: String,
 }
 
 impl Leadership {
-    /// Runs `work` at once, or once this instance leads, which `leads` tells others, and `author` in events. An instance
-    /// that loses the lease ends with an error, as upstream's.
+    /// Runs `work` once this instance is the leader, or at once without leader election. `leads` is true
+    /// meanwhile, and `author` is the source of events. As upstream, losing the Lease is an error.
     async fn run<F>(
         &self,
         (name, author): (&str, &str),
@@ -176,7 +175,7 @@ impl Leadership {
         if let Some(fault) = config.fault() {
             bail!("--leader-elect-*: {fault}");
         }
-        // It ends with the elector, so that its last word is still written.
+        // Not tied to `shutdown`: it ends with the elector, so that the last event is still sent.
         let recorder =
             Recorder::start(client.clone(), author, "", world.clock.clone(), CancellationToken::new());
         let lead = |token| {
@@ -195,20 +194,21 @@ impl Leadership {
     }
 }
 
-/// Go's durations, but for negative ones: `40s`, `1m30s`, `500ms`.
+/// Parses a non-negative Go duration: `40s`, `1m30s`, `500ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let nanos = parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok());
     nanos
         .map(Duration::from_nanos)
-        .ok_or_else(|| "it is a duration, such as 1m30s, from 0s to 292 years".to_owned())
+        .ok_or_else(|| "expected a duration, such as 1m30s, from 0s to 292 years".to_owned())
 }
 
-/// A duration of which zero would do harm.
+/// Parses a duration that must not be zero.
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "it must be longer than 0s".to_owned())
+    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be longer than 0s".to_owned())
 }
 
-/// Runs a component until it ends or is told to.
+/// Starts logging and the tokio runtime, and runs a component until it returns. SIGINT and SIGTERM cancel its
+/// token.
 fn execute<F>(common: &Common, work: impl FnOnce(World, CancellationToken) -> F) -> Result<ExitCode>
 where
     F: Future<Output = Result<()>>,
@@ -229,7 +229,7 @@ pub(crate) fn read(path: &Path) -> Result<String> {
     crate::text::read(path)
 }
 
-/// The node's name: what was given, else the host's name in lower case.
+/// The node name in lower case: `given`, or else the host name.
 fn node_name(given: Option<&str>) -> Result<String> {
     match given.map(str::trim) {
         Some("") => bail!("empty hostname is invalid"),

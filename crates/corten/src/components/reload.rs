@@ -1,5 +1,5 @@
-//! Files that components read again when they change: certificates, and the configuration of authentication and
-//! authorization. What does not read leaves things as they were, and is told once.
+//! Reloads files when they change: certificates, and the authentication and authorization configuration. An
+//! invalid file is logged once, and the previous content stays in use.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use tokio_util::sync::CancellationToken;
 use crate::certificates::Pair;
 use crate::certificates::tls::Identity;
 
-/// How often files are looked at; tests do not wait so long.
+/// How often files are polled; shorter in tests.
 const LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
 
-/// After how long a text is tried again that was good, but could not be taken.
+/// The retry interval for content that is valid but could not be applied.
 const AGAIN: Duration = if cfg!(test) { LOOK } else { Duration::from_secs(60) };
 
-/// Takes over the texts of files.
+/// Applies the contents of the files.
 type Apply = Box<dyn Fn(&[String]) -> Result<()> + Send>;
 
-/// Files, and what is done with their texts when one of them is another.
+/// A set of files, and the callback that gets their contents when any of them changes.
 pub struct Watched {
     files: Vec<PathBuf>,
     texts: Vec<Option<String>>,
@@ -36,7 +36,7 @@ impl Watched {
         Self::read_by(super::read, files, apply)
     }
 
-    /// The same for files that `read` makes texts of.
+    /// Like [`Self::new`], with a custom function that reads a file.
     pub fn read_by(
         read: fn(&Path) -> Result<String>,
         files: Vec<PathBuf>,
@@ -47,7 +47,7 @@ impl Watched {
         watched
     }
 
-    /// The files of a certificate and of its key.
+    /// Reloads a certificate and its key into `identity`.
     pub fn pair(files: [PathBuf; 2], identity: Arc<Identity>) -> Self {
         Self::new(files.into(), move |texts| match texts {
             [certificate, key] => identity.set(&Pair { certificate: certificate.clone(), key: key.clone() }),
@@ -55,11 +55,11 @@ impl Watched {
         })
     }
 
-    /// Whether something was applied.
+    /// Polls the files once, and returns whether a change was applied.
     pub fn look(&mut self) -> bool {
         let applied = self.take_over();
         if applied {
-            tracing::info!(files = self.names(), "read again");
+            tracing::info!(files = self.names(), "reloaded");
         }
         applied
     }
@@ -68,7 +68,7 @@ impl Watched {
         self.files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Applies the texts if they are others. Only a failure is told.
+    /// Applies the contents if they have changed. Only a failure is logged.
     fn take_over(&mut self) -> bool {
         let texts: Vec<Option<String>> = self.files.iter().map(|file| (self.read)(file).ok()).collect();
         if texts == self.texts {
@@ -76,20 +76,20 @@ impl Watched {
         }
         self.texts = texts;
         let Some(texts) = self.texts.iter().cloned().collect::<Option<Vec<String>>>() else {
-            tracing::warn!(files = self.names(), "not read again: a file is missing or cannot be read");
+            tracing::warn!(files = self.names(), "not reloaded: a file is missing or cannot be read");
             return false;
         };
         match (self.apply)(&texts) {
             Ok(()) => true,
             Err(error) => {
-                tracing::error!(files = self.names(), "not read again: {error:#}");
+                tracing::error!(files = self.names(), "not reloaded: {error:#}");
                 false
             }
         }
     }
 }
 
-/// Looks at them until the end.
+/// Polls the files until `shutdown`.
 pub async fn follow(mut watched: Vec<Watched>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
@@ -103,9 +103,9 @@ pub async fn follow(mut watched: Vec<Watched>, shutdown: CancellationToken) {
     }
 }
 
-/// Follows, for ever, a file whose text counts only once others have answered. `seen` is the text in use. `check` refuses a
-/// text for good, or gives what takes it over; if that fails, it is tried again. `tried` hears of each try, with the text if
-/// it was taken.
+/// Polls, forever, a file whose content can be applied only after remote calls have succeeded. `seen` is the
+/// content in use. `check` rejects content for good, or returns a future that applies it, which is retried if
+/// it fails. `tried` is called after each attempt, with the content if it was applied.
 pub async fn follow_patiently(
     file: PathBuf,
     mut seen: Option<String>,
@@ -122,7 +122,7 @@ pub async fn follow_patiently(
         }
         (seen, again) = (text, None);
         let Some(text) = seen.as_deref() else {
-            tracing::warn!(files, "not read again: a file is missing or cannot be read");
+            tracing::warn!(files, "not reloaded: a file is missing or cannot be read");
             continue;
         };
         let taken = match check(text) {
@@ -135,8 +135,8 @@ pub async fn follow_patiently(
         };
         tried(taken.is_ok().then_some(text));
         match taken {
-            Ok(()) => tracing::info!(files, "read again"),
-            Err(error) => tracing::error!(files, "not read again: {error:#}"),
+            Ok(()) => tracing::info!(files, "reloaded"),
+            Err(error) => tracing::error!(files, "not reloaded: {error:#}"),
         }
     }
 }

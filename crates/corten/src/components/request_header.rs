@@ -1,4 +1,5 @@
-//! The flags about proxies in front that say in headers who asks, alike for every component that serves.
+//! The `--requestheader-*` flags for front proxies, which name the user in request headers. All components
+//! with an HTTPS port share them.
 
 use std::path::PathBuf;
 
@@ -13,22 +14,27 @@ pub struct RequestHeaderFlags {
     /// The CA of front proxies that name the user in request headers
     #[arg(long, value_name = "FILE")]
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// The names in such a certificate; without any, every name is good
+    /// The common names that a front proxy's certificate may have [default: any]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub requestheader_allowed_names: Vec<String>,
+    /// The request headers that hold the user name, such as X-Remote-User
     #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_username_headers: Vec<String>,
+    /// The request headers that hold the user's UID, such as X-Remote-Uid
     #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_uid_headers: Vec<String>,
+    /// The request headers that hold the user's groups, such as X-Remote-Group
     #[arg(long, value_name = "HEADERS", value_delimiter = ',')]
     pub requestheader_group_headers: Vec<String>,
+    /// The prefixes of request headers with extra user information, such as X-Remote-Extra-
     #[arg(long, value_name = "PREFIXES", value_delimiter = ',')]
     pub requestheader_extra_headers_prefix: Vec<String>,
 }
 
 impl RequestHeaderFlags {
-    /// With the usual headers where none are named. An API server has no such defaults: it believes only those that
-    /// somebody has named, and whose proxy therefore takes them from its clients.
+    /// Fills in the default header names where none are set. The API server has no such defaults: it trusts
+    /// only headers that the administrator has named, and that the proxy therefore strips from its clients'
+    /// requests.
     pub fn or_usual(&self) -> Self {
         let or = |given: &[String], usual: &str| {
             if given.is_empty() { vec![usual.to_owned()] } else { given.to_vec() }
@@ -44,7 +50,7 @@ impl RequestHeaderFlags {
         }
     }
 
-    /// The proxies in front that are believed.
+    /// The verifier of front proxies, if their CA is set.
     pub fn verifier(&self) -> Result<Option<Verifier>> {
         let Some(ca) = &self.requestheader_client_ca_file else { return Ok(None) };
         let named = |given: &[String]| -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Clients that act as service accounts, with tokens that are asked for and renewed: what
-//! `--use-service-account-credentials` is about.
+//! Clients that authenticate as service accounts, with tokens from TokenRequests that are renewed
+//! automatically. This implements `--use-service-account-credentials`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use tokio::time::Instant;
 use crate::wiring::World;
 
 const NAMESPACE: &str = "kube-system";
-/// What is asked for; upstream's.
+/// The requested token lifetime, as upstream.
 const LIFETIME_SECONDS: i64 = 3600;
-/// A token counts for this long at least, however the clocks differ.
+/// The minimum lifetime assumed for a token, whatever the clock skew.
 const SHORTEST: Duration = Duration::from_secs(600);
-/// The part of its life after which a token is renewed, in hundredths.
+/// The percentage of its lifetime after which a token is renewed.
 const RENEWED_AT: u32 = 80;
 
-/// Makes clients of service accounts. All share their connections.
+/// Creates clients for service accounts. They share one connection pool.
 #[derive(Clone)]
 pub struct ServiceAccounts {
     root: Client,
@@ -34,21 +34,21 @@ pub struct ServiceAccounts {
 }
 
 impl ServiceAccounts {
-    /// `root` may make service accounts and their tokens; `access` says where the server is, its credentials
-    /// are not used.
+    /// `root` must be allowed to create service accounts and their tokens. `access` locates the server; its
+    /// credentials are not used.
     pub fn new(root: Client, access: Access, world: World) -> Result<ServiceAccounts> {
-        let plain = HttpTransport::new(access.anonymous()).context("preparing the way to the API server")?;
+        let plain = HttpTransport::new(access.anonymous()).context("creating the API client")?;
         Ok(ServiceAccounts { root, plain: Arc::new(plain), world })
     }
 
-    /// A client that acts as the account of this name, which is made if it is not there: others may look for it, however
-    /// long the client has nothing to ask for. The first token is asked for with that.
+    /// A client for the named account. The first token is requested at once, which creates the account if it
+    /// is missing: other components may look for it even if this client stays idle.
     pub fn client(&self, account: &str, agent: &str) -> Client {
         let token = Token { of: self.clone(), account: account.to_owned(), current: Mutex::default() };
         let token = Arc::new(token);
         let first = token.clone();
         tokio::spawn(async move {
-            // Whoever asks for something tries again, and says what is wrong.
+            // The client's first request retries, and reports the error.
             if let Err(error) = first.bearer().await {
                 tracing::debug!(account = first.account, "{error}");
             }
@@ -56,7 +56,7 @@ impl ServiceAccounts {
         Client::new(Arc::new(WithToken { plain: self.plain.clone(), token }), agent)
     }
 
-    /// A fresh token, and for how long to use it.
+    /// A new token, and how long to use it.
     async fn token(&self, account: &str) -> client::Result<(String, Duration)> {
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
@@ -99,12 +99,12 @@ impl ServiceAccounts {
     }
 }
 
-/// For how long a token that has this long to live is used.
+/// How long to use a token that expires after `left`.
 fn usable(left: Duration) -> Duration {
     left.max(SHORTEST) * RENEWED_AT / 100
 }
 
-/// One account's token as it is now, and when to renew it.
+/// One account's current token, and when to renew it.
 struct Token {
     of: ServiceAccounts,
     account: String,
@@ -112,7 +112,7 @@ struct Token {
 }
 
 impl Token {
-    /// Requests that come while a token is asked for wait for that one.
+    /// Concurrent callers share one TokenRequest.
     async fn bearer(&self) -> Result<HeaderValue, TransportError> {
         let mut current = self.current.lock().await;
         if let Some((bearer, until)) = &*current
@@ -121,7 +121,7 @@ impl Token {
             return Ok(bearer.clone());
         }
         let fail = |source: client::BoxError| TransportError::Config {
-            what: format!("asking for the token of service account {NAMESPACE}/{}", self.account),
+            what: format!("requesting a token for service account {NAMESPACE}/{}", self.account),
             source,
         };
         let (token, used_for) = self.of.token(&self.account).await.map_err(|error| fail(error.into()))?;
@@ -132,7 +132,8 @@ impl Token {
         Ok(bearer)
     }
 
-    /// The server does not take this one any more: its account was made anew, or the key changed.
+    /// Drops a token that the server has rejected, because its account was recreated or the signing key
+    /// changed.
     async fn refused(&self, bearer: &HeaderValue) {
         let mut current = self.current.lock().await;
         if current.as_ref().is_some_and(|(now, _)| now == bearer) {

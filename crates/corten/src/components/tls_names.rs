@@ -1,4 +1,4 @@
-//! Versions and cipher suites of TLS by Go's names, as the components are given them.
+//! Parses TLS versions and cipher suites by their Go names, as the components' flags use them.
 
 use anyhow::{Result, bail};
 use apiserver::server::tls::Agreement;
@@ -6,7 +6,8 @@ use rustls::CipherSuite;
 
 use super::warnings::warn;
 
-/// Go has these too. Lists for hardened machines name some of them, and to offer fewer is within what a list allows.
+/// Suites that Go has and rustls lacks. Hardening guides list some of them. They are skipped, since offering
+/// fewer suites still satisfies an allow list.
 const UNBUILT: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
@@ -28,16 +29,16 @@ const UNBUILT: [&str; 16] = [
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct HandshakeFlags {
-    /// The oldest version of TLS: VersionTLS12 or VersionTLS13
+    /// The minimum TLS version: VersionTLS12 or VersionTLS13
     #[arg(long, value_name = "VERSION", default_value = "VersionTLS12")]
     pub tls_min_version: String,
-    /// Cipher suites of TLS 1.2 [default: all that there are]
+    /// The permitted TLS 1.2 cipher suites [default: all supported ones]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub tls_cipher_suites: Vec<String>,
 }
 
 impl HandshakeFlags {
-    /// What a handshake may agree on.
+    /// The permitted TLS versions and cipher suites.
     pub fn agreement(&self) -> Result<Agreement> {
         Ok(Agreement {
             only_tls13: only_tls13("--tls-min-version", &self.tls_min_version)?,
@@ -46,26 +47,26 @@ impl HandshakeFlags {
     }
 }
 
-/// Whether this oldest version is TLS 1.3. `what` is the flag or field, for errors.
+/// Whether the minimum version `oldest` is TLS 1.3. `what` names the flag or field in errors.
 pub fn only_tls13(what: &str, oldest: &str) -> Result<bool> {
     match oldest {
         "" | "VersionTLS12" => Ok(false),
         "VersionTLS13" => Ok(true),
         "VersionTLS10" | "VersionTLS11" => {
-            bail!("{what} {oldest}: TLS 1.2 is the oldest version that is built")
+            bail!("{what} {oldest}: TLS 1.2 is the oldest supported version")
         }
         _ => bail!("{what}: unknown tls version {oldest:?}"),
     }
 }
 
-/// Those of the named suites that are built.
+/// The supported suites among `names`.
 ///
 /// # Errors
-/// For a name that Go has not either, and if none is left: an empty list means all.
+/// If Go does not know a name either, or if no suite is left, since an empty list would mean all.
 pub fn suites(what: &str, names: &[String]) -> Result<Vec<CipherSuite>> {
     let built = apiserver::server::tls::suites();
     let find = |name: &str| {
-        // Go's older names leave the hash out.
+        // Go's older names omit the hash.
         let found = built.iter().find(|(known, ..)| known == name || *known == format!("{name}_SHA256"));
         found.map(|(_, suite, _)| *suite)
     };
@@ -73,7 +74,7 @@ pub fn suites(what: &str, names: &[String]) -> Result<Vec<CipherSuite>> {
     for name in names.iter().map(String::as_str).filter(|name| find(name).is_none()) {
         if found.is_empty() || !UNBUILT.contains(&name) {
             let there: Vec<&str> = built.iter().map(|(name, ..)| name.as_str()).collect();
-            bail!("{what}: {name} is not supported: there are {}", there.join(", "));
+            bail!("{what}: {name} is not supported: choose from {}", there.join(", "));
         }
         warn(format!("{what}: {name} is not supported, and is not offered"));
     }

@@ -1,5 +1,5 @@
-//! Warnings about a component's settings. A stand-alone component logs them; `up` collects them and reports them as
-//! problems.
+//! Warnings about a component's settings. A standalone component logs them; `up` collects them and reports
+//! them as problems.
 
 use std::cell::RefCell;
 
@@ -7,7 +7,7 @@ thread_local! {
     static COLLECTED: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// Says that a setting is accepted but has no effect, or not the full one.
+/// Warns that a setting is accepted but has no effect, or only a partial one.
 pub fn warn(message: impl Into<String>) {
     let message = message.into();
     COLLECTED.with_borrow_mut(|collected| match collected {

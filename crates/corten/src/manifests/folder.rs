@@ -11,12 +11,12 @@ use super::parse::{self, Object};
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 const MAX_FILE_SIZE: u64 = 64 << 20;
 
-/// What is at a path of the folder.
+/// The state of one path in the folder.
 #[derive(Debug)]
 pub enum Entry {
     /// `stamp` changes with the file's content and with its modification time.
     Objects { objects: Vec<Object>, stamp: u64 },
-    /// Not even a comment is in it, as after a failed `generate > file`.
+    /// The file has no content at all, as after a failed `generate > file`.
     Empty,
     /// Not a manifest.
     Invalid { error: String, text: String },
@@ -28,7 +28,7 @@ pub enum Entry {
     Skipped,
 }
 
-/// By their paths within the folder. The folder's own path is empty.
+/// Keyed by path within the folder. The folder's own path is empty.
 pub type Entries = BTreeMap<String, Entry>;
 
 /// Calls `watch` with each folder, and each link to a file, before it is read.
@@ -45,12 +45,12 @@ pub fn has_files(root: &Path) -> bool {
     list(root, &mut |_| ()).values().any(Result::is_ok)
 }
 
-/// The files to read, and what is known without reading.
+/// The files to read, and the entries that are known without reading.
 fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> BTreeMap<String, Result<PathBuf, Entry>> {
     let (mut found, mut visited) = (BTreeMap::new(), BTreeSet::new());
     let mut folders = vec![(String::new(), root.to_owned())];
     while let Some((folder, path)) = folders.pop() {
-        // Links may lead in a circle.
+        // Symlinks may form a cycle.
         if path.metadata().is_ok_and(|meta| !visited.insert((meta.dev(), meta.ino()))) {
             continue;
         }

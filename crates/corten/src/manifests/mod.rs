@@ -1,10 +1,11 @@
-//! Keeps the cluster in step with the manifests in a folder.
+//! Keeps the cluster in sync with the manifests in a folder, like k3s's auto-deploying manifests.
 //!
-//! A pass reads the folder ([`folder`], [`parse`]), decides ([`plan`]), applies and deletes ([`requests`]), and reports
-//! what is left ([`report`]). One runs at the start and after each change ([`watch`]); passes repeat on a timer only while
-//! something fails. No object is kept in memory between them.
+//! A pass reads the folder ([`folder`], [`parse`]), decides ([`plan`]), applies and deletes ([`requests`]),
+//! and reports failures ([`report`]). One pass runs at the start and one after each change ([`watch`]);
+//! passes repeat on a timer only while something fails. No object is kept in memory between them.
 //!
-//! An object is deleted only if the [`record`] has its UID, and only when no broken file could still be meant to have it.
+//! An object is deleted only if the [`record`] has its UID, and never while a broken file may still define
+//! it.
 
 mod folder;
 mod parse;
@@ -35,13 +36,13 @@ use watch::FolderWatch;
 
 const FIRST_RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(30);
-/// How long a pass waits for the CRDs that it has created to be served, and how often it looks.
+/// How long a pass waits for the CRDs that it has created to be served, and the polling interval.
 const CRD_TIMEOUT: Duration = Duration::from_secs(5);
 const CRD_POLL: Duration = Duration::from_millis(50);
 
 /// The last attempt to apply an object since the start.
 struct Attempt {
-    /// Of the file as it was then.
+    /// The file's stamp at that time.
     stamp: u64,
     failure: Option<Failure>,
 }
@@ -56,7 +57,7 @@ pub struct Controller {
     record: Record,
     is_record_saved: bool,
     attempts: BTreeMap<ObjectId, Attempt>,
-    /// The subjects of the problems that stand.
+    /// The subjects of the problems that are currently reported.
     reported: BTreeSet<String>,
 }
 
@@ -128,13 +129,13 @@ impl Controller {
         if self.record.is_empty() && !self.folder.exists() && !self.folder.is_symlink() {
             entries.clear();
         }
-        // The pass after the write deals with these, and nothing is deleted before it.
+        // Files that are still being written are left to the next pass, and nothing is deleted before it.
         let mut is_incomplete = false;
         for (_, entry) in entries.iter_mut().filter(|(path, _)| open_files.contains(*path)) {
             (*entry, is_incomplete) = (Entry::Skipped, true);
         }
         let mut report = Report::default();
-        // Syntax errors are known now, and applying may take long.
+        // Report syntax errors now, since applying may take long.
         for (path, _) in entries.iter().filter(|(_, entry)| matches!(entry, Entry::Invalid { .. })) {
             let problem = report.problem(&self.folder, path, entries.get(path));
             if let Some(problem) = problem.filter(|problem| self.reported.insert(problem.subject.clone())) {
@@ -145,7 +146,7 @@ impl Controller {
             && let Err(error) = self.sync(&entries, is_incomplete, &mut report).await
         {
             let message = format!("listing the cluster's kinds: {}", error.chain());
-            problems.push(Problem::warning("API discovery for manifests", message, "it is tried again"));
+            problems.push(Problem::warning("API discovery for manifests", message, "Corten keeps trying"));
         }
         problems.extend(self.save());
         let needs_retry = is_incomplete || !problems.is_empty() || report.needs_retry(&entries);
@@ -216,7 +217,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Applies Namespaces and CRDs, and returns what the cluster serves with them.
+    /// Applies Namespaces and CRDs, and returns the API discovery that results.
     async fn apply_definitions(&mut self, entries: &Entries) -> client::Result<Discovered> {
         let mut served = self.client.discover_all().await?;
         let mut expected = Vec::new();
@@ -289,10 +290,7 @@ impl Controller {
         let Some(origin) = self.record.get(id) else { return };
         match requests::delete(&self.client, served, id, origin).await {
             Ok(()) => {
-                tracing::info!(
-                    "{id} has gone from the manifest {}; what was applied is deleted",
-                    origin.file
-                );
+                tracing::info!("{id} was removed from the manifest {}, and is deleted", origin.file);
                 self.forget(id);
             }
             Err(failure) => report.fail(&origin.file, "deleting", id, &failure),

@@ -1,10 +1,11 @@
-//! The objects in the text of a manifest.
+//! Parses a manifest into objects.
 
 use apimachinery::codec::{json, yaml};
 use serde_json::value::RawValue;
 use tree::Value;
 
-/// `kubectl get -o yaml` writes these. With them, the object could not be applied to any other cluster.
+/// `kubectl get -o yaml` writes these fields. With them, the object could not be applied to any other
+/// cluster.
 const SET_BY_SERVER: [&str; 4] = ["uid", "resourceVersion", "managedFields", "creationTimestamp"];
 
 /// One object of a manifest.
@@ -52,7 +53,7 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<(usize, Value)>, String> {
         }
     }
     for (line, document) in split_yaml(text) {
-        // Parsed again at its place in the file, so that the error has the file's line numbers.
+        // Parsed again at its offset in the file, so that the error has the file's line numbers.
         let value = strict_yaml(document).or_else(|_| strict_yaml(&("\n".repeat(line - 1) + document)))?;
         if !value.is_null() {
             documents.push((line, value));

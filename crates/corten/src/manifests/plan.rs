@@ -1,4 +1,4 @@
-//! Which objects to apply, in which order, and which to delete.
+//! Plans which objects to apply, in which order, and which to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::record::{ObjectId, Record};
 /// When an object is applied. Objects are deleted in the reverse order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// What other objects cannot exist without.
+    /// Objects that others depend on, such as Namespaces and CRDs.
     Definitions,
     Objects,
     /// Last, or they would refuse the objects that start their own servers.
@@ -67,7 +67,7 @@ pub fn items<'a>(entries: &'a Entries, served: &'a [ApiResource], record: &Recor
         let Entry::Objects { objects, stamp } = entry else { continue };
         all.extend(objects.iter().map(|object| resolve(file, *stamp, object, served)));
     }
-    // A new file cannot take an object away from the one that has had it so far.
+    // A new file cannot take an object over from the file that has defined it so far.
     let mut winners: BTreeMap<ObjectId, (usize, &str, &Object)> = BTreeMap::new();
     let is_origin = |item: &Item| record.get(&item.id).is_some_and(|origin| origin.file == item.file);
     let usable = || all.iter().enumerate().filter(|(_, item)| item.resource.is_ok());
@@ -106,13 +106,13 @@ fn resolve<'a>(file: &'a str, stamp: u64, object: &'a Object, served: &'a [ApiRe
     Item { id, file, stamp, object, resource }
 }
 
-/// What becomes of an object that was applied and that no file has any more.
+/// What to do with an applied object that no file defines any more.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Removal<'a> {
     Delete,
     /// It stays in the cluster, and is the user's from now on.
     Release,
-    /// It stays until this file or folder is in order, since it may still be meant to exist.
+    /// It stays until this file or folder is fixed, since that may still define it.
     WaitFor(&'a str),
 }
 

@@ -1,4 +1,5 @@
-//! What this server has applied, kept between starts so that it can be deleted when its file has gone.
+//! The record of applied objects. It is kept between starts, so that an object can be deleted when its file
+//! is gone.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,7 +35,7 @@ pub struct Origin {
     pub file: String,
     /// The plural of its kind.
     pub resource: String,
-    /// An object of the same name with another UID is not this server's to delete.
+    /// An object with the same name but another UID is never deleted.
     pub uid: String,
 }
 

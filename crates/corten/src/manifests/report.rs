@@ -1,4 +1,4 @@
-//! Turns what went wrong in a pass into problems, one for each file.
+//! Turns the failures of a pass into problems, one for each file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::cluster::problems::Problem;
 /// A problem lists no more objects than this.
 const MAX_LINES: usize = 10;
 
-/// What a pass has left undone, by the path of the file.
+/// The failures of a pass, by file path.
 #[derive(Default)]
 pub struct Report {
     failures: BTreeMap<String, Vec<Failure>>,
@@ -47,7 +47,7 @@ impl Report {
         self.kept.entry(file.to_owned()).or_default().push(id.to_string());
     }
 
-    /// Whether another pass may do better although no file changes.
+    /// Whether another pass may succeed even if no file changes.
     pub fn needs_retry(&self, entries: &Entries) -> bool {
         let is_unread = |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_));
         !self.failures.is_empty() || entries.values().any(is_unread)
@@ -87,13 +87,13 @@ impl Report {
                     Problem::warning(
                         subject,
                         message,
-                        "it is tried again; check that what it waits for is running",
+                        "Corten keeps trying; check that what it waits for is running",
                     )
                 } else if entry.is_none() {
                     Problem::error(
                         subject,
                         message,
-                        "it is tried again; remove the cause, or use kubectl delete",
+                        "Corten keeps trying; remove the cause, or use kubectl delete",
                     )
                 } else {
                     Problem::error(subject, message, format!("correct {path}; its other objects are applied"))

@@ -28,7 +28,7 @@ impl Failure {
     }
 }
 
-/// What the API server has after an apply.
+/// The state of an object after an apply.
 pub struct ApplyResult {
     pub uid: String,
     pub is_new: bool,
@@ -64,7 +64,7 @@ pub async fn apply(
     if !code.is_success() {
         return Err(refusal(id, code, response["message"].as_str().unwrap_or(code.as_str())));
     }
-    // Its finalizers delay the deletion, and then nothing would be left.
+    // The object is terminating: once its finalizers finish, it is gone despite this apply.
     if !response["metadata"]["deletionTimestamp"].is_null() {
         return Err(Failure::temporary("it is being deleted, and is created again when it has gone"));
     }
@@ -76,7 +76,7 @@ fn refusal(id: &ObjectId, code: StatusCode, message: &str) -> Failure {
     let waits = ["failed calling webhook", "error looking up service account"];
     let is_temporary =
         matches!(code.as_u16(), 409 | 429 | 503 | 504) || waits.iter().any(|text| message.contains(text));
-    // The server repeats a value of the wrong type, and problems are logged.
+    // The server echoes a value of the wrong type, which may be secret, and problems are logged.
     let message = match message.split_once(", got ") {
         Some((start, _)) if id.group_kind() == ("", "Secret") => start,
         _ => message,

@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::folder::{self, Entries};
 
-/// How long the folder has to be quiet before it is read: editors and `git` remove a file before they write it anew.
+/// How long the folder must be unchanged before it is read: editors and `git` remove a file before they
+/// rewrite it.
 const SETTLE: Duration = Duration::from_millis(500);
 /// A folder that is never quiet is read after this long.
 const MAX_SETTLE: Duration = Duration::from_secs(10);

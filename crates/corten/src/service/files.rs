@@ -1,4 +1,4 @@
-//! The text of the systemd unit, the OpenRC script and their environment file. Pure.
+//! Renders the systemd unit, the OpenRC script and their environment file. Pure.
 
 use anyhow::{Result, bail};
 
@@ -18,7 +18,7 @@ const ENVIRONMENT_FILE: &str = "/etc/default/corten";
 /// Set in the service's process, to `systemd` or `openrc`.
 pub const SERVICE_VARIABLE: &str = "CORTEN_SERVICE";
 
-/// The arguments that a unit or script of ours runs `corten up` with; `None` for another's file.
+/// The arguments of `corten up` in a unit or script that Corten wrote; `None` for any other file.
 pub fn arguments(text: &str) -> Option<Vec<String>> {
     serde_json::from_str(text.lines().find_map(|line| line.strip_prefix(MARK))?).ok()
 }

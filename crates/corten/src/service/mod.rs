@@ -28,7 +28,7 @@ impl Manager {
             .or(runs("/run/openrc").then_some(Manager::OpenRc))
     }
 
-    /// The one that has started this process as our service.
+    /// The service manager that has started this process as Corten's service, if any.
     pub fn of_this_process() -> Option<Manager> {
         match std::env::var(files::SERVICE_VARIABLE).as_deref() {
             Ok("systemd") => Some(Manager::Systemd),
@@ -118,7 +118,7 @@ impl Service {
         {
             std::fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
         }
-        // The user's configuration keeps it.
+        // Fails, harmlessly, if the directory holds the user's configuration.
         let _ = Path::new(files::PROXY_FILE).parent().map(std::fs::remove_dir);
         match self.manager {
             Manager::Systemd => run("systemctl", &["daemon-reload"]),

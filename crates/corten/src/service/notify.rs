@@ -1,4 +1,4 @@
-//! `sd_notify`: tells systemd how a service of `Type=notify` is. Does nothing in any other process.
+//! `sd_notify`: reports the state of a `Type=notify` service to systemd. Does nothing in any other process.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

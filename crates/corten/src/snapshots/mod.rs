@@ -1,5 +1,5 @@
-//! Snapshots of the store at set times, as files that upstream's `etcdutl` reads too: [`plan`] says when and which,
-//! [`run`] takes them while the cluster runs.
+//! Scheduled snapshots of the store, in a format that upstream's `etcdutl` also reads. [`plan`] decides when
+//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs.
 
 pub mod plan;
 
@@ -23,26 +23,26 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 
-/// What a cluster does unless it is told otherwise: twice a day, and more than two days back.
+/// The defaults: twice a day, with more than two days of history.
 const SCHEDULE: &str = "0 */12 * * *";
 const RETENTION: usize = 5;
 
-/// The wall clock may be set while we wait, so it is looked at again after this long.
+/// The longest sleep, since the wall clock may be set meanwhile.
 const LOOK_AGAIN: Duration = Duration::from_secs(600);
 
-/// Whoever has the cluster's state.
+/// Where the cluster's state is stored.
 pub enum State {
     Here(Store),
     Elsewhere(Client),
 }
 
-/// The etcd that has the state in place of this machine's store.
+/// A client for the external etcd, if the cluster uses one.
 pub fn elsewhere(settings: &Settings) -> Result<Option<Client>> {
     let config = settings.etcd.as_ref().and_then(EtcdFlags::mirror);
-    config.map(|config| Client::new(config.client)).transpose().context("reaching etcd")
+    config.map(|config| Client::new(config.client)).transpose().context("connecting to etcd")
 }
 
-/// What the names of this cluster's snapshots bear: nothing where they lie in its own directory.
+/// The suffix that marks this cluster's snapshot names; empty if they are in its own data directory.
 pub fn mark(settings: &Settings) -> String {
     if settings.snapshot_dir.is_some() {
         plan::mark(&settings.node_name, &settings.id)
@@ -51,7 +51,7 @@ pub fn mark(settings: &Settings) -> String {
     }
 }
 
-/// When snapshots are taken, where they lie and how many are kept.
+/// The schedule, directory and retention of snapshots.
 pub struct Snapshots {
     pub schedule: Schedule,
     pub retention: usize,
@@ -60,19 +60,19 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// As the cluster is set up; `None` when it wants none.
+    /// From the cluster's settings; `None` if snapshots are disabled.
     pub fn new(directory: &Directory, settings: &Settings) -> Result<Option<Snapshots>> {
         let schedule = settings.snapshot_schedule.as_deref().unwrap_or(SCHEDULE);
         let retention = settings.snapshot_retention.unwrap_or(RETENTION);
         if schedule.is_empty() || retention == 0 {
             return Ok(None);
         }
-        let schedule = kinds::cron::parse(schedule).context("reading the schedule of snapshots")?;
+        let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
         let directory = directory.snapshots(Some(settings));
         Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings) }))
     }
 
-    /// Takes one whenever it is due, until `shutdown`. One that fails is said in the log and tried again.
+    /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
     pub async fn run(self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
         let state = Arc::new(state);
         let zone = linux::time::time_zone();
@@ -101,16 +101,16 @@ impl Snapshots {
                     tracing::info!(path = %path.display(), "snapshot taken");
                     (pause, begin) = (Duration::ZERO, now);
                 }
-                Err(error) => tracing::error!("no snapshot could be taken: {error:#}"),
+                Err(error) => tracing::error!("taking a snapshot: {error:#}"),
             }
         }
     }
 }
 
-/// Writes a snapshot under its name once it is whole, and removes those that are too many. Blocks, within a runtime.
+/// Writes a snapshot atomically, and deletes those beyond the retention. Blocks, and needs a tokio runtime.
 fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: usize) -> Result<PathBuf> {
-    fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
-    // First, for the room that they take. One that stays is no reason to go without a snapshot.
+    fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+    // Delete abandoned partial files first, to free space. A failure to do so must not prevent the snapshot.
     for name in list(directory)?.iter().filter(|name| plan::abandoned(name, mark, now)) {
         let _ = fs::remove_file(directory.join(name));
     }
@@ -129,14 +129,14 @@ fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: 
     Ok(path)
 }
 
-/// Writes the store as it is now to a file that appears when it is whole and durable. Blocks.
+/// Writes a snapshot of the store atomically and durably. Blocks.
 pub fn save(store: &Store, path: &Path) -> Result<()> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
     let written = write(store, &part).and_then(|()| Ok(rename_durably(&part, path)?));
     if written.is_err() {
-        // It takes room, and there may be too little.
+        // Free its space, since the disk may be full.
         let _ = fs::remove_file(&part);
     }
     written.with_context(|| format!("writing {}", path.display()))
@@ -144,7 +144,7 @@ pub fn save(store: &Store, path: &Path) -> Result<()> {
 
 fn write(store: &Store, part: &Path) -> Result<()> {
     let snapshot = Snapshot::new(store)?;
-    // Secrets are in it.
+    // Readable only by its owner, since it contains Secrets.
     let file = create_anew(part)?;
     let mut out = BufWriter::with_capacity(1 << 20, file);
     snapshot.write(&mut out)?;

@@ -1,4 +1,4 @@
-//! When a snapshot is due, what it is called, and which ones have had their time. Pure.
+//! When a snapshot is due, how it is named, and which old ones to delete. Pure.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -8,30 +8,30 @@ const BEFORE: &str = "snapshot-";
 const AFTER: &str = ".db";
 const TIME: &str = "%Y-%m-%dT%H%M%SZ";
 
-/// Seconds that no snapshot takes.
+/// In seconds: longer than any snapshot takes to write.
 const WRITTEN_WITHIN: i64 = 3600;
 
-/// What tells a cluster's snapshots from others' in a directory that they may share. The id comes of the path of the data
-/// directory, which may be the same on another machine. A node's name may be too long for a file's.
+/// The suffix that identifies a cluster's snapshots in a shared directory. It includes the node name because
+/// the ID derives from the data directory's path, which may be the same on another machine. The name is
+/// truncated to fit a file name.
 pub fn mark(node: &str, id: &str) -> String {
     format!(".{node:.128}-{id}")
 }
 
-/// `snapshot-2026-12-22T120000Z.db`, with the cluster's `mark` after the time: in the order of their names is in the
-/// order of their times.
+/// `snapshot-2026-12-22T120000Z.db`, with the cluster's `mark` after the time. Names sort chronologically.
 pub fn name(at: Timestamp, mark: &str) -> String {
     format!("{BEFORE}{}{mark}{AFTER}", at.strftime(TIME))
 }
 
-/// When the snapshot of this name was taken; `None` for what is no snapshot of ours.
+/// When the named snapshot was taken; `None` if it is not one of this cluster's.
 pub fn taken(name: &str, mark: &str) -> Option<Timestamp> {
     let time = name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?.strip_suffix(mark)?;
     let civil = jiff::civil::DateTime::strptime(TIME, time).ok()?;
     civil.to_zoned(TimeZone::UTC).ok().map(|zoned| zoned.timestamp())
 }
 
-/// When the next one is due: in the past when the machine was off at its time. `None` for a schedule without an end to
-/// its waiting, such as the 30th of February. Without a snapshot among `names`, the wait counts from `begin`.
+/// When the next snapshot is due, which is in the past if the machine was off then. `None` for a schedule
+/// that never fires, such as February 30. If `names` has no snapshot, the schedule counts from `begin`.
 pub fn due(
     schedule: &Schedule,
     names: &[String],
@@ -45,8 +45,8 @@ pub fn due(
     schedule.next(newest.unwrap_or(begin), zone)
 }
 
-/// The names to remove so that the newest `retention` snapshots stay. Others' files stay too, and so do those from the
-/// future, which do not count: nobody knows whether the clock was wrong then or is now.
+/// The names to delete so that the newest `retention` snapshots stay. Other files stay too. So do snapshots
+/// dated in the future, which are not counted: the clock may have been wrong then, or be wrong now.
 pub fn surplus<'a>(names: &'a [String], mark: &str, retention: usize, now: Timestamp) -> Vec<&'a str> {
     let past = |name: &&str| taken(name, mark).is_some_and(|taken| taken <= now);
     let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(past).collect();
@@ -55,7 +55,8 @@ pub fn surplus<'a>(names: &'a [String], mark: &str, retention: usize, now: Times
     ours
 }
 
-/// Whether this is the beginning of a snapshot whose writer has died. `corten snapshot save` may be at a younger one.
+/// Whether this is a partial snapshot whose writer has died. `corten snapshot save` may still be writing a
+/// recent one.
 pub fn abandoned(name: &str, mark: &str, now: Timestamp) -> bool {
     let begun = name.strip_suffix(".part").and_then(|name| taken(name, mark));
     begun.is_some_and(|begun| now.as_second() - begun.as_second() > WRITTEN_WITHIN)

@@ -1,7 +1,7 @@
-//! Gives a Warning event to each pod, Service, PersistentVolume and StorageClass that asks for something that no
-//! component does. The [`rules`] say what that is.
+//! Sends a Warning event for each pod, Service, PersistentVolume and StorageClass that uses a feature which
+//! no component implements. The [`rules`] detect those features.
 //!
-//! Of each object only its identity and its messages stay in memory. An empty file for each event that was sent keeps a
+//! Only each object's identity and messages stay in memory. An empty marker file per sent event keeps a
 //! restart from sending it again after the event has expired.
 
 mod rules;
@@ -84,7 +84,7 @@ fn source<K: Kind>(client: &Client, entropy: &Arc<dyn Entropy>, rule: fn(&Value)
     Source { api_version: K::API_VERSION, kind: K::KIND, informer }
 }
 
-/// Runs until `shutdown`. `sent` is the directory for the files that stand for events.
+/// Runs until `shutdown`. `sent` is the directory of the marker files.
 pub async fn run(
     client: Client,
     sent: PathBuf,

@@ -1,5 +1,5 @@
-//! What an object asks for that no component of Corten does. Each rule returns one message for each cause, which says
-//! what happens instead and what to do.
+//! Detects the features in an object that no component of Corten implements. Each rule returns one message
+//! per feature, which says what happens instead and what to do.
 
 use api::Read as _;
 use api::storage::v1::StorageClass;
@@ -10,7 +10,8 @@ const NO_TRAFFIC_SHAPING: &str = "the pod's bandwidth is not limited: limit it i
 const USE_SYSCTLS: &str = "no sysctl is set: use spec.securityContext.sysctls";
 const USE_INIT_CONTAINERS: &str = "these containers do not run: use spec.initContainers";
 
-/// Annotations without effect: the key, a JSON pointer to what makes up for it if that is set, and the advice.
+/// An annotation that has no effect: its key, a JSON pointer to the field that replaces it (no warning if
+/// that is set), and the advice.
 type AnnotationRule = (&'static str, Option<&'static str>, &'static str);
 
 const POD_ANNOTATIONS: [AnnotationRule; 14] = [

@@ -1,4 +1,4 @@
-//! An API server from certificates and ranges: for `up`, and for `corten kube-apiserver`.
+//! Builds, starts and stops an API server, for both `up` and `corten kube-apiserver`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -25,21 +25,21 @@ use crate::components::{kube_apiserver_etcd::EtcdFlags, read};
 /// Upstream's default issuer of service account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// What an API server is told, keys and certificates read.
+/// The settings of an API server, with keys and certificates already loaded.
 pub struct Options {
     pub client_authority: Option<String>,
-    /// A proxy that is believed who asks.
+    /// Verifies front proxies, which name the user in request headers.
     pub request_header: Option<request_header::Verifier>,
-    /// Of service account tokens: the first signs, all are believed.
+    /// The issuers of service account tokens. New tokens get the first, and all are accepted.
     pub issuers: Vec<String>,
-    /// Whom tokens must be for.
+    /// The audiences that tokens must be issued for.
     pub audiences: Vec<String>,
     pub token_keys: TokenKeys,
-    /// Tokens die with the objects that they are bound to.
+    /// Reject tokens whose bound objects no longer exist.
     pub service_account_lookup: bool,
-    /// No token lives longer than this, in seconds.
+    /// The maximum lifetime of a token, in seconds.
     pub longest_token: Option<i64>,
-    /// Tokens of projected volumes last a year, for old clients.
+    /// Extend projected tokens to a year, for clients that do not reload them.
     pub extend_tokens: bool,
     pub token_file: Option<String>,
     pub bootstrap_tokens: bool,
@@ -47,11 +47,11 @@ pub struct Options {
     pub service_cidrs: String,
     pub advertise: Option<(IpAddr, u16)>,
     pub kubelets: Kubelets,
-    /// Which of a node's addresses its kubelet is reached under, the best first; empty for the default.
+    /// The node address types used to reach kubelets, in order of preference; empty for the default.
     pub kubelet_address_types: Vec<String>,
 }
 
-/// What signs and verifies service account tokens.
+/// The keys that sign and verify service account tokens.
 pub enum TokenKeys {
     /// In PEM.
     Own {
@@ -61,16 +61,16 @@ pub enum TokenKeys {
     Signer(Arc<Signer>),
 }
 
-/// The way to the kubelets.
+/// The TLS settings for connections to kubelets.
 pub struct Kubelets {
-    /// Who signs their serving certificates; without it nobody checks them (upstream's default).
+    /// The CA of their serving certificates. Without it they are not verified (upstream's default).
     pub authority: Option<Arc<Authorities>>,
-    /// What to show them; without it only those answer that let anybody in.
+    /// The client certificate. Without it, only kubelets that allow anonymous requests respond.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
 
-/// Builds the server over a store; nothing is served yet. `tune` has the last word on what is not in the
-/// options.
+/// Builds the server on a store, without serving yet. `tune` runs last, and sets what the options do not
+/// cover.
 pub fn build_with(
     options: Options,
     store: Store,
@@ -85,7 +85,7 @@ pub fn build_with(
         None => None,
     };
     let (issuers, audiences) = (options.issuers, options.audiences);
-    let name = issuers.first().cloned().context("an issuer of service account tokens is needed")?;
+    let name = issuers.first().cloned().context("a service account issuer is required")?;
     let (lookup, longest) = (options.service_account_lookup, options.longest_token);
     let (mut issuer, verifier) = match options.token_keys {
         TokenKeys::Own { signing, verifying } => {
@@ -132,7 +132,8 @@ pub fn build_with(
     Ok(ApiServer::build(config, store, world.clock.clone(), world.entropy.clone()))
 }
 
-/// What `--encryption-provider-config` asks for, if it names a file or should. `etcd` says where the store's data lie.
+/// Starts encryption at rest if `--encryption-provider-config` names a file, or if the store may hold
+/// encrypted data. `etcd` is the external etcd, if any.
 pub async fn encryption(
     file: Option<&Path>,
     reloads: bool,
@@ -141,7 +142,7 @@ pub async fn encryption(
     world: &World,
 ) -> Result<Option<Arc<Encryption>>> {
     let etcd = etcd.and_then(EtcdFlags::mirror);
-    // Over an etcd, another server may begin to encrypt at any time.
+    // With an external etcd, another server may start encrypting at any time.
     if file.is_none() && etcd.is_none() && !encryption::is_used(store) {
         return Ok(None);
     }
@@ -176,7 +177,7 @@ fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
     }))
 }
 
-/// A server that listens. [`Serving::stop`] ends its watches and waits for requests in flight.
+/// A listening API server. [`Serving::stop`] ends its watches and waits for requests in flight.
 pub struct Serving {
     pub server: Arc<ApiServer>,
     pub address: SocketAddr,
@@ -186,7 +187,7 @@ pub struct Serving {
     auditor: Option<Arc<Auditor>>,
 }
 
-/// Binds, serves, and does what must be done before the first request (`bootstrap`).
+/// Binds the port, starts serving, and creates the bootstrap objects.
 pub async fn start(
     server: Arc<ApiServer>,
     address: SocketAddr,
@@ -204,7 +205,7 @@ pub async fn start(
     apiserver::bootstrap::run(&server)
         .await
         .map_err(anyhow::Error::new)
-        .context("laying the first objects")?;
+        .context("creating the bootstrap objects")?;
     Ok(Serving { server, address, shutdown, listening, auditor })
 }
 
@@ -213,12 +214,13 @@ impl Serving {
         self.stop_after(Duration::ZERO).await;
     }
 
-    /// The same, but it goes on answering for a while, in which others learn that it goes.
+    /// Like [`Self::stop`], but keeps serving for `delay`, so that load balancers notice the shutdown first.
     pub async fn stop_after(self, delay: Duration) {
-        // Others must not be led here any more; the store may already be gone, and then nobody is.
+        // Remove this server from the `kubernetes` endpoints. That fails, harmlessly, if the store is already
+        // gone.
         let leave = tokio::time::timeout(Duration::from_secs(20), apiserver::bootstrap::leave(&self.server));
         if let (Ok(Err(error)), ()) = tokio::join!(leave, tokio::time::sleep(delay)) {
-            tracing::debug!(%error, "taking this server's address away");
+            tracing::debug!(%error, "removing this server from the kubernetes endpoints");
         }
         self.server.stop();
         self.shutdown.cancel();
@@ -231,19 +233,20 @@ impl Serving {
     }
 }
 
-/// One range, or one of each family with a comma between.
+/// Parses one CIDR, or an IPv4 and an IPv6 CIDR with a comma between them.
 pub fn service_ranges(text: &str) -> Result<Vec<Cidr>> {
-    let one = |cidr: &str| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a service range"));
+    let one =
+        |cidr: &str| cidr.trim().parse().with_context(|| format!("{cidr:?} is not a valid Service CIDR"));
     let all: Vec<Cidr> = text.split(',').map(one).collect::<Result<_>>()?;
     match &all[..] {
-        // Upstream asks this of the first alone, in which the `kubernetes` Service lies.
+        // Upstream requires this only of the first CIDR, which holds the `kubernetes` Service.
         [first, ..] if first.0.prefix_len() > if first.0.addr().is_ipv4() { 29 } else { 125 } => {
             anyhow::bail!("--service-cluster-ip-range {text}: the range must be at least 8 IP addresses")
         }
         [_] => Ok(all),
         [first, second] if first.0.addr().is_ipv4() != second.0.addr().is_ipv4() => Ok(all),
         _ => anyhow::bail!(
-            "--service-cluster-ip-range {text}: one range is wanted, or one of IPv4 and one of IPv6"
+            "--service-cluster-ip-range {text}: expected one CIDR, or one IPv4 and one IPv6 CIDR"
         ),
     }
 }

@@ -1,5 +1,5 @@
-//! The settings of `up` and `join` that configure the Kubernetes components: checked before they are saved, and
-//! applied with their warnings reported.
+//! Validates the settings of `up` and `join` that configure the Kubernetes components before they are saved,
+//! and applies them with their warnings reported.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::components::kube_proxy_pages as pages;
 use crate::components::kube_scheduler::embedded as scheduler_args;
 use crate::components::kubelet::embedded as kubelet_args;
 
-/// Finds what a start would refuse, so that a wrong setting is never remembered. Reads the files that the settings
-/// name, and changes nothing. Warnings are left to the start.
+/// Finds the errors that a start would hit, so that an invalid setting is never saved. Reads the files that
+/// the settings name, and changes nothing. Warnings are left to the start.
 pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     let warnings = &mut Vec::new();
     super::kubelet::requested(directory, settings, warnings)?;

@@ -18,13 +18,13 @@ const DRIVERS: [CgroupDriver; 2] = [CgroupDriver::Cgroupfs, CgroupDriver::System
 const DRIVER_SUBJECT: &str = "cgroup driver";
 /// How long killed processes may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A silent runtime does not delay the start: the kubelet asks it again.
+/// An unresponsive runtime must not delay the start: the kubelet asks it again.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(2);
-/// At a shutdown ordinary pods have 60 s and critical ones 30 s. It waits only while pods run.
+/// At a shutdown, ordinary pods get 60 s and critical ones 30 s. The shutdown waits only while pods run.
 const SHUTDOWN_PERIOD: Duration = Duration::from_secs(90);
 const CRITICAL_SHUTDOWN_PERIOD: Duration = Duration::from_secs(30);
 
-/// Pods of several clusters on one machine have groups of their own.
+/// Each cluster on a machine has its own cgroup root.
 fn cgroup_root(settings: &Settings) -> String {
     format!("/corten-{}", settings.id)
 }
@@ -155,7 +155,8 @@ async fn configure_shutdown(shutdown: &mut GracefulShutdown, settings: &Settings
     }
     let logind = systemd::Logind::connect().await;
     if !is_configured {
-        // One that is slow at boot is there all the same, and the kubelet keeps trying.
+        // Only a bus error means that logind is absent. It may just be slow during boot, and the kubelet
+        // keeps trying.
         if let Err(error @ systemd::Error::Bus { .. }) = &logind {
             tracing::info!("graceful node shutdown is off: {error}");
             return None;
@@ -175,7 +176,7 @@ async fn configure_shutdown(shutdown: &mut GracefulShutdown, settings: &Settings
     ))
 }
 
-/// What is wrong with this machine's cgroups.
+/// The problems with this machine's cgroups.
 pub fn problems() -> Vec<Problem> {
     let found = Cgroups::discover().and_then(|cgroups| Ok((cgroups.missing_controllers()?, cgroups)));
     match found {
@@ -251,7 +252,7 @@ fn remove_tree(cgroups: &Cgroups, settings: &Settings, driver: CgroupDriver) -> 
     Ok(cgroups.remove(&root)?)
 }
 
-/// On a thread of its own, since the caller's may be that of another runtime.
+/// Runs on a separate thread, since the caller's may belong to another tokio runtime.
 fn block_on(request: impl Future<Output = systemd::Result<()>> + Send) -> Result<()> {
     let run = || -> Result<()> {
         Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(request)?)

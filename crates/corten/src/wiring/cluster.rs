@@ -1,4 +1,5 @@
-//! A whole cluster of one node in this process, to which others may be joined; or such a joined node.
+//! Starts and stops everything that `up` runs in this process, in order: a control plane with its node, or a
+//! joined node alone.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -28,17 +29,17 @@ use crate::components::kube_controller_manager::embedded as controller_args;
 use crate::components::kube_scheduler::embedded as scheduler_args;
 use crate::snapshots::{self, Snapshots, State};
 
-/// A cluster that runs. [`Cluster::run`] waits for its end and takes it apart in order.
+/// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster {
-    /// `None` where the control plane is elsewhere.
+    /// `None` on a joined node.
     server: Option<(api_server::Serving, store::Opened)>,
-    /// Everything that talks to the API server; ends by the shutdown token.
+    /// All tasks that use the API server. The shutdown token ends them.
     parts: TaskTracker,
     failed: tokio::sync::mpsc::Receiver<anyhow::Error>,
 }
 
-/// Starts all parts and waits until the node is Ready, or until `shutdown`. When one does not start, those that
-/// did are stopped. `moved`: it starts again by itself, for another address.
+/// Starts all parts, and waits until the node is Ready or until `shutdown`. If one fails to start, the others
+/// are stopped. `moved` means that the process has re-executed itself for a new node IP.
 pub async fn start(
     directory: &Directory,
     settings: &Settings,
@@ -116,7 +117,7 @@ async fn begin(
     let root_ca = RootCa::new(&bundle.authority.certificate);
     let (trusting, published) = (server.clone(), root_ca.clone());
     let renewed = move |bundle: &Bundle| {
-        // The authorities are renewed too, and one that has expired vouches for nobody.
+        // The CAs are renewed too, and an expired one verifies nothing.
         trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
         trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
         of_kubelets.set(&bundle.authority.certificate)?;
@@ -159,7 +160,7 @@ async fn begin(
     let clients = node::Clients {
         kubelet: transport::client(&server, &node_user, &["system:nodes"], "kubelet"),
         proxy: transport::client(&server, "system:kube-proxy", &[], "kube-proxy"),
-        // It does what upstream's binder does with volumes that it makes itself, so it has the same rights.
+        // It provisions volumes as upstream's binder does with in-tree plugins, so it uses that account.
         volumes: transport::client(
             &server,
             "system:serviceaccount:kube-system:persistent-volume-binder",
@@ -174,7 +175,7 @@ async fn begin(
     cluster.ready(admin, directory, settings, &world, progress, &node_parts).await
 }
 
-/// The node's half alone, for a control plane elsewhere.
+/// Starts only the node, for a control plane on another machine.
 async fn join(
     directory: &Directory,
     settings: &Settings,
@@ -220,13 +221,13 @@ async fn start_node(
     };
     tokio::select! {
         biased;
-        () = parts.shutdown.cancelled() => bail!("told to stop before the node was ready"),
+        () = parts.shutdown.cancelled() => bail!("stopped before the node was ready"),
         started = start => started,
     }
 }
 
 impl Cluster {
-    /// Waits until the node is Ready and has its labels and taints; takes everything apart when it cannot be.
+    /// Waits until the node is Ready and has its labels and taints. Stops everything if that fails.
     async fn ready(
         mut self,
         client: Client,
@@ -248,7 +249,7 @@ impl Cluster {
         let ready = tokio::select! {
             biased;
             () = shutdown.cancelled() => Ok(false),
-            error = self.failed.recv() => Err(error.unwrap_or_else(|| anyhow::anyhow!("a part ended"))),
+            error = self.failed.recv() => Err(error.unwrap_or_else(|| anyhow::anyhow!("a component exited unexpectedly"))),
             ready = node => ready,
         };
         match ready {
@@ -266,8 +267,8 @@ impl Cluster {
         }
     }
 
-    /// Waits for `shutdown`, or for a part without which the cluster cannot go on, and takes it apart: first
-    /// those who use the API, then the API server, the store last.
+    /// Waits for `shutdown` or for a vital part to fail. Then stops the API clients, the API server and the
+    /// store, in that order.
     pub async fn run(mut self, shutdown: &CancellationToken) -> Result<()> {
         let store = self.server.as_ref().map(|(_, opened)| opened);
         let store_failed = async {
@@ -297,7 +298,8 @@ impl Cluster {
     }
 }
 
-/// Who may say who asks: this server, to extension servers, which read it in `extension-apiserver-authentication`.
+/// The front proxy settings, with which this server names the user to aggregated API servers. They read them
+/// from `extension-apiserver-authentication`.
 fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
     let names = request_header::Names {
         username: vec!["X-Remote-User".into()],
@@ -307,7 +309,7 @@ fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
     };
     let authority = bundle.front_proxy_authority.certificate.as_bytes();
     let verifier = request_header::Verifier::new(names, vec![rotate::FRONT_PROXY.into()], authority);
-    verifier.context("reading the front proxy's authority")
+    verifier.context("reading the front proxy CA")
 }
 
 fn wanted(settings: &Settings) -> Result<Wanted> {
@@ -352,7 +354,7 @@ fn start_controllers(
     let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
     let config = controllers::Config {
         signers: Signers::all(&signing),
-        service_account_key: Some(Arc::new(key.context("reading the key of service accounts")?)),
+        service_account_key: Some(Arc::new(key.context("reading the service account key")?)),
         root_ca,
         ..config
     };

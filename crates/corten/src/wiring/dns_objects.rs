@@ -19,7 +19,7 @@ const MAX_WARNINGS: usize = 10;
 /// Creates the Service unless it exists, and points the slice to this start's port.
 pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -> Result<()> {
     let create_service = async {
-        // Looked for first: creating it again would fail for its address before its name.
+        // Looked up first: creating it again would fail on its cluster IP rather than on its name.
         if find(admin, service).await?.is_none() {
             admin.create(service).await?;
         }

@@ -1,5 +1,6 @@
-//! What the control plane does for nodes elsewhere, which `corten invite` has let in: what they may do besides a kubelet's
-//! own work, and the approval of the certificates that they serve with.
+//! What the control plane does for nodes that `corten invite` has admitted: it grants the permissions that
+//! they need beyond a kubelet's, since every part of a joined node uses the kubelet's identity, and it
+//! approves their serving certificates.
 
 use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
@@ -15,9 +16,9 @@ use crate::certificates::trusted::PUBLISHED;
 use crate::cluster::Directory;
 use crate::cluster::invitation::Told;
 
-/// The role of those who make directories for claims; see [`super::volumes`].
+/// The role for provisioning local volumes; see [`super::volumes`].
 const PROVISIONERS: &str = "corten:local-path-provisioner";
-/// The role of those who follow the authority's renewals; see [`crate::certificates::trusted`].
+/// The role for fetching the renewed CA certificate; see [`crate::certificates::trusted`].
 const TRUSTING: &str = "corten:root-ca-reader";
 /// The role that lets the DNS of each node read the ConfigMap `coredns-custom`.
 const DNS_READERS: &str = "corten:dns-custom-reader";
@@ -25,12 +26,13 @@ const DNS_READERS: &str = "corten:dns-custom-reader";
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(directory: Directory, client: Client, world: World, shutdown: CancellationToken) {
     if let Err(error) = grant(&client).await {
-        tracing::error!("letting nodes elsewhere do their work: {error:#}");
+        tracing::error!("granting permissions to joined nodes: {error:#}");
     }
     approve(directory, client, world, shutdown).await;
 }
 
-/// Nodes renew their client certificates and their copies of the authority's, are their own proxies, and make volumes.
+/// Lets nodes renew their client certificates and their copy of the CA, run the Service proxy, and provision
+/// volumes.
 async fn grant(client: &Client) -> Result<()> {
     let read = ["get", "list", "watch"];
     let role = json!({"metadata": {"name": PROVISIONERS}, "rules": [
@@ -60,7 +62,7 @@ async fn grant(client: &Client) -> Result<()> {
     grant_dns(client).await
 }
 
-/// The typed client knows no Role and no RoleBinding.
+/// Uses the dynamic client, since the typed one lacks Role and RoleBinding.
 async fn grant_dns(client: &Client) -> Result<()> {
     let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
     let role = json!({"apiVersion": version, "kind": "Role", "metadata": {"name": DNS_READERS}, "rules": [
@@ -86,11 +88,11 @@ async fn ensure<K: Kind + serde::Serialize>(client: &Client, wanted: Value) -> R
         answer => answer,
     };
     let name = wanted.metadata().name.as_deref().unwrap_or_default();
-    answer.map(drop).with_context(|| format!("making {} {name}", K::KIND))
+    answer.map(drop).with_context(|| format!("creating {} {name}", K::KIND))
 }
 
-/// Nobody else says yes to what kubelets want to serve with: upstream's approver cannot know whose an address is. Here
-/// the invitation says it.
+/// Approves kubelet serving CSRs. Upstream's approver does not, since it cannot tell which node owns an
+/// address. Here the invitation records that.
 async fn approve(directory: Directory, client: Client, world: World, shutdown: CancellationToken) {
     let serving = ListParams::fields(format!("spec.signerName={SERVING}"));
     let requests: Informer<CertificateSigningRequest> =
@@ -141,8 +143,8 @@ fn approved(request: &CertificateSigningRequest) -> CertificateSigningRequest {
     request
 }
 
-/// Whether a node asks for the name and the address that it was invited with, and nobody has decided yet. The signer
-/// looks at the rest.
+/// Whether a pending CSR asks for exactly the name and address that its node was invited with. The signer
+/// checks the rest.
 fn is_expected(request: &CertificateSigningRequest, invited: impl Fn(&str) -> Option<Told>) -> bool {
     let spec = &request.spec;
     let conditions = request.status.as_ref().and_then(|status| status.conditions.as_deref());
@@ -195,13 +197,13 @@ mod tests {
         check("system:node:b", "kubernetes.io/kube-apiserver-client", None, own(), false);
         check("system:node:a", SERVING, None, own(), false);
         check("b", SERVING, None, own(), false);
-        // Another's address, one more name, nothing at all.
+        // Another node's address, an extra name, and no names.
         check("system:node:b", SERVING, None, csr(&["b"], &["192.0.2.1"]), false);
         check("system:node:b", SERVING, None, csr(&["b", "kubernetes"], &["192.0.2.2"]), false);
         check("system:node:b", SERVING, None, csr(&["b"], &["192.0.2.2", "10.96.0.1"]), false);
         check("system:node:b", SERVING, None, csr(&[], &[]), false);
         check("system:node:b", SERVING, None, b"junk".to_vec(), false);
-        // The signer passes over a block that ends with another label.
+        // The signer skips a PEM block whose end label differs.
         let broken = String::from_utf8(own()).unwrap().replace("END CERTIFICATE REQUEST", "END X");
         check(
             "system:node:b",

@@ -1,4 +1,4 @@
-//! The administrator's kubeconfig, and its copy where `--write-kubeconfig` wants one.
+//! Writes the administrator's kubeconfig, and its copy for `--write-kubeconfig`.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -38,11 +38,12 @@ impl Permissions {
             })
         });
         let (mode, group) = (mode.transpose()?, group.transpose()?);
-        // A group is named so that it can read the file.
+        // Naming a group implies that it should be able to read the file.
         Ok(Permissions { mode: mode.or(group.map(|_| 0o640)), group })
     }
 
-    /// Lets those who may read `file` enter the data directory. Other directories are not the cluster's to change.
+    /// Lets the users who may read `file` traverse the data directory. Other directories are not changed,
+    /// only reported.
     fn open_path(self, file: &Path, directory: &Directory) -> Result<Option<Problem>> {
         let mode = self.mode.unwrap_or(PRIVATE);
         let warning =
@@ -67,7 +68,7 @@ impl Permissions {
             if folder != directory.root {
                 return warning(
                     format!(
-                        "other users cannot reach {}: {} is closed to them",
+                        "other users cannot reach {}: they may not enter {}",
                         file.display(),
                         folder.display()
                     ),
@@ -91,7 +92,7 @@ pub struct Kubeconfigs {
     permissions: Permissions,
     server: String,
     written: String,
-    /// Changes outlast this start too, since nobody has asked for it.
+    /// The process has restarted itself, so the user's edits are kept across this start.
     moved: bool,
 }
 
@@ -113,8 +114,8 @@ impl Kubeconfigs {
         Ok(all)
     }
 
-    /// Writes them if a certificate is another than last time: until then, what somebody has changed in them stays. A file that
-    /// was given to a user remains theirs.
+    /// Rewrites the files only if a certificate has changed, so that the user's edits last until then. A file
+    /// that was given to a user keeps its owner.
     pub fn write(&mut self, bundle: &Bundle) -> Result<()> {
         let authority = &bundle.authority.certificate;
         self.write_text(kubeconfig::render(
@@ -156,8 +157,8 @@ fn has_credentials(file: &Path, text: &str) -> bool {
     std::fs::read_to_string(file).is_ok_and(|has| all.all(|(_, data)| has.contains(data)))
 }
 
-/// Whether a file is meant for its owner: the directory is theirs, or only its own owner can have put it there. In `/tmp`
-/// anybody could have, to be given the key.
+/// Whether a file's owner can be kept: they own the directory, or only the directory's owner can write to it.
+/// In `/tmp`, any user could have created the file to obtain the key.
 fn is_meant(file: &Path, owner: u32) -> bool {
     std::fs::metadata(file.with_file_name(".")).is_ok_and(|it| it.uid() == owner || it.mode() & 0o022 == 0)
 }

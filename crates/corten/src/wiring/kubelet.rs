@@ -13,7 +13,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
 use crate::components::kubelet::{embedded, reservations, taint};
 
-/// systemd-resolved listens where no pod can ask. As under kubeadm, pods get the servers that it asks itself.
+/// Pods cannot reach the stub resolver of systemd-resolved. As with kubeadm, they get its upstream servers.
 const RESOLVED_STUB: &str = "nameserver 127.0.0.53";
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
@@ -28,14 +28,14 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     Ok(config)
 }
 
-/// What the settings ask for, checked. Changes nothing.
+/// The validated configuration from the settings. Changes nothing.
 pub fn requested(
     directory: &Directory,
     settings: &Settings,
     warnings: &mut Vec<Problem>,
 ) -> Result<kubelet::Config> {
     let node = &settings.node;
-    // Before they become the kubelet's flags, so that an error names the flag that the user gave.
+    // Validated before they become kubelet flags, so that an error names the flag that the user set.
     if node.max_pods == Some(0) {
         bail!("--max-pods must be at least 1; --node-taint keeps pods off a node");
     }
@@ -123,10 +123,11 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     config.tls_private_key_file = directory.pki().join("kubelet.key");
     config.client_ca_file = Some(directory.authority());
     config.node_ips = vec![settings.advertise_address];
-    // What was imported cannot be pulled again, and the runtime may have other users.
+    // Imported images cannot be pulled again, and the runtime may have other users.
     config.image_gc.only_pulled = true;
-    // The disk is not the cluster's alone, and often nearly full: by upstream's shares of it, no image would stay and every
-    // pod would be evicted. Of a small disk no more is asked than upstream asks.
+    // The disk is shared with other software, and often nearly full. With upstream's percentages, every image
+    // would be removed and every pod evicted. On a small disk, the thresholds are no stricter than
+    // upstream's.
     (config.image_gc.high_percent, config.image_gc.low_percent) = (95, 90);
     let (bytes, inodes) = (Threshold::Lesser(500 << 20, 0.10), Threshold::Lesser(10_000, 0.05));
     config.eviction.hard.extend([
@@ -135,7 +136,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
         (Signal::ImageBytes, bytes),
         (Signal::ImageInodes, inodes),
     ]);
-    // A download that fills the disk is no reason to end every pod, one after the other.
+    // An unrelated download that fills the disk is no reason to evict every pod in turn.
     config.eviction.only_if_it_helps = true;
     config
 }

@@ -1,5 +1,5 @@
-//! Starts what the control plane does with users' objects beyond upstream's controllers: it applies the manifests in
-//! `D/manifests`, and warns of what objects ask for and no component does.
+//! Starts the control plane's tasks that upstream does not have: applying the manifests in `D/manifests`, and
+//! warning about unsupported features in objects.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub async fn start(
         let controller = Controller::new(folder, record, client.clone(), problems);
         let (passed, first_pass) = tokio::sync::oneshot::channel();
         parts.tracker.spawn(controller.run(passed, parts.shutdown.clone()));
-        // After the timeout the pass goes on beside the start.
+        // After the timeout, the pass continues in the background.
         let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
     } else if !settings.node.disable.contains(&Feature::Manifests) && manifests::has_files(&folder) {
         problems.report(&Problem::warning(

@@ -1,4 +1,4 @@
-//! How the components are put together: in one process for `up`, or one by one under their upstream names.
+//! Assembles the components into the one process of `up` and `join`.
 
 pub mod api_server;
 pub mod args;

@@ -24,7 +24,7 @@ pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How long [`settled`] waits.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where the network reports: each failure is one of the cluster's [`Problems`] until it recovers.
+/// The network's status reporter. Each failure is one of the cluster's [`Problems`] until it recovers.
 fn status(directory: &Directory) -> Status {
     // A process runs one node.
     static STATUS: OnceLock<Status> = OnceLock::new();
@@ -43,8 +43,8 @@ pub fn problem(part: Part, Failure { is_error, message, remedy }: &Failure) -> P
     }
 }
 
-/// Waits until every part of the network has worked or failed once, so that [`Problems`] tells the truth. To be called when the
-/// Node is Ready. A part that takes too long becomes a problem until it has a result.
+/// Waits until every part of the network has succeeded or failed once, so that [`Problems`] is complete. Call
+/// it when the Node is Ready. A part that takes too long becomes a problem until it has a result.
 pub async fn settled(directory: &Directory) {
     let status = status(directory);
     let mut results = status.results();
@@ -65,7 +65,7 @@ fn pending(results: &Results) -> Vec<Part> {
     parts.filter(|part| !(results.contains_key(part) || (*part == Part::Dns && has_no_rules))).collect()
 }
 
-/// Opens the pods' way through the firewall, and keeps it open from now on.
+/// Adds the firewall rules for pod traffic, and maintains them in the background.
 pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
     let passage = firewall::keep(firewall_config(directory, settings.ranges), status(directory)).await;
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
@@ -117,7 +117,8 @@ pub fn prefix(range: Range) -> Option<IpNet> {
 
 pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
     let names = cni::names(&directory.root);
-    // Without it the rules still masquerade pods, guard loopback and lead to the built-in DNS.
+    // With the proxy disabled, the rules still masquerade pods, protect loopback and route to the built-in
+    // DNS.
     let all_services = settings.is_enabled(Feature::KubeProxy);
     proxy::Config {
         table: names.table,
@@ -151,7 +152,7 @@ pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
     cni::Config {
         network: names.table,
         bridge: names.bridge,
-        // The Node has them.
+        // They come from the Node.
         pod_cidrs: Vec::new(),
         service_cidrs: prefix(settings.ranges.services).into_iter().collect(),
         conf_dir: directory.cni(),
@@ -169,7 +170,7 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let routes = routes::cleanup(&routes_config(settings)).await;
     rules.context("removing the cluster's network rules")?;
     pod_network.context("removing the pod network")?;
-    firewall.context("closing the way through the firewall")?;
+    firewall.context("removing the firewall rules")?;
     routes.context("removing the routes to other nodes")?;
     Ok(())
 }

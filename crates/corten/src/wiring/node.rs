@@ -1,4 +1,4 @@
-//! The node's half: starts the kubelet, the volume provisioner and the network, and holds their credentials.
+//! Starts the node's parts: the kubelet, the volume provisioner and the network, with their credentials.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, reserve};
 use crate::commands::up::Progress;
 
-/// What a part of the node needs of the rest.
+/// Tracks the cluster's background tasks, with their shutdown token and the channel for fatal errors.
 #[derive(Clone)]
 pub struct Parts {
     pub tracker: TaskTracker,
@@ -26,7 +26,7 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// Runs a part without which the cluster cannot go on.
+    /// Spawns a task whose failure stops the cluster.
     pub fn spawn_vital(&self, what: &'static str, part: impl Future<Output = Result<()>> + Send + 'static) {
         let (failed, shutdown) = (self.failed.clone(), self.shutdown.clone());
         self.tracker.spawn(async move {
@@ -39,19 +39,19 @@ impl Parts {
     }
 }
 
-/// As whom the parts of the node talk to the API server.
+/// The API clients of the node's parts.
 pub struct Clients {
     pub kubelet: Client,
     pub proxy: Client,
-    /// Makes volumes on this node.
+    /// For the local volume provisioner.
     pub volumes: Client,
-    /// Makes the objects of the cluster's DNS, on the machine of the control plane.
+    /// Creates the API objects of the cluster DNS. Only the control plane's machine has it.
     pub admin: Option<Client>,
 }
 
 impl Clients {
-    /// Those of a node whose control plane is elsewhere. All are the kubelet, whose certificates are renewed from now
-    /// on.
+    /// The clients of a joined node, which all authenticate as the kubelet. Also starts renewing its
+    /// certificates.
     pub fn invited(
         directory: &Directory,
         settings: &Settings,
@@ -83,21 +83,21 @@ impl Clients {
     }
 }
 
-/// How a node whose control plane is elsewhere reaches that, with the certificates that it has now.
+/// A joined node's access to the API server, with its current certificates.
 pub fn access(directory: &Directory, settings: &Settings, world: &World) -> Result<Access> {
     let [own, _] = own_certificates(directory, settings, world);
     let certificate_authority = Some(Secret::File(directory.authority()));
     own.adopt(Access { certificate_authority, ..Access::from_kubeconfig(&directory.node_conf(), None)? })
 }
 
-/// What a node whose control plane is elsewhere shows the API server, and what it serves with.
+/// A joined node's client certificate and serving certificate.
 fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [Requested; 2] {
     let name = &settings.node_name;
     [Purpose::Client, Purpose::Serving(name.clone(), settings.advertise_address)]
         .map(|purpose| Requested::new(directory.pki(), name, purpose, world.clone()))
 }
 
-/// Everything on the node that talks to the API server.
+/// Starts everything on the node that uses the API server.
 pub async fn start(
     directory: &Directory,
     settings: &Settings,

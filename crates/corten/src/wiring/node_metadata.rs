@@ -26,7 +26,7 @@ const SUBJECT: &str = "node labels and taints";
 
 /// An admission webhook may hold a write up for longer than a start should wait.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between attempts, while the Node differs from the settings.
+/// The retry interval while the Node differs from the settings.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The labels and taints that the settings ask for, or have asked for.
@@ -71,7 +71,7 @@ fn is_same(one: &Taint, other: &Taint) -> bool {
         && one.value.as_deref().unwrap_or_default() == other.value.as_deref().unwrap_or_default()
 }
 
-/// The Node as it is to be, and the kubectl commands for the changes that the node may not make itself.
+/// The desired Node, and the kubectl commands for the changes that the node may not make itself.
 fn plan(node: &Node, wanted: &Record, is_admin: bool) -> (Node, Vec<String>) {
     let mut node = node.clone();
     let name = node.metadata.name.clone().unwrap_or_default();
@@ -160,7 +160,7 @@ fn patch(before: &Node, after: &Node) -> Option<Patch> {
     is_changed.then(|| Patch::Merge(json!({"metadata": {"labels": labels, "annotations": annotations}})))
 }
 
-/// Warns if the Node's pod CIDR is too small for `max_pods`, or has not the size that the settings ask for.
+/// Warns if the Node's pod CIDR is too small for `max_pods`, or differs from the configured size.
 fn pod_cidr_problem(node: &Node, max_pods: u32, mask_size: Option<u8>) -> Option<Problem> {
     let text = node.spec.as_ref()?.pod_cidr.as_ref()?;
     let cidr = text.parse::<IpNet>().ok().filter(|cidr| cidr.addr().is_ipv4())?;

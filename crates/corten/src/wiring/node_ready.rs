@@ -1,4 +1,4 @@
-//! Waits at a start until the kubelet of this run says that its node is Ready.
+//! Waits during a start until this run's kubelet reports its node Ready.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::cluster::Directory;
 use crate::cluster::problems::{Problem, Problems};
 use crate::commands::up::Progress;
 
-/// How long the kubelet may take to replace the status of an earlier run. A webhook that is down can refuse that for
-/// good, and the user needs a running API server to remove it.
+/// How long the kubelet may take to replace the status of an earlier run. A webhook that is down can block
+/// that indefinitely, and the user needs a running API server to remove it.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 const SUBJECT: &str = "node status";
 
@@ -102,7 +102,7 @@ fn is_of_this_start(condition: &NodeCondition, started: Timestamp, now: Timestam
     condition.last_heartbeat_time.as_ref().is_some_and(|time| time.0.as_second() >= since)
 }
 
-/// What keeps a node from taking new pods though it is Ready: `DiskPressure (kubelet has disk pressure)`.
+/// The conditions that keep a Ready node from accepting pods: `DiskPressure (kubelet has disk pressure)`.
 pub fn pressures(node: &Node) -> Vec<String> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let pressing = conditions.filter(|c| c.type_.ends_with("Pressure") && c.status == "True");

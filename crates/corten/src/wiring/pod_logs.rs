@@ -22,7 +22,7 @@ const LINKS: &str = "/var/log/containers";
 const OTHER_KUBELET: &str = "/var/lib/kubelet/pods";
 const SUBJECT: &str = "container logs";
 
-/// How often the former place is cleaned up, while pods from before a move run.
+/// How often the previous log location is cleaned up, while pods that started there still run.
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
 
 fn private(directory: &Directory) -> PathBuf {
@@ -48,7 +48,7 @@ fn obstacle() -> Option<Problem> {
     warning(format!("{}: {error}", nearest.display()), "make it writable and restart Corten".to_owned())
 }
 
-/// Tells the kubelet where logs go.
+/// Sets the kubelet's log directories.
 pub fn configure(config: &mut kubelet::Config, directory: &Directory) {
     (config.pod_logs_dir, config.container_logs_dir) = match directory.is_default() && obstacle().is_none() {
         true => (SHARED.into(), Some(LINKS.into())),
@@ -56,7 +56,8 @@ pub fn configure(config: &mut kubelet::Config, directory: &Directory) {
     };
 }
 
-/// Before the kubelet starts: brings the logs of existing pods to the place that it will use.
+/// Moves the logs of existing pods to the location that the kubelet will use. Call it before the kubelet
+/// starts.
 pub fn prepare(directory: &Directory, parts: &Parts) {
     if !directory.is_default() {
         return;
@@ -77,7 +78,7 @@ pub fn prepare(directory: &Directory, parts: &Parts) {
             problems.report(&Problem::warning(
                 "old container logs",
                 message,
-                "delete the pod, so that it starts anew",
+                "delete the pod, so that it is recreated",
             ));
         }
     }
@@ -143,7 +144,7 @@ fn relocate(log: &Path, folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what is left at the former place of pods that are gone. The kubelet cleans up the present place.
+/// Removes the logs of deleted pods from the previous location. The kubelet cleans up the current one.
 fn sweep(former: &mut Vec<PathBuf>, pods: &Path) {
     for log in former.extract_if(.., |log| !has_pod(log, pods)) {
         if let Err(error) = fs::remove_dir_all(&log) {
@@ -173,7 +174,7 @@ mod tests {
             let (old, new) = (data.path().join("logs/ns_web_1"), shared.path().join("ns_web_1"));
             fs::create_dir_all(pods.join("1")).unwrap();
             let mut open = create(&old.join("c/0.log"));
-            // As at two starts.
+            // Twice, as at two starts.
             relocate(&old, shared.path()).unwrap();
             relocate(&old, shared.path()).unwrap();
             open.write_all(b"line").unwrap();

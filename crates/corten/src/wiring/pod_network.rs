@@ -1,4 +1,4 @@
-//! The bridge and the DNS behind it, for whichever range the Node has.
+//! Maintains the pod bridge and the DNS server on it, for the Node's current pod CIDR.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub struct PodNetwork {
     pub settings: Settings,
     pub services: proxy::Handle,
     pub sandboxes: kubelet::Sandboxes,
-    /// On the machine of the control plane.
+    /// Only on the control plane's machine.
     pub admin: Option<Client>,
     pub informers: SharedInformers,
     pub status: Status,
@@ -34,7 +34,7 @@ impl PodNetwork {
     /// Runs until the shutdown.
     ///
     /// # Errors
-    /// When the first range cannot be set up, or the DNS cannot listen.
+    /// If the first pod CIDR cannot be set up, or the DNS cannot listen.
     pub async fn run(self) -> Result<()> {
         let (laid, gateway) = watch::channel(None);
         let bridge =
@@ -61,7 +61,8 @@ impl PodNetwork {
         custom
     }
 
-    /// Tells the kubelet which pods have lost the network, and `gateway` the bridge's address.
+    /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
+    /// address to `gateway`.
     async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
@@ -73,7 +74,7 @@ impl PodNetwork {
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
         cni::keep(config, &self.settings.node_name, &nodes, &self.status, tell)
             .await
-            .context("making the bridge for pods")
+            .context("creating the pod bridge")
     }
 
     /// Only a joined node can run without its API server.
@@ -81,15 +82,16 @@ impl PodNetwork {
         self.admin.is_none().then(|| self.directory.dns_memory())
     }
 
-    /// The DNS where the last run's was, if the bridge is still there: its pods ask, whether or not the Node can be read.
+    /// Starts the DNS at the previous run's address if the bridge still exists, since its pods query it even
+    /// if the Node cannot be read.
     async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<dns::Server> {
         let file = self.dns_memory()?;
         let server = self.dns(dns::Memory::read(&file)?.addresses.pop()?.ip(), custom).await;
-        // Those pods are gone, and new ones are not to hear old names.
+        // Those pods are gone, and new ones must not get stale records.
         server.inspect_err(|_| drop(std::fs::remove_file(file))).ok()
     }
 
-    /// One server after the other, each at the bridge's address of its time.
+    /// Runs a DNS server at the bridge's address, and replaces it when that changes.
     async fn keep_dns(
         &self,
         mut gateway: watch::Receiver<Option<IpAddr>>,
@@ -114,7 +116,7 @@ impl PodNetwork {
         }
     }
 
-    /// DNS on the bridge, on a port of its own.
+    /// Starts a DNS server on the bridge, on a port of its own.
     async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<dns::Server> {
         let ranges = &self.settings.ranges;
         let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
@@ -126,13 +128,13 @@ impl PodNetwork {
         config.memory = self.dns_memory();
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
-        // Or they would end with this server.
+        // Started here, or they would stop with this server.
         self.informers.start(&self.shutdown);
         Ok(server)
     }
 
-    /// Pods come to the DNS through the Service, which leads to their own node's. Others' nodes, if there are any, are led to
-    /// that of the control plane's machine.
+    /// Pods reach the DNS through its Service, which each Corten node routes to its own server. Nodes that
+    /// run other software are routed to the server on the control plane's machine.
     async fn announce(&self, address: SocketAddr) {
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
         self.services.stand_in(slice.clone());
@@ -146,7 +148,7 @@ impl PodNetwork {
     /// Under `--disable dns`: removes what earlier starts have left.
     async fn withdraw_dns(&self) {
         if let Some(file) = self.dns_memory() {
-            // Most of the time there is none.
+            // Usually there is none.
             let _ = std::fs::remove_file(file);
         }
         if let Some(admin) = &self.admin {
@@ -155,12 +157,13 @@ impl PodNetwork {
         self.status.report(Part::Dns, None);
     }
 
-    /// Writes the objects of the DNS, however long that takes: a webhook that refuses them may be a pod that is yet to start.
+    /// Retries writing the DNS objects indefinitely: a webhook that blocks them may be a pod that has yet to
+    /// start.
     async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) {
         let mut backoff = Backoff::reflector();
         while let Err(error) = write().await {
-            let remedy = "this is tried again; remove what refuses it, such as a webhook or another Service with its cluster \
-                          IP. To run a DNS of your own, start with --disable dns";
+            let remedy = "Corten keeps trying; remove what blocks it, such as a webhook or another Service with \
+             its cluster IP. To run a DNS of your own, start with --disable dns";
             self.status.report(Part::Dns, Some(Failure::error(format!("{error:#}"), remedy)));
             tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
         }

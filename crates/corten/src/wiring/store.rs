@@ -1,4 +1,4 @@
-//! The store: here with its thread, or the view of an etcd elsewhere.
+//! Opens and closes the store: the built-in one with its writer thread, or the mirror of an external etcd.
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -22,38 +22,38 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::components::kube_apiserver_etcd::EtcdFlags;
 
-/// How long a store that has failed may take to say why.
+/// How long to wait for a failed store to report its error.
 const TELLING: Duration = Duration::from_millis(200);
 
-/// While every worker is busy, nobody could take up the answer to a write, and more writes are on their way: they wait for
-/// one another so long at most (docs/decisions/0011-gathering.md).
+/// While every worker is busy, none could handle a write's result, and more writes are coming. The writer
+/// batches them for at most this long (docs/decisions/0011-gathering.md).
 const GATHER: Duration = Duration::from_millis(2);
 
-/// An open store. [`Opened::close`] writes what is queued and ends its thread.
+/// An open store. [`Opened::close`] flushes queued writes and stops its thread.
 pub struct Opened {
     pub store: Store,
     writer: Writer,
 }
 
 enum Writer {
-    /// With the failure that has ended the thread, once there is one.
+    /// The writer thread, and the error that stopped it, if any.
     Here(JoinHandle<()>, watch::Receiver<Option<etcd::Error>>),
-    /// Ends with an error when the store cannot go on.
+    /// The mirror's task, which returns an error if the store fails.
     Elsewhere(tokio::sync::Mutex<tokio::task::JoinHandle<Result<(), MirrorError>>>),
 }
 
-/// Opens the view of an etcd elsewhere and lets it follow.
+/// Opens a mirror of an external etcd, and starts following it.
 pub async fn connect(config: mirror::Config) -> Result<Opened> {
     let endpoints = config.client.endpoints.join(",");
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
-    tracing::info!(%endpoints, revision = store.revision(), "the store is an etcd");
+    tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
     Ok(Opened { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()) })
 }
 
-/// Opens the store of a cluster that was set up: an etcd elsewhere, or the directory.
+/// Opens the store that a cluster's settings name: an external etcd, or the directory.
 ///
 /// # Errors
-/// Also when the data are where they are not looked for: the cluster would come up empty.
+/// Also if the data is in the other place, since the cluster would come up empty.
 pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &World) -> Result<Opened> {
     let path = directory.store();
     let has_data = path.join("meta").exists();
@@ -69,36 +69,36 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
         ),
         None => open(&path, world),
         Some(_) if has_data && !of_member => bail!(
-            "the cluster's data are in {path}, and not in the etcd of --etcd-servers: `corten etcd --data-dir {path} …` \
-             makes an etcd of them; move the directory away if they are not wanted",
+            "the cluster's data is in {path}, and not in the etcd of --etcd-servers: `corten etcd \
+             --data-dir {path} …` serves it as an etcd; move the directory away if it is not needed",
             path = path.display()
         ),
         Some(config) => connect(config).await,
     }
 }
 
-/// Whether the store is a member's of a cluster.
+/// Whether the store belongs to a member of an etcd cluster.
 fn is_members(path: &Path) -> Result<bool> {
     let identity = Replica::identity(&RealDisk::new(path));
     Ok(identity.map_err(|error| refused(error, path))?.is_some())
 }
 
-/// Why the store does not open, and what helps.
+/// Adds a remedy to the error from opening the store.
 fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
     let error = match error {
         etcd::OpenError::Damaged { .. } => anyhow::anyhow!(
-            "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and `corten snapshot \
-             restore FILE` puts it back to one"
+            "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and \
+             `corten snapshot restore FILE` restores one"
         ),
         error => error.into(),
     };
     error.context(format!("opening the store in {}", directory.display()))
 }
 
-/// Makes a store's directory, for its owner alone: secrets lie in it. One that is there stays as it is.
+/// Creates a store's directory with mode 0700, since it holds Secrets. An existing one is not changed.
 pub fn make_directory(directory: &Path) -> Result<()> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    made.with_context(|| format!("making {}", directory.display()))
+    made.with_context(|| format!("creating {}", directory.display()))
 }
 
 /// Opens the directory and starts the writer's thread.
@@ -123,14 +123,14 @@ fn start(store: Store, writer: etcd::Writer) -> Result<Opened> {
     Ok(Opened { store, writer: Writer::Here(writer, failure) })
 }
 
-/// For a cluster that is new.
+/// A random ID for a new cluster.
 pub fn new_id(world: &World) -> u64 {
     let mut id = [0; 8];
     world.entropy.fill(&mut id);
     u64::from_le_bytes(id)
 }
 
-/// Serves the store as an etcd to this machine's administrator: `corten etcdctl --endpoints unix://PATH`.
+/// Serves the etcd API on a Unix socket, for the administrator: `corten etcdctl --endpoints unix://PATH`.
 pub fn serve(
     store: &Store,
     path: &Path,
@@ -151,13 +151,13 @@ pub fn serve(
 }
 
 impl Opened {
-    /// Returns when the store has failed for good.
+    /// Returns when the store has failed permanently.
     pub async fn failed(&self) -> anyhow::Error {
         match &self.writer {
             Writer::Here(_, failure) => {
                 let mut failure = failure.clone();
                 let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
-                told.map_or_else(|| anyhow::anyhow!("the store's thread has ended"), anyhow::Error::new)
+                told.map_or_else(|| anyhow::anyhow!("the store's thread has exited"), anyhow::Error::new)
             }
             Writer::Elsewhere(mirror) => match (&mut *mirror.lock().await).await {
                 Ok(Ok(())) => std::future::pending().await,
@@ -167,7 +167,8 @@ impl Opened {
         }
     }
 
-    /// Does something that needs the store. When the store fails, that is the error, and not what came of it.
+    /// Runs `work`, which needs the store. If the store fails, its error is returned rather than the
+    /// resulting one from `work`.
     pub async fn during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let error = tokio::select! {
             biased;
@@ -179,7 +180,7 @@ impl Opened {
         };
         match &self.writer {
             Writer::Here(..) => Err(error),
-            // Those who use it are told first.
+            // The store's users see a failure before its task ends.
             Writer::Elsewhere(_) => Err(tokio::time::timeout(TELLING, self.failed()).await.unwrap_or(error)),
         }
     }
@@ -220,7 +221,7 @@ mod tests {
         let serving = opened.during(std::future::pending::<Result<()>>());
         let ended = tokio::time::timeout(Duration::from_secs(60), serving).await.unwrap().unwrap_err();
         assert!(matches!(ended.downcast_ref::<etcd::Error>(), Some(etcd::Error::Broken { .. })), "{ended:#}");
-        // What `/livez` asks.
+        // The check behind `/livez`.
         opened.store.linearizable().await.unwrap_err();
         opened.close();
     }

@@ -1,4 +1,5 @@
-//! Taking away what a cluster has put on the machine: containers, containerd, rules, bridge, mounts, cgroups.
+//! Removes what a cluster has set up on the machine: containers, containerd, rules, bridge, mounts and
+//! cgroups.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,9 +33,10 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
         let removed = with_own_containerd(directory, settings, remove).await;
         let abandoned = end_shims(&directory.containerd_socket());
         remove_sandbox_files(&directory.containerd_socket(), removed.iter().flatten().chain(&abandoned));
-        // On a full disk containerd can do nothing. The network stays: it needs that to remove its sandboxes later.
+        // On a full disk containerd can do nothing. The network stays, since containerd needs it to remove
+        // its sandboxes later.
         if removed.is_err() {
-            cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not end")?;
+            cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not stop")?;
         }
         removed.context(
             "the pods were killed, and the rest is left for the next corten down: removing containers",
@@ -50,7 +52,7 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     runtime::remove_cni_file(directory)?;
     super::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
-    cgroups::remove_cgroups(settings).context("removing the pods' control groups")?;
+    cgroups::remove_cgroups(settings).context("removing the pods' cgroups")?;
     Ok(())
 }
 
@@ -82,14 +84,14 @@ fn pod_uids(directory: &Directory) -> BTreeSet<String> {
         .collect()
 }
 
-/// Also after a change to another runtime, for as long as containers of the former are left.
+/// Also true after a switch to another runtime, while containers of the built-in one remain.
 fn uses_own_containerd(directory: &Directory, settings: &Settings) -> bool {
     let tasks = directory.containerd().join("state/io.containerd.runtime.v2.task/k8s.io");
     directory.containerd().join("root").exists()
         && (settings.container_runtime_endpoint.is_none() || entries(&tasks).next().is_some())
 }
 
-/// Starts the cluster's containerd for the time of `work`.
+/// Runs the cluster's containerd for the duration of `work`.
 async fn with_own_containerd<T, F: Future<Output = Result<T, cri::Error>>>(
     directory: &Directory,
     settings: &Settings,
@@ -105,7 +107,8 @@ async fn with_own_containerd<T, F: Future<Output = Result<T, cri::Error>>>(
     Ok(cri::containerd::run_during(&plain, &work).await??)
 }
 
-/// The runtime of `--container-runtime-endpoint`, if it answers. One that is gone must not keep a cluster from going.
+/// The runtime of `--container-runtime-endpoint`, if it responds. One that is gone must not block the
+/// teardown.
 async fn external_runtime(settings: &Settings) -> Option<cri::Client> {
     let connected = cri::Client::connect(settings.container_runtime_endpoint.as_deref()?).await;
     let warn = |error: &cri::Error| {
@@ -152,7 +155,7 @@ fn remove_sandbox_files<'a>(socket: &Path, sandboxes: impl Iterator<Item = &'a S
         let infix = format!("-{id}-");
         let own = results.iter().filter(|file| file.to_string_lossy().contains(&infix));
         for file in own.chain([&shim_socket(socket, id)]) {
-            // Most of the time containerd has removed it.
+            // Usually containerd has removed it.
             let _ = fs::remove_file(file);
         }
     }
@@ -177,15 +180,15 @@ fn unmount_volumes(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// Pods' mounts lie deep. One at `root` or up to two levels below, where containerd has a directory for each plugin, is a
-/// disk that the user has given: without it the next start would find no images.
+/// Pod mounts are deep in the tree. A mount at `root` or up to two levels below, where containerd has a
+/// directory per plugin, is a disk that the user has added: without it the next start would find no images.
 fn is_of_pod(mount: &Path, root: &Path) -> bool {
     mount.strip_prefix(root).is_ok_and(|rest| rest.components().count() > 2)
 }
 
-/// Ends shims that containerd has lost sight of, which it does when it is stopped while it makes many containers at
-/// once. They name the socket that they belong to; what they ran goes with the control groups. Returns the
-/// ids of their sandboxes.
+/// Kills shims that containerd has lost track of, which happens when it is stopped while creating many
+/// containers. Their command line names their containerd's socket; their containers are killed with the
+/// cgroups. Returns the IDs of their sandboxes.
 fn end_shims(socket: &Path) -> Vec<String> {
     let mut sandboxes = Vec::new();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -193,8 +196,8 @@ fn end_shims(socket: &Path) -> Vec<String> {
         let pid = process.file_name().to_str().and_then(|name| name.parse().ok());
         let (Some(pid), Ok(line)) = (pid, std::fs::read(process.path().join("cmdline"))) else { continue };
         if is_shim_of(&line, socket) {
-            tracing::warn!(pid, "ending a container's shim that was left behind");
-            // It may have gone by itself in the meantime.
+            tracing::warn!(pid, "killing an orphaned container shim");
+            // It may have exited meanwhile.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             let id = line.split(|byte| *byte == 0).skip_while(|word| *word != b"-id").nth(1);
             sandboxes.extend(id.map(|id| String::from_utf8_lossy(id).into_owned()));
@@ -203,7 +206,7 @@ fn end_shims(socket: &Path) -> Vec<String> {
     sandboxes
 }
 
-/// Whether a command line, with zeros between its words, is that of a shim which reports to this socket.
+/// Whether a NUL-separated command line is that of a shim for this containerd socket.
 fn is_shim_of(line: &[u8], socket: &Path) -> bool {
     let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
     let is_shim = words.first().is_some_and(|program| {
@@ -280,7 +283,7 @@ mod tests {
         }))
         .unwrap();
         std::fs::create_dir_all(directory.containerd().join("root")).unwrap();
-        // The directory cannot be made, as on a full disk.
+        // The directory cannot be created, as on a full disk.
         std::fs::write(directory.cni(), "").unwrap();
         let mut shim = Command::new("sh")
             .arg0("containerd-shim")

@@ -1,4 +1,4 @@
-//! The components' way to the API server within one process.
+//! In-process API clients, for the components that share a process with the API server.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Persistent volumes for claims that name no class: directories of the node, by default in the data directory.
+//! The default StorageClass and its provisioner. Its volumes are directories on the node, by default in the
+//! data directory.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -18,7 +19,7 @@ use crate::cluster::problems::{Problem, Problems};
 
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
-/// Starts what serves the default class on this node.
+/// Starts the provisioner of the default class on this node.
 pub fn provision(
     directory: &Directory,
     settings: &Settings,
@@ -48,7 +49,7 @@ pub fn provision(
     parts.tracker.spawn(provisioner.run(parts.shutdown.clone()));
 }
 
-/// Creates the directory of `--default-local-storage-path`, and says what is wrong with it.
+/// Creates the directory of `--default-local-storage-path`, and returns any problem with it.
 fn prepare_storage_path(path: &Path) -> Option<Problem> {
     let (subject, shown) = ("--default-local-storage-path", path.display());
     if let Err(error) = local_path::directory::make_parent(path) {
@@ -75,7 +76,7 @@ pub fn purge(directory: &Directory) -> Result<()> {
     Ok(())
 }
 
-/// The class that claims get which name none.
+/// The default StorageClass.
 fn class() -> StorageClass {
     StorageClass {
         metadata: ObjectMeta {
@@ -94,13 +95,14 @@ fn class() -> StorageClass {
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Create,
-    /// Of an older version; what differs cannot be changed in place.
+    /// Created by an older version, and the fields that differ are immutable.
     Replace,
-    /// It is the user's to change and to delete.
+    /// The user may change or delete it.
     Leave,
 }
 
-/// What to do about the class, when `made` is what was made last and `present` is what is there.
+/// What to do about the class. `made` is the one that Corten last created, and `present` is the one in the
+/// cluster.
 fn plan(wanted: &StorageClass, made: Option<&StorageClass>, present: Option<&StorageClass>) -> Step {
     match (made, present) {
         (None, None) => Step::Create,
@@ -120,7 +122,7 @@ async fn remove_class(directory: &Directory, client: &Client) -> Result<()> {
         Err(error) => Err(error),
     };
     match deleted {
-        // A webhook that is down can only come up if the cluster does.
+        // Not fatal: a webhook that is down can only come up if the cluster does.
         Err(error) if !error.is_not_found() => {
             let message = format!("deleting it for --disable local-storage: {}", error.chain());
             let remedy = format!("kubectl delete storageclass {name}");
@@ -146,7 +148,7 @@ fn read_class(file: &Path) -> Result<Option<StorageClass>> {
     }
 }
 
-/// Whether two classes say the same, whatever the server has added.
+/// Whether two classes are equal, ignoring the fields that the server adds.
 fn same(one: &StorageClass, other: &StorageClass) -> bool {
     let own = |class: &StorageClass| {
         let meta = &class.metadata;
@@ -163,7 +165,7 @@ fn same(one: &StorageClass, other: &StorageClass) -> bool {
     own(one) == own(other)
 }
 
-/// What the control plane does for local volumes before the node starts.
+/// Creates or deletes the default class on the control plane, before the node starts.
 pub async fn prepare(directory: &Directory, settings: &Settings, admin: &Client) -> Result<()> {
     if !settings.is_enabled(Feature::LocalStorage) {
         return remove_class(directory, admin).await.context("deleting the default storage class");
@@ -171,7 +173,8 @@ pub async fn prepare(directory: &Directory, settings: &Settings, admin: &Client)
     ensure_class(directory, admin).await.context("creating the default storage class")
 }
 
-/// Makes the default class. A file keeps what was made, to tell a class that was deleted from one that never was.
+/// Creates the default class. A file records that, to tell a class that the user deleted from one that never
+/// existed.
 pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> {
     let file = &*directory.storage_class();
     let wanted = class();
@@ -182,22 +185,22 @@ pub async fn ensure_class(directory: &Directory, client: &Client) -> Result<()> 
         found => Some(found?),
     };
     let written = match plan(&wanted, made.as_ref(), present.as_ref()) {
-        // It was made before a crash, or the user has one of that name.
+        // It was created before a crash, or the user has one of that name.
         Step::Leave if made.is_some() => return Ok(()),
         Step::Leave => Ok(()),
         Step::Create => client.create(&wanted).await.map(drop),
         Step::Replace => match client.delete::<StorageClass>("", &name, &DeleteOptions::default()).await {
             Ok(_) => {
-                // It is not the user who has deleted it.
+                // Corten deleted it, not the user.
                 std::fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
                 client.create(&wanted).await.map(drop)
             }
             Err(error) => Err(error),
         },
     };
-    // A webhook that is down can only come up if the cluster does.
+    // Not fatal: a webhook that is down can only come up if the cluster does.
     if let Err(error) = written {
-        tracing::warn!(%error, "making the default storage class; the next start tries again");
+        tracing::warn!(%error, "creating the default storage class; the next start tries again");
         return Ok(());
     }
     write_file(file, &serde_json::to_vec_pretty(&wanted)?, 0o644)
@@ -213,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that has no class, and answers a creation with this code.
+    /// A server that has no class, and responds to a create with this code.
     struct Empty(u16);
 
     impl Transport for Empty {

@@ -1,4 +1,4 @@
-//! The threads that run a program's tasks, and whether any of them has nothing to do.
+//! The process's tokio runtime, and a way to wait until one of its workers is idle.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::runtime::{Builder, Runtime};
 
-/// Of [`runtime`], of which a program has one.
+/// The workers of [`runtime`]. A process has one such runtime.
 pub static WORKERS: Workers = Workers::new();
 
-/// As many workers as processors, eight at most.
+/// Builds a runtime with one worker per CPU, up to eight.
 pub fn runtime() -> Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8)))
@@ -27,7 +27,7 @@ pub struct Workers {
 
 struct State {
     idle: usize,
-    /// Telling costs a system call, also when nobody listens.
+    /// Whether a thread is waiting. Notifying costs a system call even if none is.
     awaited: bool,
 }
 
@@ -65,7 +65,7 @@ impl Workers {
 mod tests {
     use super::*;
 
-    /// It hangs when it fails.
+    /// A failure shows as a hang.
     #[test]
     fn waiting_ends_with_an_idle_worker_or_at_its_limit() {
         let workers = Workers::new();
@@ -78,7 +78,7 @@ mod tests {
             while !workers.state().awaited {
                 assert!(!waiting.is_finished());
             }
-            // However short its rest.
+            // However briefly the worker parks.
             workers.park();
             workers.unpark();
         });

@@ -1,4 +1,4 @@
-//! Denied means denied: each way of having no right, with upstream's answer.
+//! Tests that each kind of unauthorized request is denied, with upstream's response.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::cluster::{Cluster, step};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// The answer must be exactly this Status.
+/// The response must be exactly this Status.
 #[track_caller]
 fn check(c: &Cluster, path: &str, args: &[&str], code: u16, reason: &str, message: &str, details: Value) {
     let (got, body) = c.curl(path, args);
@@ -56,7 +56,7 @@ fn signed_again(c: &Cluster, token: &str, change: impl FnOnce(&mut Value)) -> St
     format!("{text}.{}", BASE64.encode(signature.as_ref()))
 }
 
-/// A client certificate for the administrators' group, from an authority that the cluster does not know.
+/// A client certificate for the administrators' group, from a CA that the cluster does not trust.
 fn foreign_certificate(c: &Cluster) -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut request = rcgen::CertificateParams::new(Vec::new()).unwrap();
@@ -80,7 +80,7 @@ fn access() {
     step("invalid and expired credentials: 401");
     unauthorized(&c, PODS, &["-H", &bearer("nonsense")]);
     unauthorized(&c, PODS, &["-H", &bearer("a.b.c")]);
-    // A change in the middle of the signature; at its end there are bits that mean nothing.
+    // Change the middle of the signature, since its last bits are padding.
     let (text, signature) = token.rsplit_once('.').unwrap();
     let mut bytes = BASE64.decode(signature).unwrap();
     bytes[20] ^= 1;
@@ -108,14 +108,14 @@ fn access() {
     });
     // The administrator's certificate must not help kubectl.
     let server = format!("--server=https://127.0.0.1:{}", c.port);
-    let stranger = |args: &[&str]| {
+    let without_certificate = |args: &[&str]| {
         let mut all = vec!["--kubeconfig=/dev/null", server.as_str(), "--insecure-skip-tls-verify"];
         all.extend(args);
         c.kubectl(&all)
     };
-    stranger(&["--token=nonsense", "get", "pods"]).fails().has(&["(Unauthorized)"]);
+    without_certificate(&["--token=nonsense", "get", "pods"]).fails().has(&["(Unauthorized)"]);
 
-    step("no credentials: 403, and what everybody may see");
+    step("no credentials: 403, and the public endpoints");
     let pods = |kind: &str, user: &str, verb: &str| {
         format!(
             "{kind} is forbidden: User \"{user}\" cannot {verb} resource \"{kind}\" in API group \"\" in the \
@@ -168,7 +168,7 @@ fn access() {
         "deployments.apps \"web\" is forbidden: User \"system:serviceaccount:default:default\" cannot get resource \
          \"deployments/scale\" in API group \"apps\" in the namespace \"default\"",
     );
-    // Of the ways to impersonate, the first one's refusal is told (KEP-5284).
+    // The error is that of the first impersonation mode (KEP-5284).
     forbidden(
         &c,
         PODS,
@@ -177,11 +177,11 @@ fn access() {
         "pods is forbidden: User \"system:serviceaccount:default:default\" cannot impersonate-on:user-info:list \
          resource \"pods\" in API group \"\" in the namespace \"default\"",
     );
-    stranger(&["--token", &token, "get", "pods"]).fails().has(&[
+    without_certificate(&["--token", &token, "get", "pods"]).fails().has(&[
         "Error from server (Forbidden): pods is forbidden: User \"system:serviceaccount:default:default\" cannot \
          list resource \"pods\"",
     ]);
-    // Nobody gives away a right that they lack.
+    // A user cannot grant a permission that they lack.
     c.kubectl(&[
         "create",
         "clusterrole",
@@ -198,7 +198,7 @@ fn access() {
         "--serviceaccount=default:default",
     ])
     .ok();
-    stranger(&["--token", &token, "create", "role", "r", "--verb=get", "--resource=secrets"])
+    without_certificate(&["--token", &token, "create", "role", "r", "--verb=get", "--resource=secrets"])
         .fails()
         .has(&["(Forbidden)", "is attempting to grant RBAC permissions not currently held"]);
     c.kubectl(&["get", "role", "r"]).fails().has(&["not found"]);
@@ -212,14 +212,14 @@ fn access() {
     c.kubectl(&["delete", "rolebinding", "v"]).ok();
     assert_eq!(c.curl(PODS, &["-H", &with]).0, 403);
 
-    step("the kubelet's own port asks who it is, too");
+    step("the kubelet's own port authenticates clients too");
     let port =
         c.words("default", "nodes", "{.items[0].status.daemonEndpoints.kubeletEndpoint.Port}").remove(0);
     let url = format!("https://127.0.0.1:{port}/pods");
     let mut curl = std::process::Command::new("curl");
     curl.args(["-sSk", "--noproxy", "*", "--max-time", "20", "-w", "%{http_code}", &url]);
     super::cluster::run(&mut curl, "").ok().has(&["401"]);
-    // curl fails if a HEAD over HTTP/2 is answered with a body.
+    // curl fails if the response to a HEAD over HTTP/2 has a body.
     super::cluster::run(curl.args(["--head", "--http2"]), "").ok().has(&["HTTP/2 401"]);
     assert!(Path::new(&c.dir).join("admin.conf").exists());
 }

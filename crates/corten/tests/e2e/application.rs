@@ -1,11 +1,11 @@
-//! A real application through everything that kubectl does day by day.
+//! Takes a real application through the everyday kubectl commands.
 
 use std::process::Command;
 
 use super::cluster::{Cluster, IMAGE, IMAGE_2, eventually, free_port, kubectls, run, step};
 
-/// Namespace, ConfigMap, Secret, Deployment and Service. Each pod answers with its name over HTTP and counts
-/// aloud.
+/// A Namespace, ConfigMap, Secret, Deployment and Service. Each pod serves its name over HTTP, and logs a
+/// counter.
 pub const SHOP: &str = r#"
 apiVersion: v1
 kind: Namespace
@@ -115,7 +115,7 @@ pub fn rollout(c: &Cluster) {
         .has(&["deployment \"web\" successfully rolled out"]);
 }
 
-/// Those that are not on their way out.
+/// The pods that are not terminating.
 pub fn pods(c: &Cluster) -> Vec<String> {
     let names =
         "go-template={{range .items}}{{if not .metadata.deletionTimestamp}}{{.metadata.name}} {{end}}{{end}}";

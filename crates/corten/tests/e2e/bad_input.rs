@@ -1,4 +1,4 @@
-//! Bad input gives upstream's error and changes nothing.
+//! Tests that invalid input gets upstream's error and changes nothing.
 
 use tree::{Value, json};
 
@@ -8,7 +8,7 @@ const MAPS: &str = "/api/v1/namespaces/bad/configmaps";
 const PODS: &str = "/api/v1/namespaces/bad/pods";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/bad/deployments";
 
-/// A request, and what must come back.
+/// A request and its expected response.
 struct Case {
     what: &'static str,
     method: &'static str,
@@ -17,9 +17,9 @@ struct Case {
     body: String,
     code: u16,
     reason: &'static str,
-    /// All of it, or its beginning when it ends in "…".
+    /// The whole message, or its prefix if it ends in "…".
     message: String,
-    /// What the Status says of the causes, as field and reason.
+    /// The causes in the Status, as field and reason.
     causes: &'static [(&'static str, &'static str)],
 }
 
@@ -55,7 +55,7 @@ impl Case {
         self
     }
 
-    /// Whether the answer is as expected; if not, what it is.
+    /// Checks the response, and returns it as the error if it is unexpected.
     fn check(&self, c: &Cluster) -> Result<(), String> {
         eprintln!("    {}", self.what);
         let file = c.home.join("body");
@@ -224,7 +224,7 @@ fn bad_input() {
     let Some(c) = Cluster::start() else { return };
     c.kubectl(&["create", "namespace", "bad"]).ok();
     c.kubectl(&["create", "configmap", "taken", "-n", "bad", "--from-literal=a=b"]).ok();
-    super::cluster::eventually("the namespace is furnished", || {
+    super::cluster::eventually("the namespace has its default objects", || {
         c.kubectl(&["get", "-n", "bad", "configmap/kube-root-ca.crt", "serviceaccount/default"]).done()
     });
     let all = [
@@ -250,7 +250,7 @@ fn bad_input() {
     let (code, body) = c.admin_curl("/apis/apps/v1/namespaces/bad/none", &["-X", "POST", "-d", "{}"]);
     assert_eq!(code, 404);
     assert!(body.contains("the server could not find the requested resource"), "{body}");
-    // Not a Status: upstream's path is unknown before anything knows what a resource is.
+    // Not a Status: upstream rejects an unknown path before any resource handler runs.
     let (code, body) = c.admin_curl("/apis/none/v1/namespaces/bad/none", &["-X", "POST", "-d", "{}"]);
     assert_eq!((code, body.as_str()), (404, "404 page not found\n"));
 
@@ -258,7 +258,7 @@ fn bad_input() {
     let create = |text: &str| c.kubectl_with(&["create", "-n", "bad", "-f", "-"], text).fails();
     create("kind: ConfigMap\n  apiVersion: v1\n")
         .has(&["error: error parsing STDIN: error converting YAML to JSON"]);
-    // Through kubectl, which waits for the answer even when it cannot send everything.
+    // Through kubectl, which waits for the response even if it cannot send the whole body.
     let big =
         map("big", "").replace("}}", &format!("}}, \"data\": {{\"a\": \"{}\"}}}}", "x".repeat(10 << 20)));
     create(&big).has(&[

@@ -1,4 +1,5 @@
-//! Fitting a host with a VPN, firewalld and a broken `nft`; what `corten check` says of it; the DNS's names of the site.
+//! Tests a host with a VPN, firewalld and a broken `nft`: the cluster's start, the output of `corten check`,
+//! and DNS for local names.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
@@ -14,7 +15,7 @@ const HOST: &str = "10.203.82.2";
 const PODS: &str = "172.29.0.0/16";
 const DNS: &str = "172.30.0.10";
 
-/// What matters of firewalld's table; loading it is a reload.
+/// The relevant part of firewalld's table. Loading it simulates a reload.
 const FIREWALLD: &str = "
 table inet firewalld
 delete table inet firewalld
@@ -63,7 +64,7 @@ fn serve_names(port: u16, address: [u8; 4]) {
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut query) {
-            // One question and one answer, whose name points to the question's.
+            // One question and one answer record, whose name points to the question's.
             let (header, answer) =
                 ([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0], [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 5, 0, 4]);
             let response = [&query[..2], &header[..], &query[12..length], &answer[..], &address[..]].concat();
@@ -83,7 +84,7 @@ fn saying(said: Said, words: &str) -> Result<Said, Said> {
 
 #[test]
 fn a_cluster_fits_its_host_and_says_what_does_not_work() {
-    // From a network of its own no etcd is reached.
+    // An external etcd is unreachable from a private network namespace.
     if !able() || etcd_servers().is_some() {
         return;
     }

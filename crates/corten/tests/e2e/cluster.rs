@@ -1,4 +1,4 @@
-//! A cluster for one test, and programs run against it.
+//! The test harness: starts a cluster for one test, and runs programs against it.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -21,30 +21,30 @@ pub const IMAGE_2: &str = "e2e.local/busybox:2";
 
 /// How long a command may take before it counts as hanging.
 const COMMAND: Duration = Duration::from_secs(120);
-/// How long [`eventually`] waits. Far beyond what anything takes: it ends hanging tests, it measures nothing.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long [`eventually`] waits. It only ends a hanging test; it is not a performance bound.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Says where the test is; the last of these lines before a failure names the step that failed.
+/// Prints the name of a step. The last one printed before a failure is the step that failed.
 pub fn step(name: &str) {
     eprintln!("--- {name}");
 }
 
-/// Asks again and again until it is so.
+/// Retries a check until it succeeds.
 #[track_caller]
 pub fn eventually<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
     loop {
         match ask() {
             Ok(found) => return found,
-            Err(error) if begin.elapsed() > PATIENCE => {
-                panic!("{what}: not so after {} s; at last: {error}", PATIENCE.as_secs())
+            Err(error) if begin.elapsed() > TIMEOUT => {
+                panic!("{what}: not so after {} s; last error: {error}", TIMEOUT.as_secs())
             }
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
 }
 
-/// What a program has said, and how it ended.
+/// A program's output and exit code.
 #[derive(Debug)]
 pub struct Said {
     command: String,
@@ -61,21 +61,21 @@ impl Display for Said {
 }
 
 impl Said {
-    /// It must have succeeded.
+    /// Asserts success.
     #[track_caller]
     pub fn ok(self) -> Said {
         assert_eq!(self.code, 0, "{self}");
         self
     }
 
-    /// It must have failed with an exit code of its own.
+    /// Asserts a non-zero exit code, rather than a signal or timeout.
     #[track_caller]
     pub fn fails(self) -> Said {
         assert!(self.code > 0, "{self}");
         self
     }
 
-    /// Each of these must be among what it said.
+    /// Asserts that the output contains each of these strings.
     #[track_caller]
     pub fn has(self, words: &[&str]) -> Said {
         for word in words {
@@ -89,12 +89,12 @@ impl Said {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error} in {self}"))
     }
 
-    /// For [`eventually`]: success, or everything it said as the error.
+    /// For [`eventually`]: `Ok` on success.
     pub fn done(self) -> Result<Said, Said> {
         if self.code == 0 { Ok(self) } else { Err(self) }
     }
 
-    /// For [`eventually`]: done, and with exactly this output.
+    /// For [`eventually`]: `Ok` on success with exactly this output.
     pub fn is(self, expect: &str) -> Result<Said, Said> {
         if self.code == 0 && self.out.trim() == expect { Ok(self) } else { Err(self) }
     }
@@ -116,7 +116,7 @@ fn text(bytes: &Mutex<Vec<u8>>) -> String {
     String::from_utf8_lossy(&bytes.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
 }
 
-/// Runs a program to its end; one that hangs is killed.
+/// Runs a program to completion, and kills it if it hangs.
 pub fn run(command: &mut Command, input: &str) -> Said {
     let name =
         Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -163,7 +163,7 @@ pub fn ip(words: &str) {
     run(Command::new("ip").args(words.split_whitespace()), "").ok();
 }
 
-/// Ends the process of a data directory, and leaves its pods.
+/// Stops the process of a data directory, and leaves its pods running.
 pub fn stop(dir: &Path) {
     let pid = std::fs::read_to_string(dir.join("corten.pid")).unwrap().trim().parse().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGTERM).unwrap();
@@ -171,7 +171,7 @@ pub fn stop(dir: &Path) {
     eventually("the process has ended", || if runs() { Err("it runs") } else { Ok(()) });
 }
 
-/// A program that goes on until this is dropped.
+/// A program that runs until this is dropped.
 pub struct Background {
     child: Mutex<Child>,
     out: Arc<Mutex<Vec<u8>>>,
@@ -205,7 +205,7 @@ impl Background {
         nix::sys::signal::kill(pid, signal).unwrap();
     }
 
-    /// For [`eventually`]: its end, or what it has said instead.
+    /// For [`eventually`]: its exit status, or its output so far as the error.
     pub fn ended(&self) -> Result<std::process::ExitStatus, String> {
         let ended = self.child().try_wait().unwrap();
         ended.ok_or_else(|| format!("{}{}", self.out(), text(&self.err)))
@@ -237,7 +237,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// The other versions of kubectl that lie beside the path's one, oldest first.
+/// The other kubectl versions in the directory of the one on `PATH`, oldest first.
 pub fn kubectls() -> Vec<PathBuf> {
     let Some(first) = find("kubectl").and_then(|path| path.canonicalize().ok()) else { return Vec::new() };
     let beside = first.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
@@ -249,7 +249,7 @@ pub fn kubectls() -> Vec<PathBuf> {
     found
 }
 
-/// Whether this machine can run a cluster. Where it must (`CI` is set), what is missing is a failure.
+/// Whether this machine can run a cluster. If `CI` is set, a missing prerequisite is a failure.
 pub fn able() -> bool {
     let mut missing: Vec<&str> = ["kubectl", "containerd", "runc", "nft", "busybox", "curl"]
         .into_iter()
@@ -258,7 +258,7 @@ pub fn able() -> bool {
     if !nix::unistd::geteuid().is_root() {
         missing.push("root");
     }
-    // Below half of it the node has DiskPressure, and evicts its pods.
+    // With half of this, the node has DiskPressure and evicts its pods.
     if linux::mount::usage(Path::new("/tmp")).is_ok_and(|disk| disk.available < 1 << 30) {
         missing.push("a gibibyte of its disk free");
     }
@@ -269,7 +269,7 @@ pub fn able() -> bool {
     missing.is_empty()
 }
 
-/// The processes of a container, which its control groups name.
+/// The PIDs of a container, found through their cgroups.
 pub fn container_processes(id: &str) -> Vec<i32> {
     let Ok(all) = std::fs::read_dir("/proc") else { return Vec::new() };
     let mut found: Vec<i32> = all
@@ -283,7 +283,7 @@ pub fn container_processes(id: &str) -> Vec<i32> {
     found
 }
 
-/// The etcd that all clusters are to use in place of their embedded stores; each has a part of it to itself.
+/// The external etcd that all test clusters use instead of the built-in store, each under its own prefix.
 pub fn etcd_servers() -> Option<String> {
     std::env::var("CORTEN_TEST_ETCD_SERVERS").ok()
 }
@@ -304,7 +304,7 @@ pub fn busybox_archive(name: &str, to: &Path) {
 pub struct Cluster {
     _temporary: TempDir,
     pub dir: PathBuf,
-    /// What kubectl keeps and what the test writes; survives `down --purge`.
+    /// Holds kubectl's cache and the test's files; survives `down --purge`.
     pub home: PathBuf,
     pub port: u16,
     flags: Vec<String>,
@@ -364,7 +364,7 @@ impl Cluster {
         self.corten(&["up"], &args)
     }
 
-    /// The process that is the cluster.
+    /// The PID of the cluster's process.
     pub fn pid(&self) -> i32 {
         std::fs::read_to_string(self.dir.join("corten.pid")).unwrap().trim().parse().unwrap()
     }
@@ -380,14 +380,14 @@ impl Cluster {
             .env("HOME", &self.home)
             .current_dir(&self.home)
             .args(args);
-        // A proxy of the machine's has no business between kubectl and a cluster on it.
+        // kubectl must not reach a local cluster through the machine's HTTP proxy.
         for name in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "KUBECTL_EXTERNAL_DIFF"] {
             command.env_remove(name);
         }
         command
     }
 
-    /// The path's kubectl as administrator.
+    /// Runs the kubectl on `PATH` as the administrator.
     pub fn kubectl(&self, args: &[&str]) -> Said {
         self.kubectl_with(args, "")
     }
@@ -426,7 +426,7 @@ impl Cluster {
         self.kubectl(&["get", "-n", namespace, object, "-o", &format!("jsonpath={path}")])
     }
 
-    /// Waits until a field is this.
+    /// Waits until a field has this value.
     #[track_caller]
     pub fn until_field(&self, namespace: &str, object: &str, path: &str, expect: &str) {
         eventually(&format!("{object} {path} is {expect:?}"), || {
@@ -455,7 +455,7 @@ impl Cluster {
     pub fn curl(&self, path: &str, args: &[&str]) -> (u16, String) {
         let said = run(
             Command::new("curl")
-                // Over HTTP/2, curl 7.88 takes an answer that comes before the body was read for an error.
+                // Over HTTP/2, curl 7.88 fails if the response arrives before the request body was read.
                 .args([
                     "--http1.1",
                     "-sS",

@@ -1,4 +1,4 @@
-//! The whole process killed in the middle of writes, again and again.
+//! Kills the whole process repeatedly during writes, and checks that no acknowledged write is lost.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use super::application::deploy;
 use super::cluster::{Cluster, eventually, step};
 
 const ROUNDS: usize = 30;
-/// Each writer has one object that it updates and deletes and makes again, and new ones that stay.
+/// Each writer updates, deletes and recreates one object, and also creates new ones that stay.
 const WRITERS: usize = 4;
 
 /// What one writer knows of its objects.
@@ -24,9 +24,9 @@ const WRITERS: usize = 4;
 struct Known {
     /// The number in the changing object that was acknowledged last; `None` when its deletion was.
     value: Option<u64>,
-    /// A write whose answer never came: it may have happened or not.
+    /// A write without a response, which may or may not have been applied.
     pending: Option<Option<u64>>,
-    /// The objects that were made and stay, with their value.
+    /// The objects that were created and stay, with their values.
     made: BTreeMap<String, u64>,
 }
 
@@ -72,7 +72,7 @@ async fn write(
             continue;
         }
         next += 1;
-        // What the server has may be either of two things after an error; so look before writing on.
+        // After an error the server may be in either state, so read it before writing again.
         let unsure = known.lock().unwrap().pending.is_some();
         if unsure {
             let mut found = client.get::<ConfigMap>("default", &name).await.map(|map| Some(number(&map)));
@@ -139,7 +139,7 @@ impl Writers {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Everything acknowledged so far must be there, whatever happens beside it.
+    /// Every acknowledged write must be present, whatever is written concurrently.
     fn check(&self, c: &Cluster, runtime: &tokio::runtime::Runtime, round: usize) {
         // What is acknowledged while the list is read may be in it or not.
         let before: Vec<Known> = self.known.iter().map(|known| known.lock().unwrap().clone()).collect();
@@ -162,7 +162,7 @@ impl Writers {
     }
 }
 
-/// The containers of all pods, and how often they were started again.
+/// The containers of all pods, with their restart counts.
 fn containers(c: &Cluster) -> Vec<String> {
     let each = "{range .items[*]}{.metadata.uid}/{.status.containerStatuses[0].containerID}/\
                 {.status.containerStatuses[0].restartCount}{\"\\n\"}{end}";
@@ -181,7 +181,7 @@ fn crash() {
     for round in 1..=ROUNDS {
         let begin = writers.count();
         writers.limit.store(u64::MAX, Ordering::Relaxed);
-        // Not always at the same distance from the start.
+        // Vary the time of the kill.
         let wanted = begin + 20 + (round as u64 * 37) % 150;
         eventually("writes go on", || match writers.count() {
             count if count >= wanted => Ok(()),
@@ -193,7 +193,7 @@ fn crash() {
         step(&format!("kill -9, round {round}, {} writes acknowledged", writers.count()));
         let pid = c.pid();
         kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
-        // The lock goes when its last thread does, which may be busy in the kernel.
+        // The lock is released when the last thread exits, which may be busy in the kernel.
         eventually("the process is gone", || {
             let file = std::fs::File::open(c.dir.join("corten.pid")).map_err(|error| error.to_string())?;
             Flock::lock(file, FlockArg::LockExclusiveNonblock)

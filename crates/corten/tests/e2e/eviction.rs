@@ -1,4 +1,4 @@
-//! A node that runs short.
+//! Tests eviction under node pressure.
 
 use super::cluster::{Cluster, IMAGE, step};
 

@@ -1,4 +1,4 @@
-//! What breaks is mended, and what is deleted is gone with everything that it owned.
+//! Tests that broken workloads recover, and that deleting an object also deletes everything it owns.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -6,7 +6,7 @@ use nix::unistd::Pid;
 use super::application::{deploy, pods, rollout};
 use super::cluster::{Cluster, container_processes, eventually, step};
 
-/// Pods that end, fail and cannot be placed, each in its own way.
+/// Pods that complete, fail or cannot be scheduled, each in a different way.
 const PODS: &str = r#"
 apiVersion: v1
 kind: Pod

@@ -1,4 +1,4 @@
-//! What a machine does to its cluster: it has a firewall, changes its address, loses its power, fills its disk.
+//! Tests a cluster on a host with a firewall, a changing address, a power loss and a full disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn start_pod(c: &Cluster, name: &str, more: &str) {
 
 #[test]
 fn a_box_behind_a_firewall_gets_one_address_after_another() {
-    // From a network of its own no etcd is reached.
+    // An external etcd is unreachable from a private network namespace.
     if !able() || etcd_servers().is_some() {
         return;
     }

@@ -1,4 +1,5 @@
-//! Images from registries: plain ones on loopback, mirrors, ones that want a password, and names that lead nowhere.
+//! Tests image pulls: from plain registries on loopback, mirrors, registries that need a password, and names
+//! that do not exist.
 
 use super::cluster::{Cluster, eventually, find, step};
 use super::registry::Registry;
@@ -25,7 +26,7 @@ fn events(c: &Cluster, name: &str) -> String {
     c.kubectl(&["get", "events", "--field-selector", &selector, "-o", path]).ok().out
 }
 
-/// Waits until an event of this pod is this.
+/// Waits until this pod has a matching event.
 #[track_caller]
 fn told(c: &Cluster, name: &str, begin: &str, within: &[&str]) {
     eventually(&format!("{name}: {begin} {within:?}"), || {
@@ -47,7 +48,7 @@ fn images() {
     let (at, guarded_at) = (plain.address, guarded.address);
     plain.push("team/app", "1", &image());
     plain.push("library/small", "latest", &image());
-    // Not the same image as the public ones, which would be for all.
+    // A different image from the public ones, which any pod may use.
     guarded.push("private/app", "1", &image().env("PRIVATE", "1"));
 
     step("a plain registry on loopback");
@@ -64,7 +65,7 @@ fn images() {
     runs(&c, "digest");
     told(&c, "digest", "Normal Pulled", &["already present on machine"]);
 
-    step("through mirrors, by the names of registries that nobody reaches");
+    step("through mirrors, by the names of unreachable registries");
     c.apply(&pod("library", "small", ""));
     runs(&c, "library");
     c.apply(&pod("named", "registry.test:5000/team/app:1", ""));
@@ -86,7 +87,7 @@ fn images() {
     c.apply(&pod("later", "later", ""));
     runs(&c, "later");
 
-    step("a name that leads nowhere: why, in the pod and in events");
+    step("an unknown image name: the reason, in the pod and in events");
     let wrong = format!("{at}/team/nothing:1");
     c.apply(&pod("wrong", &wrong, ""));
     told(&c, "wrong", "Warning Failed", &[&format!("Failed to pull image \"{wrong}\""), "not found"]);
@@ -123,8 +124,8 @@ fn images() {
     c.apply(&pod("let-in", &name, "  imagePullSecrets: [{name: pull}]\n"));
     runs(&c, "let-in");
     step("that the image is there now lets no other pod in");
-    c.apply(&pod("stranger", &name, ""));
-    told(&c, "stranger", "Warning Failed", &["Failed to pull image", "authoriz"]);
+    c.apply(&pod("outsider", &name, ""));
+    told(&c, "outsider", "Warning Failed", &["Failed to pull image", "authoriz"]);
     c.apply(&pod("friend", &name, "  imagePullSecrets: [{name: pull}]\n"));
     told(&c, "friend", "Normal Pulled", &["already present on machine"]);
     let events = c.kubectl(&["get", "events", "-o", "json"]).ok().out;

@@ -1,4 +1,4 @@
-//! A second node: a network namespace with a line to the machine, and a data directory of its own.
+//! Tests a second node, in a network namespace connected to the host and with its own data directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 
 use super::cluster::{CORTEN, Cluster, IMAGE, Said, busybox_archive, eventually, ip, run, step, stop};
 
-/// A pod on each node, with a volume of its own, where it notes that the Service has answered it by name.
+/// A pod on each node, which records in its own volume that it has reached the Service by name.
 const PODS: &str = r#"
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -80,7 +80,7 @@ impl Machine {
         machine
     }
 
-    /// In its network alone: `ip netns exec` would hide the control groups.
+    /// Enters only its network namespace: `ip netns exec` would hide the cgroups.
     #[track_caller]
     fn corten(&self, command: &str, args: &[&str]) -> Said {
         let network = format!("--net=/run/netns/{}", self.name);
@@ -89,7 +89,7 @@ impl Machine {
         run(&mut corten, "").ok()
     }
 
-    /// Ends its process, and leaves its pods.
+    /// Stops its process, and leaves its pods running.
     fn stop(&self) {
         stop(&self.dir);
     }
@@ -133,7 +133,7 @@ fn another_machine_joins() {
         let ask = |url: &str| c.sh("default", from, &format!("curl -sS -f --max-time 10 {url}"));
         eventually("the other pod answers", || ask(&format!("http://{address}:8080/")).is(to));
         eventually("the Service answers", || ask("http://web.default/").done());
-        // Whoever answers first answers always.
+        // With session affinity, the first pod that responds always does.
         let first = ask("http://web.default/").ok().out;
         for _ in 0..10 {
             assert_eq!(ask("http://web.default/").ok().out, first);
@@ -187,7 +187,7 @@ fn another_machine_joins() {
     eventually("it answers there", || c.sh("default", "first", &ask).is("second"));
     more_on_second();
 
-    step("started again as it was, but for its copy of the authority, which is about to run out");
+    step("started again as it was, but for its copy of the CA, which is about to expire");
     machine.corten("down", &[]);
     let read = |dir: &Path, name: &str| std::fs::read_to_string(dir.join("pki").join(name)).unwrap();
     std::fs::write(machine.dir.join("pki/ca.crt"), ending_tomorrow(&read(&c.dir, "ca.key"))).unwrap();
@@ -238,7 +238,7 @@ fn a_joined_machine_renews_its_certificates() {
     c.kubectl(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
 }
 
-/// An earlier certificate of the cluster's authority.
+/// An older certificate of the cluster CA.
 fn ending_tomorrow(key: &str) -> String {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "kubernetes");

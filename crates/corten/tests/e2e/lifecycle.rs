@@ -1,4 +1,4 @@
-//! A cluster's life on its machine: starts, stops, neighbours, and what it leaves behind.
+//! Tests a cluster's lifecycle: starts, stops, several clusters on one machine, and cleanup.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn stop(c: &Cluster, signal: Signal) {
     });
 }
 
-/// Everything that must be found again: kinds, names, uids and specs, and the pods' containers.
+/// Everything that must survive a restart: kinds, names, UIDs and specs, and the pods' containers.
 fn state(c: &Cluster) -> String {
     let specs = "{range .items[*]}{.kind} {.metadata.name} {.metadata.uid} {.metadata.creationTimestamp} {.spec} \
                  {.data}{\"\\n\"}{end}";
@@ -51,7 +51,7 @@ fn lifecycle() {
         c.kubeconfig().to_str().unwrap(),
     ]);
     step("up a second time");
-    c.up().fails().has(&["runs already, as process"]);
+    c.up().fails().has(&["is already running, as process"]);
     step("images");
     c.corten(&["image", "ls"], &[]).ok().has(&["e2e.local/busybox:1", "IMAGE", " MB"]);
     let archive = c.home.join("three.tar");
@@ -208,7 +208,7 @@ fn backups(c: &Cluster) {
     let file = c.home.join("backup.db");
     c.corten(&["snapshot", "save"], &[file.to_str().unwrap()]).ok();
     c.kubectl(&["create", "configmap", "later"]).ok();
-    c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).fails().has(&["the cluster runs"]);
+    c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).fails().has(&["the cluster is running"]);
     c.corten(&["down"], &[]).ok();
     std::fs::write(c.dir.join("store/log-0000000000000001"), b"damage").unwrap();
     c.up().fails().has(&["log-0000000000000001 is damaged", "corten snapshot restore FILE"]);
@@ -293,14 +293,14 @@ fn purge(c: Cluster) {
     c.corten(&["down"], &[]).ok().has(&["no cluster in"]);
 }
 
-/// What a machine may lack: said clearly, before anything is started.
+/// Missing prerequisites are reported clearly, before anything starts.
 #[test]
 fn machine() {
     let Some(c) = Cluster::prepare(&[]) else { return };
     let dir = c.dir.to_str().unwrap().to_owned();
     let port = free_port().to_string();
     step("no containerd");
-    // In a mount namespace of its own, in which containerd is something that is no program.
+    // In a private mount namespace, where containerd is not executable.
     let hide = "for file in /usr/bin/containerd /usr/local/bin/containerd; do
         if [ -e $file ]; then mount --bind /dev/null $file || exit 99; fi; done; exec \"$@\"";
     let args = ["up", "--data-dir", &dir, "--secure-port", &port, "--detach"];
@@ -320,7 +320,7 @@ fn machine() {
     if !said.err.contains("Permission denied") {
         said.fails().has(&["- root: containers, cgroups and network rules need it; run it with sudo"]);
     }
-    step("a container runtime endpoint that nobody serves");
+    step("a container runtime endpoint without a listener");
     c.corten(&["up"], &["--detach", "--container-runtime-endpoint", "unix:///nowhere.sock"])
         .fails()
         .has(&["no container runtime answers at unix:///nowhere.sock: No such file or directory"]);
@@ -328,7 +328,7 @@ fn machine() {
     c.corten(&["up"], &["--cluster-cidr=nonsense"]).fails().has(&["--cluster-cidr", "nonsense"]);
     c.corten(&["up"], &["--secure-port=70000"]).fails().has(&["70000"]);
     for mirror in ["nonsense", "docker.io=127.0.0.1:5000", "=http://127.0.0.1:5000"] {
-        c.corten(&["up"], &["--registry-mirror", mirror]).fails().has(&["REGISTRY=URL is wanted"]);
+        c.corten(&["up"], &["--registry-mirror", mirror]).fails().has(&["expected REGISTRY=URL"]);
     }
     let long = format!("{dir}/{}", "x".repeat(80));
     run(Command::new(CORTEN).args(["up", "--data-dir", &long]), "").fails().has(&["too long"]);

@@ -1,7 +1,7 @@
-//! The whole of it from outside: the real kubectl against freshly started clusters with real containers.
+//! End-to-end tests: the real kubectl against freshly started clusters with real containers.
 //!
-//! Each test has a cluster of its own and walks through many steps; the last step printed is the one that failed.
-//! Start reading in `cluster.rs`, which starts and removes clusters and runs programs with a time limit.
+//! Each test has its own cluster and runs many steps; the last step printed is the one that failed. Start
+//! reading in `cluster.rs`, which starts and removes clusters and runs programs with a timeout.
 
 mod access;
 mod application;

@@ -1,4 +1,4 @@
-//! The manifests in the data directory, and the warnings about what objects ask for in vain.
+//! Tests the manifests in the data directory, and the warnings about unsupported features.
 
 use std::fs;
 
@@ -57,7 +57,7 @@ fn until_config_maps(c: &Cluster, expect: &str) {
     eventually(&format!("the ConfigMaps are {expect:?}"), || c.kubectl(&get).is(expect));
 }
 
-/// Waits until the problems with manifests are as many as the texts, and have them.
+/// Waits until there is one manifest problem for each of these texts.
 #[track_caller]
 fn until_problems(c: &Cluster, expect: &[&str]) {
     eventually(&format!("the problems are {expect:?}"), || {

@@ -1,4 +1,4 @@
-//! Services as clients meet them: from the host and from pods, by address and by name.
+//! Tests Services from the host and from pods, by address and by name.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use super::application::{deploy, pods};
 use super::cluster::{Cluster, Said, eventually, run, step};
 
-/// A pod of another namespace to ask from.
+/// A client pod in another namespace.
 const CLIENT: &str = r#"
 apiVersion: v1
 kind: Namespace
@@ -29,9 +29,9 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: nobody, namespace: shop}
+metadata: {name: empty, namespace: shop}
 spec:
-  selector: {app: nobody}
+  selector: {app: empty}
   ports: [{port: 80}]
 "#;
 
@@ -39,13 +39,13 @@ fn ask(url: &str) -> Said {
     run(Command::new("curl").args(["-sS", "-f", "--noproxy", "*", "--max-time", "10", url]), "")
 }
 
-/// Who answers when the host asks often.
+/// The pods that respond to repeated requests from the host.
 #[track_caller]
 fn answers(url: &str) -> BTreeSet<String> {
     (0..40).map(|_| ask(url).ok().out.trim().to_owned()).collect()
 }
 
-/// Who answers when a pod asks often.
+/// The pods that respond to repeated requests from a pod.
 #[track_caller]
 fn answers_in(c: &Cluster, namespace: &str, pod: &str, url: &str) -> BTreeSet<String> {
     let script = format!("for i in $(seq 40); do curl -sS -f --max-time 10 {url} || exit 1; done");
@@ -80,7 +80,7 @@ fn network() {
         ("guest", "client", "http://web.shop/".to_owned()),
         ("guest", "client", "http://web.shop.svc/".to_owned()),
         ("guest", "client", "http://web.shop.svc.cluster.local/".to_owned()),
-        // A replica asks its own Service, and is sometimes sent to itself.
+        // A replica calls its own Service, and sometimes reaches itself (hairpin).
         ("shop", first, "http://web/".to_owned()),
     ] {
         eprintln!("    {url} from {namespace}/{pod}");
@@ -117,7 +117,7 @@ fn network() {
         "namespaces/shop/services/web:80".to_owned(),
         format!("nodes/{node_name}:{node_port}"),
     ] {
-        // A Service is followed by its Endpoints, which nothing here has waited for.
+        // Retried, since nothing has waited for the Service's Endpoints yet.
         let who = eventually(&target, || through(&format!("{target}/proxy/")));
         assert!(everyone.contains(&who), "{target}: {who}");
     }
@@ -136,9 +136,9 @@ fn network() {
     assert!(said.out.contains("NXDOMAIN") || said.err.contains("NXDOMAIN"), "{said}");
 
     step("a Service without endpoints refuses");
-    let nobody = field("svc/nobody", "{.spec.clusterIP}");
+    let empty = field("svc/empty", "{.spec.clusterIP}");
     // curl's 7: could not connect. 28 would be a timeout.
-    eventually("the connection is refused", || match ask(&format!("http://{nobody}/")) {
+    eventually("the connection is refused", || match ask(&format!("http://{empty}/")) {
         said if said.code == 7 => Ok(()),
         said => Err(said),
     });

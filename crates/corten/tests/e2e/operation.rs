@@ -1,5 +1,5 @@
-//! Running a cluster: certificates that are renewed, kubeconfigs, waits that say for what, pods that have ended
-//! before a stop, and sysctls.
+//! Tests a running cluster: certificate renewal, kubeconfigs, progress messages, pods that terminated before
+//! a stop, and sysctls.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -58,12 +58,12 @@ fn certificates() {
     let mut seen = BTreeSet::new();
     eventually("three certificates were served", || {
         seen.insert(served(&c));
-        // The kubelet and the API server renew theirs as well, and believe each other at all times.
+        // The kubelet and the API server renew theirs too, and trust each other throughout.
         admin(&["logs", "p"]).ok().has(&["here"]);
         if seen.len() < 3 { Err(format!("{} so far", seen.len())) } else { Ok(()) }
     });
     assert_eq!(c.pid(), pid);
-    step("the kubeconfigs were written anew, and the first one has run out");
+    step("the kubeconfigs were rewritten, and the first one has expired");
     let now = read();
     assert_ne!(first, now);
     assert_eq!(std::fs::read_to_string(c.kubeconfig()).unwrap().lines().count(), now.lines().count());
@@ -82,17 +82,19 @@ fn certificates() {
     let port = c.port.to_string();
     c.corten(&["up"], &["--secure-port", &port, "--detach", "--certificate-validity-period=8760h"]).ok();
     admin(&["get", "nodes"]).ok();
-    c.corten(&["up"], &["--cluster-domain=other.example"]).fails().has(&["runs already"]);
+    c.corten(&["up"], &["--cluster-domain=other.example"]).fails().has(&["is already running"]);
     c.corten(&["down"], &[]).ok();
     c.corten(&["up"], &["--cluster-domain=other.example"])
         .fails()
         .has(&["--cluster-domain is cluster.local in this cluster and cannot become other.example"]);
-    for (period, words) in [("1s", "from 15s to"), ("99999h", "from 15s to"), ("soon", "invalid value")] {
+    for (period, words) in
+        [("1s", "between 15s and"), ("99999h", "between 15s and"), ("soon", "invalid value")]
+    {
         c.corten(&["up"], &["--certificate-validity-period", period]).fails().has(&[words]);
     }
 }
 
-/// A container runtime that takes connections and says nothing.
+/// A container runtime that accepts connections and never responds.
 #[test]
 fn waits() {
     let Some(c) = Cluster::prepare(&[]) else { return };
@@ -198,7 +200,7 @@ spec:
   - {name: b, image: "e2e.local/busybox:1", command: [sleep, "100000"]}
 "#;
 
-/// What the API says about pods that have ended is what was last seen of them, also when the containers are gone.
+/// Terminated pods keep their last observed status in the API, even after their containers are gone.
 #[test]
 fn ended() {
     let Some(c) = Cluster::start() else { return };
@@ -257,7 +259,7 @@ webhooks:
 "#;
 
 #[test]
-fn a_webhook_that_is_down_locks_nobody_out() {
+fn a_webhook_that_is_down_does_not_block_a_start() {
     let Some(c) = Cluster::start() else { return };
     let dns = |verb: &str| c.kubectl(&[verb, "--namespace=kube-system", "service/kube-dns"]).done();
     eventually("the Service of the DNS is there, and goes", || dns("delete"));

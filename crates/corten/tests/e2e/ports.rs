@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A port that nobody uses at this moment. It is below those that the kernel hands out, which any connection may take
+/// A port that is free at this moment. It is below the ephemeral range, where any connection might take it
 /// before a cluster has started.
 pub fn free_port() -> u16 {
     const PORTS: Range<u16> = 20_000..30_000;

@@ -1,5 +1,4 @@
-//! A registry as the OCI distribution specification has it, as far as pulling needs it: manifests and blobs, over
-//! HTTP or HTTPS on loopback.
+//! A mock OCI registry with just enough for pulls: manifests and blobs, over HTTP or HTTPS on loopback.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -26,18 +25,18 @@ struct Content {
     files: BTreeMap<String, (&'static str, String, Vec<u8>)>,
     /// The `Authorization` header that requests must have, if they must have one.
     authorization: Option<String>,
-    /// What was asked for, in order: method and path.
+    /// The method and path of each request, in order.
     asked: Vec<String>,
 }
 
-/// Answers until the test's process ends.
+/// Serves until the test process exits.
 pub struct Registry {
     pub address: SocketAddr,
     content: Arc<Mutex<Content>>,
 }
 
 impl Registry {
-    /// An empty one. With a user and a password, nobody else is answered.
+    /// Starts an empty registry. With a user and password, it rejects all other clients.
     pub fn start(user: Option<(&str, &str)>) -> Registry {
         Registry::listen(user, None)
     }
@@ -83,7 +82,7 @@ impl Registry {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (content, tls) = (content.clone(), tls.clone());
-                // A client that goes away in the middle is its own affair.
+                // Errors from a client that disconnects early are ignored.
                 std::thread::spawn(move || match tls {
                     Some(tls) => serve(
                         rustls::StreamOwned::new(rustls::ServerConnection::new(tls).ok()?, stream),
@@ -118,7 +117,7 @@ impl Registry {
         }
     }
 
-    /// What was asked for so far.
+    /// The requests so far.
     pub fn asked(&self) -> Vec<String> {
         self.content.lock().unwrap_or_else(PoisonError::into_inner).asked.clone()
     }
@@ -131,8 +130,8 @@ fn digest(bytes: &[u8]) -> String {
 
 fn serve(stream: impl Read + Write, content: &Mutex<Content>) -> Option<()> {
     let mut reader = BufReader::new(stream);
-    // Newer containerds try TLS first on loopback, and go on without it only if they are answered in HTTP, as real
-    // registries do. Hanging up would fail the pull.
+    // Newer containerd versions try TLS first on loopback, and fall back only if they get an HTTP response,
+    // as from real registries. Closing the connection would fail the pull.
     if reader.fill_buf().ok()?.first() == Some(&TLS_HANDSHAKE) {
         return reader.get_mut().write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").ok();
     }

@@ -18,7 +18,7 @@ use super::cluster::{
 use super::registry::Registry;
 
 fn isolated(test: impl FnOnce() + Send) {
-    // From a network of its own no etcd is reached.
+    // An external etcd is unreachable from a private network namespace.
     if able() && etcd_servers().is_none() {
         let test = || {
             ip("link set lo up");

@@ -1,8 +1,8 @@
-//! A fresh cluster knows what its pods use, and makes more of those that use too much, with nothing installed.
+//! Tests that a fresh cluster serves pod metrics and autoscales, with no add-on installed.
 
 use super::cluster::{Cluster, eventually, step};
 
-/// Uses all of its limit, which is four times what the autoscaler wants to see.
+/// Uses its whole CPU limit, which is four times the autoscaler's target.
 const BUSY: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -41,7 +41,7 @@ fn scaling() {
     });
     eventually("kubectl top shows the node", || c.kubectl(&["top", "nodes"]).done());
 
-    step("who uses too much gets company");
+    step("a busy Deployment is scaled up");
     c.until_field("default", "deploy/busy", "{.spec.replicas}", "3");
     c.until_field("default", "deploy/busy", "{.status.readyReplicas}", "3");
     c.until_field("default", "hpa/busy", "{.status.conditions[?(@.type==\"ScalingActive\")].status}", "True");

@@ -80,7 +80,7 @@ impl Drop for Machine {
 
 #[test]
 fn a_service_is_installed_configured_restarted_and_removed() {
-    // From a network of its own no etcd is reached.
+    // An external etcd is unreachable from a private network namespace.
     let Some(c) = Cluster::prepare(&[]).filter(|_| etcd_servers().is_none()) else { return };
     let machine = Machine::new(c.home.clone());
     let notifications = UnixDatagram::bind(c.home.join("notify")).unwrap();

@@ -1,5 +1,5 @@
-//! exec, attach, port-forward and logs as every kubectl asks for them: over WebSocket and over SPDY, translated by
-//! the kubelet and by the API server.
+//! Tests exec, attach, port-forward and logs with every kubectl version: over WebSocket and SPDY, translated
+//! by the kubelet and by the API server.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,7 +41,7 @@ fn streams() {
     by_the_api_server(&c, &newest);
 }
 
-/// What one kubectl does with streams, in one way.
+/// Runs all streaming commands with one kubectl and one protocol.
 fn everything(c: &Cluster, program: &Path, websocket: &str) {
     let name = program.file_name().unwrap().to_string_lossy();
     let variables = [(REMOTE, websocket), (FORWARD, websocket)];
@@ -86,7 +86,7 @@ fn really_websocket(c: &Cluster, newest: &Path) {
     assert!(!said.err.contains("X-Stream-Protocol-Version") && !said.err.contains("fallback"), "{said}");
 }
 
-/// While a node does not say that its kubelet translates, the API server does.
+/// If a node does not declare that its kubelet translates WebSocket, the API server does.
 fn by_the_api_server(c: &Cluster, newest: &Path) {
     step("translated by the API server");
     let node = c.field("default", "pod/p", "{.spec.nodeName}").ok().out;
@@ -98,7 +98,7 @@ fn by_the_api_server(c: &Cluster, newest: &Path) {
     };
     for (what, way) in [("exec", "translator"), ("portforward", "tunnel")] {
         eventually(what, || {
-            // The kubelet says it again with its next status.
+            // The kubelet declares it again with its next status.
             c.kubectl(&["patch", "node", &node, "--subresource=status", "--type=merge", "-p", patch]).ok();
             if what == "exec" {
                 let args = ["exec", "-i", "p", "--", "sh", "-c", "cat; exit 3"];

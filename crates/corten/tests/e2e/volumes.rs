@@ -1,4 +1,5 @@
-//! Data that outlives its pods: a claim finds a volume on a cluster that nobody has set up for it.
+//! Tests persistent volumes: a claim gets a volume on a cluster with no storage set up, and the data outlives
+//! its pods.
 
 use std::path::Path;
 use std::process::Command;

@@ -34,6 +34,7 @@ pub enum Command {
     Pull {
         #[command(flatten)]
         which: Which,
+        /// The names of the images
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
@@ -45,7 +46,7 @@ pub enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove images. One that has several names loses only the given one
+    /// Remove images. An image with several names loses only the given one
     #[command(alias = "remove")]
     Rm {
         #[command(flatten)]
@@ -53,7 +54,7 @@ pub enum Command {
         /// Also remove an image that a container or the pod sandboxes use
         #[arg(short, long)]
         force: bool,
-        /// Names or IDs
+        /// The names or IDs of the images
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
     },
@@ -89,7 +90,7 @@ pub fn run(command: Command) -> Result<ExitCode> {
     outcome
 }
 
-/// Prints the names that each step returns. One that fails does not keep the others from being tried.
+/// Prints the names that each step returns. A failed step does not stop the others.
 async fn for_each<T>(items: &[T], step: impl AsyncFn(&T) -> Result<Vec<String>>) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for item in items {
@@ -104,7 +105,7 @@ async fn for_each<T>(items: &[T], step: impl AsyncFn(&T) -> Result<Vec<String>>)
     Ok(code)
 }
 
-/// A node whose container runtime answers.
+/// A node with a connection to its container runtime.
 struct Node {
     directory: Directory,
     settings: Settings,
@@ -117,11 +118,11 @@ impl Node {
         let directory = which.directory()?;
         let settings = directory
             .settings()?
-            .with_context(|| format!("no cluster in {}: corten up makes one", directory.root.display()))?;
+            .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
         let own = directory.containerd_socket();
-        // A caller without permission is told so by the connection.
+        // If the caller lacks permission, the connection attempt reports that.
         if settings.container_runtime_endpoint.is_none() && matches!(own.try_exists(), Ok(false)) {
-            bail!("the container runtime does not run (no socket {}): corten up starts it", own.display());
+            bail!("the container runtime is not running (no socket {}): corten up starts it", own.display());
         }
         let endpoint =
             settings.container_runtime_endpoint.clone().unwrap_or(format!("unix://{}", own.display()));
@@ -136,7 +137,7 @@ impl Node {
         let import = self.images.import_counting(file, read.clone());
         let names = progress::show(&format!("importing {}", given.display()), measure, import).await?;
         kubelet::note_import(&self.directory.kubelet(), &names)
-            .context("telling the kubelet to keep what was imported")?;
+            .context("protecting the imported images from garbage collection")?;
         Ok(names)
     }
 
@@ -184,8 +185,8 @@ impl Node {
         progress::show(&what, async || Bytes::default(), remove).await.context(what)
     }
 
-    /// An imported image may be the only copy there is, and a container cannot restart without it. `tag` is the name that
-    /// is to go.
+    /// Fails if the image is in use: an imported image may be the only copy, and a container cannot restart
+    /// without it. `tag` is the name to be removed.
     async fn check_unused(&self, image: &v1::Image, tag: Option<&str>) -> Result<()> {
         let stays = tag.is_some() && image.repo_tags.len() > 1;
         let pause = full_name(image, wiring::runtime::pause_image(&self.settings.node));

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 const REDRAW_EVERY: Duration = Duration::from_millis(100);
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// How far a task has come.
+/// The progress of a task, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bytes {
     pub done: u64,
@@ -25,7 +25,7 @@ pub async fn show<T>(what: &str, measure: impl AsyncFnMut() -> Bytes, work: impl
     show_if_slow(what, measure, work).await
 }
 
-/// The same without the first line.
+/// Like [`show`], without the first line.
 pub async fn show_if_slow<T>(
     what: &str,
     mut measure: impl AsyncFnMut() -> Bytes,

@@ -1,5 +1,5 @@
-//! `--auto-tls` and `--peer-auto-tls`: certificates for who brings none. They encrypt; members believe each other
-//! unseen, and clients that want to know whom they talk to may trust the authority in `ca.crt`.
+//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They only encrypt: peers do not verify
+//! each other. A client can verify the server with the CA in `ca.crt`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::certificates::issue::Subject;
 use crate::wiring::World;
 
 const YEAR: i64 = 365 * 86_400;
-/// How often it is looked whether they are old.
+/// How often the certificates are checked for renewal.
 const LOOK: Duration = Duration::from_secs(86_400);
 
 pub struct Made {
@@ -23,8 +23,8 @@ pub struct Made {
 }
 
 impl Made {
-    /// Below the data directory, where etcd has them. `before` is `peer-` or nothing, as the flags' names begin.
-    /// `None` when none are wanted.
+    /// Creates the certificates under the data directory, where etcd keeps them. `before` is the prefix of
+    /// the flags' names: `peer-` or empty. Returns `None` if the flag is not set.
     pub fn new(given: &Given, before: &str, data: &Path) -> Result<Option<Made>> {
         if !given.switch(&format!("{before}auto-tls")) {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Made {
         }
         let store = Store::open(&data.join("fixtures").join(name))?.with_validity(years * YEAR);
         let made = Made { store, subject };
-        made.renew().with_context(|| format!("making certificates for --{before}auto-tls"))?;
+        made.renew().with_context(|| format!("generating certificates for --{before}auto-tls"))?;
         Ok(Some(made))
     }
 
@@ -74,7 +74,7 @@ impl Made {
         self.store.key_path("cert")
     }
 
-    /// Makes them anew before they end. Whoever uses the files has to look at them.
+    /// Renews the certificates before they expire. Users of the files must reload them.
     pub async fn keep(self, shutdown: CancellationToken) {
         while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
             if let Err(error) = self.renew() {

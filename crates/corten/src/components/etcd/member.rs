@@ -1,4 +1,4 @@
-//! This member among others: the way to them, and who it is when it joins them.
+//! The peer side of an etcd member: its peer listeners, and its identity when it joins a cluster.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use crate::wiring::store::new_id;
 pub struct Peers {
     listeners: Vec<(TcpListener, Option<Tls>)>,
     client: Option<ClientTls>,
-    /// Members need not come from where their certificates say.
+    /// Do not check a peer's source address against the SANs of its certificate.
     anywhere: bool,
 }
 
 impl Peers {
-    /// Binds the ports for other members.
+    /// Binds the peer listeners.
     pub async fn bind(
         given: &Given,
         options: &Options,
@@ -49,8 +49,8 @@ impl Peers {
         for Listen { address, secure } in &options.peers {
             if *secure && server.is_none() {
                 bail!(
-                    "{address} is for members with TLS, but there are no --peer-cert-file and --peer-key-file, nor is \
-                     there --peer-auto-tls"
+                    "the peer address {address} uses TLS: set --peer-cert-file and --peer-key-file, \
+                     or --peer-auto-tls"
                 );
             }
             let listener = TcpListener::bind(address)
@@ -58,15 +58,16 @@ impl Peers {
                 .with_context(|| format!("listening for other members on {address}"))?;
             listeners.push((listener, server.clone().filter(|_| *secure)));
         }
-        // The new name counts if both are given.
+        // The new flag name wins if both are set.
         let skip = "peer-skip-client-san-verification";
         let anywhere =
             if given.has(skip) { given.switch(skip) } else { given.switch(&format!("experimental-{skip}")) };
         Ok(Peers { listeners, client, anywhere })
     }
 
-    /// Opens the store, repaired if need be, and begins to talk with the others, until `shutdown`: that is to come after
-    /// the store has ended, which says goodbye. Once the tasks have ended, the ports are free.
+    /// Opens the store, repairing it if needed, and exchanges Raft messages with the peers until `shutdown`.
+    /// Cancel that only after the store has stopped, because the store sends last messages. The ports are
+    /// free once the returned tasks have ended.
     pub async fn open(
         self,
         Options { cluster, data, .. }: &Options,
@@ -74,7 +75,7 @@ impl Peers {
         disk: Arc<dyn Disk>,
         shutdown: &CancellationToken,
     ) -> Result<(etcd::Store, Replica, JoinSet<()>)> {
-        // Whatever the flags say, who was repaired once must never begin a cluster.
+        // A member that was repaired must never bootstrap a cluster, whatever the flags say.
         let was_repaired = || data.join(DAMAGED).exists();
         let identity = Replica::identity(&*disk);
         if (cluster.join || was_repaired()) && matches!(identity, Ok(None)) {
@@ -85,7 +86,7 @@ impl Peers {
             let start = if was_repaired() { Start::Join } else { cluster.raft.start.clone() };
             let raft = etcd::raft::Config { seed: new_id(&World::real()), start, ..cluster.raft.clone() };
             let outbox = outbox.clone();
-            // Nobody listens any more when the process ends.
+            // The receiver is gone when the process exits.
             Replica::open(config, raft, Arc::clone(&disk), move |message| drop(outbox.send(message)))
         };
         let known = identity.ok().flatten().map(|(cluster, _)| cluster);
@@ -97,7 +98,10 @@ impl Peers {
         let anew = |(cluster_id, id): (u64, u64)| {
             repair::put_aside(data)?;
             let aside = data.join(DAMAGED);
-            tracing::warn!("joining anew as {id:x}; {} can be removed once that is done", aside.display());
+            tracing::warn!(
+                "rejoining as member {id:x}; {} can be removed once that is done",
+                aside.display()
+            );
             let member = etcd::Member { id, ..config.member.clone() };
             anyhow::Ok(open(etcd::Config { cluster_id, member, ..config.clone() })?)
         };
@@ -106,8 +110,8 @@ impl Peers {
                 ensure!(disk.lock()?, OpenError::Locked);
                 match replaced(damage).await {
                     Ok(ids) => break 'opened anew(ids)?,
-                    // The others may need its vote, and what it has promised may be whole.
-                    Err(why) => tracing::warn!("starting unrepaired: {why:#}"),
+                    // The cluster may need this member's vote, and its Raft state may be intact.
+                    Err(why) => tracing::warn!("starting without a repair: {why:#}"),
                 }
             }
             match open(config.clone()) {
@@ -132,7 +136,7 @@ impl Peers {
         Ok((store, replica, tasks))
     }
 
-    /// The ids of the running cluster and of this member in it.
+    /// Asks the peers for the ID of the running cluster and this member's ID in it.
     async fn ask(&self, cluster: &Cluster) -> Result<(u64, u64)> {
         let own = &cluster.member.peer_urls;
         let mut told = Vec::new();
@@ -149,7 +153,7 @@ impl Peers {
     }
 }
 
-/// Peer URLs of the other members that the flags name.
+/// The peer URLs of the other members in `--initial-cluster`.
 fn others(cluster: &Cluster) -> Vec<String> {
     let all = cluster.members.iter().flat_map(|member| &member.peer_urls);
     all.filter(|url| !cluster.member.peer_urls.contains(url)).cloned().collect()

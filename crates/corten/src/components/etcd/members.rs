@@ -1,4 +1,4 @@
-//! Tests of several members with TLS between them.
+//! Tests of a cluster of several members with peer TLS.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -19,13 +19,13 @@ use super::sources::{Asked, read};
 use crate::certificates::Store;
 use crate::certificates::issue::{Authority, Subject};
 
-/// It ends hanging tests, and measures nothing.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Only ends a hanging test; it is not a performance bound.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three members of a new cluster, in a directory with their certificates.
 struct Members {
     directory: tempfile::TempDir,
-    /// For clients and for members.
+    /// Each member's client port and peer port.
     ports: [[u16; 2]; 3],
     running: Vec<(JoinHandle<anyhow::Result<()>>, DropGuard)>,
 }
@@ -85,10 +85,10 @@ impl Members {
         std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"?", offset as u64).unwrap();
     }
 
-    /// What a member says the value was at a revision, and the member's id.
+    /// The value at a revision as a member reports it, and the member's ID.
     async fn read(&self, at: usize, tls: &Tls, revision: i64) -> Result<(Bytes, u64), String> {
         let read = RangeRequest { key: "a".into(), revision, ..RangeRequest::default() };
-        let answer = within(PATIENCE, self.client(at, tls.clone()).kv().range(read)).await;
+        let answer = within(TIMEOUT, self.client(at, tls.clone()).kv().range(read)).await;
         let answer = answer.map_err(|error| error.to_string())?;
         Ok((answer.kvs[0].value.clone(), answer.header.unwrap().member_id))
     }
@@ -105,18 +105,18 @@ impl Members {
         Client::new(Config { endpoints, tls, ..Config::default() }).unwrap()
     }
 
-    /// What one member is told, the others have too.
+    /// Writes a value to one member, and checks that all members have it.
     async fn agree(&self, tls: &Tls, value: &'static str) {
         let put = PutRequest { key: "a".into(), value: value.into(), ..PutRequest::default() };
         eventually(async || {
-            within(PATIENCE, self.client(0, tls.clone()).kv().put(put.clone()))
+            within(TIMEOUT, self.client(0, tls.clone()).kv().put(put.clone()))
                 .await
                 .map_err(|e| e.to_string())
         })
         .await;
         for at in 0..3 {
             let read = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-            let answer = within(PATIENCE, self.client(at, tls.clone()).kv().range(read)).await.unwrap();
+            let answer = within(TIMEOUT, self.client(at, tls.clone()).kv().range(read)).await.unwrap();
             assert_eq!(answer.kvs[0].value, value, "m{at}");
         }
     }
@@ -127,13 +127,14 @@ async fn eventually<T>(ask: impl AsyncFn() -> Result<T, String>) -> T {
     loop {
         match ask().await {
             Ok(answer) => return answer,
-            Err(error) if begin.elapsed() > PATIENCE => panic!("at last: {error}"),
+            Err(error) if begin.elapsed() > TIMEOUT => panic!("timed out: {error}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-/// An authority in files `NAME-ca`, and a certificate of it for everybody here, in the files `member`.
+/// Creates a CA in the files `NAME-ca`, and one certificate for all members and clients in the files
+/// `member`.
 fn certify(directory: &Path, name: &str) -> Authority {
     let now = jiff::Timestamp::now();
     let store = Store::open(directory).unwrap();
@@ -175,7 +176,7 @@ async fn members_check_each_other() {
     };
     members.agree(&tls("old-ca.crt"), "1").await;
 
-    // Nobody is told anything without a certificate.
+    // A peer without a certificate is rejected.
     let (peer, own) = (members.ports[1][1], members.peer(0));
     let ask = async |tls: Tls| {
         let config = Arc::new(tls.client_config().unwrap());
@@ -183,16 +184,17 @@ async fn members_check_each_other() {
         introduce(&format!("https://127.0.0.1:{peer}"), Some(&tls), std::slice::from_ref(&own)).await
     };
     ask(tls("old-ca.crt")).await.unwrap();
-    let stranger = Tls { ca: file("old-ca.crt"), ..Tls::default() };
-    assert!(ask(stranger).await.is_err());
+    let anonymous = Tls { ca: file("old-ca.crt"), ..Tls::default() };
+    assert!(ask(anonymous).await.is_err());
 
-    // Another authority takes over while they run: first it is trusted, too, then it signs, then the old one is not.
+    // CA rotation while the members run: trust the new CA, reissue the certificates, then distrust the old
+    // CA.
     let new = Store::open(&directory).unwrap().authority("new-ca", "new", jiff::Timestamp::now()).unwrap();
     trust(&[&old, &new]);
     certify(&directory, "new");
     eventually(async || ask(tls("new-ca.crt")).await.map_err(|error| error.to_string())).await;
     trust(&[&new]);
-    // Connections that are made only now.
+    // A restart forces new connections.
     members.stop().await.unwrap();
     members.start(2, &FLAGS);
     members.agree(&tls("new-ca.crt"), "2").await;
@@ -247,10 +249,10 @@ async fn members_make_their_certificates() {
     let mut members = Members::new();
     (0..3).for_each(|at| members.start(at, &["--auto-tls", "--peer-auto-tls"]));
     members.agree(&Tls { skip_verify: true, ..Tls::default() }, "1").await;
-    // Who wants to check a member can.
+    // A client can verify a member with the generated CA.
     let ca = members.directory.path().join("m0/fixtures/client/ca.crt");
     let checked = members.client(0, Tls { ca: Some(ca), ..Tls::default() });
-    within(PATIENCE, checked.kv().range(RangeRequest { key: "a".into(), ..RangeRequest::default() }))
+    within(TIMEOUT, checked.kv().range(RangeRequest { key: "a".into(), ..RangeRequest::default() }))
         .await
         .unwrap();
     members.end().await;
@@ -266,11 +268,11 @@ async fn damage_is_repaired_by_the_others() {
     members.agree(&tls, "2").await;
     let (_, before) = members.read(2, &tls, 2).await.unwrap();
 
-    // Found at a start. With nobody to ask, it says what to do and leaves everything alone.
+    // Corruption found at startup. Without peers, the error gives the remedy and no file changes.
     members.stop().await.unwrap();
     members.damage(2, FIRST);
     let data = members.directory.path().join("m2");
-    std::fs::write(data.join("notes.txt"), "somebody's").unwrap();
+    std::fs::write(data.join("notes.txt"), "unrelated").unwrap();
     let alone = format!("--initial-cluster=m2={}", members.peer(2));
     members.start(2, &[AUTO[0], AUTO[1], &alone]);
     let said = format!("{:#}", members.stop().await.unwrap_err());
@@ -281,23 +283,23 @@ async fn damage_is_repaired_by_the_others() {
     assert!(value == FIRST && repaired != before);
     assert!(data.join("damaged/meta").exists() && data.join("notes.txt").exists());
 
-    // Found by a reader: what came with a snapshot is in the log only.
+    // Corruption found by a read: data received in a snapshot exists only in the log.
     members.damage(2, FIRST);
     let said = members.read(2, &tls, 2).await.unwrap_err();
     assert!(said.contains("is damaged at byte"), "{said}");
     let (value, again) = eventually(async || members.read(2, &tls, 2).await).await;
     assert!(value == FIRST && again != repaired);
 
-    // Stopped when it had been replaced, with files that a start finds nothing wrong with.
+    // The member stopped after it was replaced, and its files pass the startup checks.
     members.stop().await.unwrap();
     let others = vec![members.peer(0), members.peer(1)];
     Damage { what: "a log is damaged".into(), others }.note(&data).unwrap();
     let cluster = || members.client(0, tls.clone()).cluster();
     let remove = MemberRemoveRequest { id: again };
-    eventually(async || within(PATIENCE, cluster().member_remove(remove)).await.map_err(|e| e.to_string()))
+    eventually(async || within(TIMEOUT, cluster().member_remove(remove)).await.map_err(|e| e.to_string()))
         .await;
     let add = MemberAddRequest { peer_ur_ls: vec![members.peer(2)], is_learner: false };
-    eventually(async || within(PATIENCE, cluster().member_add(add.clone())).await.map_err(|e| e.to_string()))
+    eventually(async || within(TIMEOUT, cluster().member_add(add.clone())).await.map_err(|e| e.to_string()))
         .await;
     members.start(2, &AUTO);
     let (value, last) = eventually(async || members.read(2, &tls, 2).await).await;
@@ -319,7 +321,7 @@ async fn a_new_data_directory_is_its_owners_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_port_for_metrics_has_no_keys() {
     let mut members = Members::new();
-    // That of a member which is not started.
+    // The port of a member that is not started.
     let address = format!("127.0.0.1:{}", members.ports[1][0]);
     let alone = format!("--initial-cluster=m0={}", members.peer(0));
     let metrics = format!("--listen-metrics-urls=http://{address}");

@@ -1,4 +1,4 @@
-//! `etcd`: upstream's server of that name on Corten's store, with its flags.
+//! `corten etcd`: an etcd server on Corten's store, with upstream's flags.
 
 mod auto;
 mod flags;
@@ -30,7 +30,7 @@ use options::{Listen, Options};
 use repair::Damage;
 use sources::{Asked, Given};
 
-/// They are read as Go reads flags: see [`sources`].
+/// The raw arguments. [`sources`] parses them as Go's `flag` package does.
 #[derive(Args, Clone, Debug)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
 pub struct Flags {
@@ -68,10 +68,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 
 async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
     for flag in given.idle() {
-        tracing::debug!("--{} has nothing to do here: {}", flag.name, flag.about);
+        tracing::debug!("--{} has no effect: {}", flag.name, flag.about);
     }
     if !given.strange.is_empty() {
-        tracing::warn!(variables = given.strange.join(", "), "these say nothing to etcd");
+        tracing::warn!(variables = given.strange.join(", "), "ignoring unknown ETCD_* variables");
     }
     let data = Options::new(given)?.data;
     loop {
@@ -82,7 +82,7 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
     }
 }
 
-/// Serves until `shutdown`, or until the member has ended.
+/// Serves until `shutdown`, or until the member stops.
 async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let options = Options::new(given)?;
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
@@ -102,9 +102,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     for (at, listen) in options.clients.iter().chain(&options.metrics).enumerate() {
         let Listen { address, secure } = *listen;
         if secure && tls.is_none() {
-            bail!(
-                "{address} is to be served with TLS, but there are no --cert-file and --key-file, nor is there --auto-tls"
-            );
+            bail!("the client address {address} uses TLS: set --cert-file and --key-file, or --auto-tls");
         }
         let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
         listeners.push((listener, tls.clone().filter(|_| secure), at < options.clients.len()));
@@ -124,7 +122,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let opened = tokio::select! {
         biased;
         opened = peers.open(&options, config, Arc::new(disk), &silence) => opened,
-        // While it waits for the others.
+        // Opening may wait for the peers.
         () = shutdown.cancelled() => return Ok(()),
     };
     let (store, replica, talking) =
@@ -134,7 +132,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let writer = std::thread::Builder::new()
         .name("store".to_owned())
         .spawn(move || {
-            // Also when the cluster has removed this member, its disk has failed, or the thread panics.
+            // Also shuts down if the cluster removes this member, its disk fails, or the thread panics.
             let _ended = ended.drop_guard();
             replica.run(move || begin.elapsed())
         })
@@ -175,13 +173,14 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     silence.cancel();
     talking.join_all().await;
     match joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))? {
-        // Whoever starts only what has failed must hear of it. Damage that was noted is repaired here.
+        // Exit with an error, for supervisors that restart only on failure. Recorded corruption is repaired
+        // in this process.
         Some(error) if Damage::noted(&options.data).is_none() => Err(error).context("the store has failed"),
         _ => Ok(()),
     }
 }
 
-/// A directory of upstream's etcd is left as it is, and who gives it is told how to take it over.
+/// Rejects a data directory of upstream's etcd without changing it. The error says how to migrate it.
 fn refuse_upstreams(data: &Path, given: &Given) -> Result<()> {
     if !data.join("member/snap/db").exists() {
         return Ok(());
@@ -190,8 +189,9 @@ fn refuse_upstreams(data: &Path, given: &Given) -> Result<()> {
     let flags = of_cluster.iter().filter(|flag| given.has(flag));
     let flags: String = flags.map(|flag| format!(" --{flag} {}", given.get(flag))).collect();
     bail!(
-        "{data} is a data directory of upstream's etcd. Stop that etcd, make one of this etcd's with\n  corten etcdutl \
-         snapshot restore {data} --data-dir {data}.corten{flags}\nand start with --data-dir {data}.corten",
+        "{data} is a data directory of upstream's etcd. Stop that etcd, convert the directory with\n \
+         corten etcdutl snapshot restore {data} --data-dir {data}.corten{flags}\nand start with \
+         --data-dir {data}.corten",
         data = data.display()
     );
 }

@@ -1,4 +1,4 @@
-//! What the settings mean.
+//! Turns etcd's settings into the configuration of the server, the cluster and Raft.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,7 +12,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY as SHA1, digest};
 
 use super::sources::Given;
 
-/// Where to serve.
+/// A listen address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listen {
     pub address: SocketAddr,
@@ -28,12 +28,12 @@ pub struct Options {
     pub server: Config,
 }
 
-/// This member and those it begins with or joins, with the ids that etcd would give them.
+/// This member and the initial cluster, with the IDs that etcd would compute.
 pub struct Cluster {
     pub id: u64,
     pub member: etcd::Member,
     pub members: Vec<etcd::Member>,
-    /// The cluster runs, and has added this member.
+    /// The cluster already runs, and this member has been added to it.
     pub join: bool,
     pub raft: etcd::raft::Config,
 }
@@ -76,7 +76,7 @@ fn server(given: &Given) -> Result<Config> {
         );
     }
     let default = Config::default();
-    let (every, patience) =
+    let (every, timeout) =
         (given.duration("grpc-keepalive-interval")?, given.duration("grpc-keepalive-timeout")?);
     Ok(Config {
         max_request_bytes: given.number("max-request-bytes")?,
@@ -90,9 +90,9 @@ fn server(given: &Given) -> Result<Config> {
             0 => default.max_concurrent_streams,
             most => most,
         },
-        keep_alive_interval: (!every.is_zero() && !patience.is_zero()).then_some(every),
-        keep_alive_timeout: patience,
-        // Three halves of an election, in whole seconds.
+        keep_alive_interval: (!every.is_zero() && !timeout.is_zero()).then_some(every),
+        keep_alive_timeout: timeout,
+        // 1.5 election timeouts, rounded up to whole seconds.
         min_lease_ttl: (election * 3 / 2).div_ceil(1000) as i64,
         progress_interval: match given.duration(progress)? {
             Duration::ZERO => default.progress_interval,
@@ -109,7 +109,7 @@ fn server(given: &Given) -> Result<Config> {
 
 /// Splits a URL into whether it is HTTPS, host and port.
 pub fn split(url: &str) -> Result<(bool, &str, u16)> {
-    let (scheme, rest) = url.split_once("://").with_context(|| format!("{url:?} is no URL"))?;
+    let (scheme, rest) = url.split_once("://").with_context(|| format!("{url:?} is not a URL"))?;
     let secure = match scheme {
         "http" => false,
         "https" => true,
@@ -146,12 +146,12 @@ fn cluster(given: &Given, name: String) -> Result<Cluster> {
     let join = match given.get("initial-cluster-state") {
         "new" => false,
         "existing" => true,
-        _ => bail!("--initial-cluster-state is new or existing"),
+        _ => bail!("--initial-cluster-state must be new or existing"),
     };
     let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for part in given.list("initial-cluster") {
         let (name, url) =
-            part.split_once('=').with_context(|| format!("--initial-cluster: {part:?} is no name=url"))?;
+            part.split_once('=').with_context(|| format!("--initial-cluster: {part:?} is not NAME=URL"))?;
         split(url)?;
         urls.entry(name.to_owned()).or_default().push(url.to_owned());
     }
@@ -198,7 +198,7 @@ fn raft(given: &Given, start: Start) -> Result<etcd::raft::Config> {
     })
 }
 
-/// The beginning of a digest, as a number.
+/// The first 8 bytes of the SHA-1 digest, as a number.
 fn id(bytes: &[u8]) -> u64 {
     let digest = digest(&SHA1, bytes);
     digest.as_ref().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
@@ -217,7 +217,7 @@ mod tests {
         }
     }
 
-    /// The ids are those of a member that upstream's etcd 3.5.30 has made with these flags.
+    /// The expected IDs are those that upstream's etcd 3.5.30 computes for these flags.
     #[test]
     fn ids_are_etcds() {
         let peers = "http://127.0.0.1:23800";

@@ -1,7 +1,8 @@
-//! A member whose files are damaged gets everything anew from the others.
+//! Repairs a member with corrupt files by resynchronizing it from its peers.
 //!
-//! The cluster puts a new member in its place ([`Store::member_replace`]). Only when a majority has agreed to that, and so
-//! has all that was ever acknowledged, the files are put aside, and the member joins as any new one does.
+//! The cluster replaces the member with a new one ([`Store::member_replace`]). The files are moved away only
+//! after a quorum has committed that change, which proves that it holds every acknowledged write. The member
+//! then joins like any new one.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,16 +15,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::certificates::store::write_file;
 
-/// The others may be starting, too, and change their members only when they have been together for five seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The peers may be starting too, and accept membership changes only after five seconds of being connected.
+const TIMEOUT: Duration = Duration::from_secs(20);
 const AGAIN: Duration = Duration::from_millis(500);
-/// Between two tries of a member that serves meanwhile.
+/// The retry interval of a member that is still serving.
 const LATER: Duration = Duration::from_secs(5);
 
 const NOTE: &str = "damage.json";
 
-/// What was found. A member that runs notes it in its directory before it asks to be replaced: it may end before it
-/// hears the answer, and a start does not read all that a reader does.
+/// A record of corruption. A running member writes it to its directory before it asks to be replaced, because
+/// it may exit before the response arrives, and startup does not read all data.
 #[derive(Serialize, Deserialize)]
 pub struct Damage {
     pub what: String,
@@ -41,15 +42,17 @@ impl Damage {
     }
 }
 
-/// Waits until a reader finds damage and the cluster has let this member go.
+/// Waits until a read finds corruption and the cluster has replaced this member.
 pub async fn leave_if_damaged(store: &Store, data: &Path) {
     let what = store.damage().await;
-    tracing::error!("{what}. The newest state is whole; other members repair this one, if there are any");
+    tracing::error!(
+        "{what}. The latest state is intact; the other members, if there are any, will repair this one"
+    );
     let id = store.status().member_id;
     loop {
         let mut others = store.members();
         others.retain(|other| other.id != id);
-        // With fewer, nothing could be decided until this one is back.
+        // With fewer voters, the cluster would have no quorum until this member is back.
         if others.iter().filter(|other| !other.is_learner).count() >= 2 {
             let others = others.into_iter().flat_map(|other| other.peer_urls).collect();
             let leave = async {
@@ -65,9 +68,9 @@ pub async fn leave_if_damaged(store: &Store, data: &Path) {
     }
 }
 
-/// Has the member with the peer URLs `own` replaced; gives the ids of the cluster and of the new member. `cluster` is what
-/// the directory says, if that can be read. One that was replaced already is replaced again: nobody can tell whether
-/// its successor has ever run.
+/// Asks the peers to replace the member with the peer URLs `own`. Returns the IDs of the cluster and of the
+/// new member. `cluster` is the cluster ID from the data directory, if it is readable. A member that was
+/// already replaced is replaced again, because it is unknown whether its successor ever ran.
 pub async fn ask_others(
     others: &[String],
     own: &[String],
@@ -77,7 +80,7 @@ pub async fn ask_others(
     if others.is_empty() {
         bail!("--initial-cluster names no other member");
     }
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let mut told = Vec::new();
         for url in others {
@@ -97,7 +100,7 @@ pub async fn ask_others(
     }
 }
 
-/// Moves the store's files out of the way, and then the note of what is wrong with them.
+/// Moves the store's files to the quarantine directory, and then the record of the corruption.
 pub fn put_aside(data: &Path) -> Result<()> {
     let (note, aside) = (data.join(NOTE), data.join(etcd::DAMAGED));
     etcd::put_aside(data)
@@ -105,7 +108,7 @@ pub fn put_aside(data: &Path) -> Result<()> {
         .with_context(|| format!("moving damaged files to {}", aside.display()))
 }
 
-/// What is left to do when the others cannot help.
+/// The error, with its remedy, for when the peers cannot repair this member.
 pub fn advice(what: &str, why: &anyhow::Error, data: &Path) -> anyhow::Error {
     anyhow::anyhow!(
         "{what}, and no other member could repair it ({why:#}). No file was changed. If the other members make a \

@@ -1,4 +1,5 @@
-//! Where settings come from: the command line as Go reads it, the environment, or a configuration file instead of both.
+//! Reads etcd's settings from the command line (in Go's syntax) and the environment, or from a configuration
+//! file that replaces both.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,16 @@ use tree::Value;
 use super::flags::{Effect, FLAGS, Flag, Kind, find};
 use crate::components::duration;
 
-/// What was given, by the flags' names.
+/// The settings that were set, by flag name.
 #[derive(Debug, Default)]
 pub struct Given {
     texts: BTreeMap<&'static str, String>,
-    /// Variables that look like etcd's, and are not.
+    /// `ETCD_*` variables that name no flag.
     pub strange: Vec<String>,
 }
 
 impl Given {
-    /// What counts for a flag.
+    /// The flag's value, or its default.
     pub fn get(&self, name: &str) -> &str {
         match self.texts.get(name) {
             Some(text) => text,
@@ -39,16 +40,16 @@ impl Given {
     }
 
     pub fn duration(&self, name: &str) -> Result<std::time::Duration> {
-        duration(self.get(name)).ok().with_context(|| format!("--{name} is no duration"))
+        duration(self.get(name)).ok().with_context(|| format!("--{name} is not a duration"))
     }
 
-    /// The parts between commas.
+    /// The flag's comma-separated values.
     pub fn list(&self, name: &str) -> Vec<String> {
         let parts = self.get(name).split(',').map(str::trim);
         parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
     }
 
-    /// Those that were given for nothing.
+    /// The flags that were set and are ignored.
     pub fn idle(&self) -> impl Iterator<Item = &'static Flag> {
         self.texts.keys().filter_map(|name| find(name)).filter(|flag| flag.effect == Effect::Idle)
     }
@@ -68,14 +69,14 @@ impl Given {
             || text == flag.default
             || truth(&text) == Some(false) && flag.kind == Kind::Switch;
         if flag.effect == Effect::Off && !off {
-            bail!("{name} is not built ({}): leave it out", flag.about);
+            bail!("{name} is not supported ({}): leave it out", flag.about);
         }
         self.texts.insert(name, text);
         Ok(())
     }
 }
 
-/// As Go reads truth.
+/// Go's `strconv.ParseBool`.
 fn truth(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -84,11 +85,11 @@ fn truth(text: &str) -> Option<bool> {
     }
 }
 
-/// What was asked on the command line.
+/// What the command line requests.
 #[derive(Debug)]
 pub enum Asked {
     Run(Given),
-    /// Everything else is in this file.
+    /// Read all settings from this file.
     File(String),
     Version,
     Help,
@@ -125,7 +126,7 @@ pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, Stri
         let name = name.to_lowercase().replace('_', "-");
         match find(&name) {
             _ if name == "config-file" => file = file.or(Some(value)),
-            // As in etcd, an empty variable says nothing.
+            // As in etcd, an empty variable is ignored.
             Some(_) if value.is_empty() => {}
             Some(flag) if given.has(flag.name) => {
                 bail!("{variable} is set, and --{name} too: unset one of them");
@@ -137,14 +138,14 @@ pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, Stri
     Ok(file.filter(|file| !file.is_empty()).map_or(Asked::Run(given), Asked::File))
 }
 
-/// Reads a configuration file. What is in none of etcd's files is an error.
+/// Parses a configuration file. An unknown field is an error.
 pub fn file(text: &str) -> Result<Given> {
     let value: Value = serde_saphyr::from_str(text).context("decoding it")?;
     let mut given = Given::default();
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return Ok(given),
-        _ => bail!("it is no mapping"),
+        _ => bail!("the file is not a YAML mapping"),
     };
     for (name, value) in fields {
         match name.as_str() {
@@ -156,12 +157,12 @@ pub fn file(text: &str) -> Result<Given> {
     Ok(given)
 }
 
-/// Fields that are named once for clients and once for peers.
+/// Parses a TLS section. Clients and peers have one each, with the same field names.
 fn security(given: &mut Given, group: &str, prefix: &str, value: Value) -> Result<()> {
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return Ok(()),
-        _ => bail!("{group} is no mapping"),
+        _ => bail!("{group} is not a mapping"),
     };
     for (name, value) in fields {
         let flag = match (prefix, name.as_str()) {
@@ -175,31 +176,32 @@ fn security(given: &mut Given, group: &str, prefix: &str, value: Value) -> Resul
 }
 
 fn field(given: &mut Given, at: &str, name: &str, value: Value) -> Result<()> {
-    let flag = find(name).with_context(|| format!("{at} is no field of etcd's configuration"))?;
+    let flag = find(name).with_context(|| format!("{at} is not a field of etcd's configuration"))?;
     let text = match value {
         Value::Null => return Ok(()),
         Value::String(text) => text.into(),
         Value::Number(number) if flag.kind == Kind::Duration => format!("{number}ns"),
         Value::Array(items) => {
             let texts = items.iter().map(|item| item.as_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
-            texts.with_context(|| format!("{at} is no list of texts"))?.join(",")
+            texts.with_context(|| format!("{at} is not a list of strings"))?.join(",")
         }
-        Value::Object(_) => bail!("{at} is no single value"),
+        Value::Object(_) => bail!("{at} is not a single value"),
         other => other.to_string(),
     };
     given.set(flag, text).with_context(|| format!("reading {at}"))
 }
 
-/// What `--help` says.
+/// The text of `--help`.
 pub fn help() -> String {
     let mut text = String::from(
-        "etcd's server, on Corten's store. Flags are etcd's; each is also read from ETCD_NAME, or all from --config-file.\n\n\
-         Usage: corten etcd [flags]\n\nFlags:\n  --config-file ''\n      a YAML file with all settings, instead of flags and variables\n",
+        "An etcd server on Corten's store, with etcd's flags. Each can also be set as a variable such \
+         as ETCD_NAME, or all in --config-file.\n\nUsage: corten etcd [flags]\n\nFlags:\n \
+         --config-file ''\n      a YAML file with all settings, instead of flags and variables\n",
     );
     for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Works) {
         text += &format!("  --{} '{}'\n      {}\n", flag.name, flag.default, flag.about);
     }
-    text += "\nAccepted, without anything to do:\n ";
+    text += "\nAccepted and ignored:\n ";
     for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Idle) {
         text += &format!(" --{}", flag.name);
     }
@@ -241,7 +243,7 @@ mod tests {
         check(&["name"], &[], Err("not a valid flag"));
         check(&["--name"], &[], Err("needs an argument"));
         check(&["--max-txn-ops=many"], &[], Err("invalid value"));
-        check(&["--force-new-cluster"], &[], Err("not built"));
+        check(&["--force-new-cluster"], &[], Err("not supported"));
         check(&["--force-new-cluster=false", "--discovery="], &[], Ok(&[]));
     }
 
@@ -262,15 +264,17 @@ mod tests {
             assert_eq!(given.get(name), value, "{name}");
         }
         assert_eq!(given.duration("grpc-keepalive-interval").unwrap().as_secs(), 3);
-        for (text, words) in
-            [("nam: x", "nam is no field"), ("name: {a: b}", "no single value"), ("- a", "no mapping")]
-        {
+        for (text, words) in [
+            ("nam: x", "nam is not a field"),
+            ("name: {a: b}", "not a single value"),
+            ("- a", "not a YAML mapping"),
+        ] {
             let error = file(text).unwrap_err();
             assert!(format!("{error:#}").contains(words), "{text}: {error:#}");
         }
     }
 
-    /// The files that kubeadm writes for etcd's pod.
+    /// The arguments that kubeadm writes into etcd's static pod.
     #[test]
     fn as_kubeadm_starts_it() {
         let args = [

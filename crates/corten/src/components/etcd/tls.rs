@@ -1,4 +1,4 @@
-//! TLS towards clients and between members: etcd's flags, and files that are read again when they change.
+//! etcd's client and peer TLS, from its flags. The files are reloaded when they change.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use crate::certificates::Pair;
 use crate::certificates::tls::{Identity, certificates};
 use crate::components::reload::Watched;
 
-/// The files and what a handshake may agree on.
+/// The TLS files of a listener, and the permitted versions and cipher suites.
 pub struct Files {
     certificate: PathBuf,
     key: PathBuf,
-    /// The CA of client certificates; they must have one.
+    /// The CA of client certificates. If it is set, clients must present one.
     authorities: Option<PathBuf>,
     revoked: Option<PathBuf>,
-    /// Certificate and key towards other members, where they are others.
+    /// A separate certificate and key for outgoing peer connections.
     client: Option<(PathBuf, PathBuf)>,
-    /// The certificates were made here, so that others cannot check them.
+    /// Set if the certificates are self-signed, so that peers cannot verify them.
     pub made: Option<Made>,
     agreement: Agreement,
 }
@@ -34,22 +34,22 @@ pub struct Files {
 #[derive(Clone)]
 struct Agreement {
     versions: Vec<&'static SupportedProtocolVersion>,
-    /// Of TLS 1.2; empty: all.
+    /// The TLS 1.2 cipher suites; empty means all.
     suites: Vec<rustls::CipherSuite>,
 }
 
 impl Files {
-    /// Towards clients. `None` when there is no certificate.
+    /// For client listeners. `None` if there is no certificate.
     pub fn new(given: &Given, data: &Path) -> Result<Option<Files>> {
         Self::named(given, data, "", "client-crl-file")
     }
 
-    /// Between members.
+    /// For peer connections.
     pub fn of_peers(given: &Given, data: &Path) -> Result<Option<Files>> {
         Self::named(given, data, "peer-", "peer-crl-file")
     }
 
-    /// `before` begins the flags' names, but for that of the revoked ones.
+    /// `before` is the prefix of the flags' names, except for `revoked`, the full name of the CRL flag.
     fn named(given: &Given, data: &Path, before: &str, revoked: &str) -> Result<Option<Files>> {
         let path = |name: &str| {
             let name = if name == revoked { name.to_owned() } else { format!("{before}{name}") };
@@ -69,11 +69,13 @@ impl Files {
                 }
             },
             (None, None) => {
-                bail!("certificates can be checked only with --{before}cert-file and --{before}key-file")
+                bail!(
+                    "client certificates can be verified only with --{before}cert-file and --{before}key-file"
+                )
             }
             _ => bail!("--{before}cert-file and --{before}key-file must both be present, or neither"),
         };
-        // As in etcd, to name an authority is to ask for certificates.
+        // As in etcd, setting a CA implies that client certificates are required.
         if wanted && authorities.is_none() {
             bail!("--{before}client-cert-auth needs --{before}trusted-ca-file");
         }
@@ -87,7 +89,7 @@ impl Files {
         Ok(Some(Files { certificate, key, authorities, revoked: path(revoked), client, made, agreement }))
     }
 
-    /// The configuration for handshakes from now on, and what looks after it.
+    /// The server's TLS configuration, and the watcher that reloads it.
     pub fn open(self) -> Result<(etcd::server::Tls, Watched)> {
         let paths: Vec<PathBuf> =
             [Some(self.certificate), Some(self.key), self.authorities.clone(), self.revoked.clone()]
@@ -106,7 +108,7 @@ impl Files {
     }
 }
 
-/// A file's text. What is no text is taken for a list of revoked certificates in DER, the only form that etcd reads.
+/// Reads a file as PEM. A binary file is assumed to be a CRL in DER, the only format that etcd reads.
 fn as_pem(path: &Path) -> Result<String> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     Ok(String::from_utf8(bytes).unwrap_or_else(|binary| {
@@ -114,25 +116,26 @@ fn as_pem(path: &Path) -> Result<String> {
     }))
 }
 
-/// A file without a list is a mistake, or half written: taken for an empty list, it would let everybody in again.
+/// A file without a CRL is a mistake or half written. Treating it as empty would accept all revoked
+/// certificates.
 fn revocations(text: &str) -> Result<Vec<CertificateRevocationListDer<'static>>> {
     let lists =
         CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     if lists.is_empty() {
-        bail!("it has no list of revoked certificates");
+        bail!("the file has no certificate revocation list");
     }
     Ok(lists)
 }
 
-/// What a member shows others, and whom it trusts.
+/// The TLS configuration for outgoing peer connections, and the watcher that reloads it.
 pub struct Towards {
     pub client: etcd::raft::ClientTls,
     pub watched: Watched,
 }
 
 impl Files {
-    /// The configuration for connections to other members. They are signed by --peer-trusted-ca-file, or by whom this
-    /// machine trusts.
+    /// Configures outgoing peer connections. Peers are verified with `--peer-trusted-ca-file`, or else with
+    /// the system's CAs.
     pub fn towards(&self) -> Result<Towards> {
         let (certificate, key) =
             self.client.clone().unwrap_or_else(|| (self.certificate.clone(), self.key.clone()));
@@ -149,7 +152,7 @@ impl Files {
     }
 }
 
-/// `texts` are the certificate, its key, and those who sign others'. `blind`: whatever others show is believed.
+/// `texts` are the certificate, its key and the peers' CAs. With `blind`, peer certificates are not verified.
 fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<ClientConfig>> {
     let [certificate, key, authorities @ ..] = texts else {
         bail!("a certificate and its key were expected")
@@ -173,7 +176,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
     Ok(Arc::new(config))
 }
 
-/// `texts` are the certificate, its key, then those who sign clients' (if `authorities`), then those revoked.
+/// `texts` are the certificate, its key, the client CAs (if `authorities`), and the CRLs.
 fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<Arc<ServerConfig>> {
     let revoked = texts.get(3);
     let mut texts = texts.iter();
@@ -199,7 +202,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     };
     let mut config = builder.with_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would go on with the client's first certificate, however long ago that ran out.
+    // A resumed session would keep the client's original certificate, even long after it has expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Arc::new(config))
 }
@@ -210,7 +213,7 @@ impl Agreement {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(2)),
             "TLS1.3" => Ok(Some(3)),
-            other => bail!("--{name}: {other:?} is not supported: there are TLS1.2 and TLS1.3"),
+            other => bail!("--{name}: {other:?} is not supported: use TLS1.2 or TLS1.3"),
         };
         let (min, max) = (version("tls-min-version")?.unwrap_or(2), version("tls-max-version")?.unwrap_or(3));
         let all = [(2, &rustls::version::TLS12), (3, &rustls::version::TLS13)];
@@ -224,7 +227,7 @@ impl Agreement {
         }
         let known = apiserver::server::tls::suites();
         let suite = |name: String| {
-            // Go's older names leave the hash out.
+            // Go's older names omit the hash.
             let named = |(known, ..): &&(String, _, _)| *known == name || *known == format!("{name}_SHA256");
             let found = known.iter().find(named).map(|(_, suite, _)| *suite);
             found.with_context(|| format!("--cipher-suites: {name} is not supported"))
@@ -289,7 +292,7 @@ mod tests {
             made: None,
             agreement: agreement.clone(),
         };
-        assert!(files(b"no list").open().is_err());
+        assert!(files(b"no certificate revocation list").open().is_err());
         let (tls, mut watched) = files(list(8).pem().unwrap().as_bytes()).open().unwrap();
         let connector = TlsConnector::from(client(&texts, true, &agreement).unwrap());
         let gets_in = async || {
@@ -347,7 +350,7 @@ mod tests {
             let connect = connector.connect(ServerName::try_from("node").unwrap(), near);
             let (mut served, mut asking) = tokio::try_join!(accept(&server, far), connect).unwrap();
             assert_eq!(served.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
-            // Tickets come after the handshake.
+            // Session tickets arrive after the handshake.
             served.write_u8(1).await.unwrap();
             asking.read_u8().await.unwrap();
         }

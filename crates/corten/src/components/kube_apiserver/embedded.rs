@@ -69,7 +69,7 @@ pub struct Arguments {
     shown: BTreeMap<String, String>,
 }
 
-/// A server that is built, and how it is to be served.
+/// A built API server, with its TLS settings and auditor.
 pub struct Server {
     pub server: Arc<ApiServer>,
     pub certificates: Arc<dyn ResolvesServerCert>,
@@ -89,18 +89,18 @@ impl Arguments {
         let mut presets = vec![
             Preset::new("advertise-address", settings.advertise_address),
             Preset::new("allow-privileged", true),
-            // Cluster IPs need not lead anywhere from where this runs.
+            // Cluster IPs may not be routable from this process.
             Preset::new("enable-aggregator-routing", true),
             Preset::new("enable-bootstrap-token-auth", true),
             Preset::new("encryption-provider-config-automatic-reload", true),
-            // The flag takes no 0, and only URLs are made from it.
+            // The flag rejects 0, and is only used to build URLs.
             Preset::new("secure-port", settings.secure_port.max(1)),
             Preset::new("service-account-issuer", &own_issuer),
             // Required, but not read: the key comes with the credentials.
             Preset::new("service-account-signing-key-file", "pki/sa.key"),
             Preset::new("service-cluster-ip-range", settings.ranges.services),
         ];
-        // The flag must be absent if `--authentication-config` has a say on anonymous requests.
+        // The flag must be absent if `--authentication-config` configures anonymous requests.
         if !settings.anonymous_auth {
             presets.push(Preset::from_setting("--anonymous-auth", "anonymous-auth", false));
         }
@@ -115,7 +115,7 @@ impl Arguments {
         if last_value(arguments, "audit-log-path") == Some("-") && crate::commands::detach::is_detached() {
             warn("--audit-log-path=- loses the events: with --detach there is no standard output");
         }
-        // The tokens of running pods stay valid when another issuer takes over.
+        // The tokens of running pods stay valid when the user sets another issuer.
         let issuers = &mut flags.authentication.service_account_issuer;
         if !issuers.contains(&own_issuer) {
             issuers.push(own_issuer);
@@ -139,7 +139,8 @@ impl Arguments {
         flags.tls.check()
     }
 
-    /// Builds the server, and follows the files that the flags name until `shutdown`. `finish` sets what no flag does.
+    /// Builds the server, and reloads the files that the flags name until `shutdown`. `finish` sets what no
+    /// flag covers.
     pub fn build(
         &self,
         credentials: Credentials,
@@ -151,7 +152,7 @@ impl Arguments {
     ) -> Result<Server> {
         let flags = &self.flags;
         let options = options_with(flags, flags.advertise_address, credentials)?;
-        // Before the server reads it, so that no change falls in between.
+        // Read before the server reads it, so that no change is missed.
         let authentication = flags.authentication.access.files().0.and_then(|file| read(file).ok());
         let mut auditor = None;
         let server = api_server::build_with(options, store, world, |config| {
@@ -236,8 +237,9 @@ mod tests {
         assert_eq!(config.flags["service-account-issuer"], "[https://kubernetes.default.svc.cluster.local]");
     }
 
-    /// Access, admission and audit flags are handed whole to the stand-alone program's code, which has their tests, and
-    /// what it builds cannot be printed. Here they count as applied if they reach it.
+    /// The authentication, authorization, admission and audit flags are passed whole to the standalone
+    /// program's code, which has its own tests and builds values that cannot be printed. Here they count as
+    /// applied if they reach that code.
     #[test]
     fn no_flag_is_ignored() {
         let directory = tempfile::tempdir().unwrap();

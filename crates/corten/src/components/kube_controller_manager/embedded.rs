@@ -26,12 +26,12 @@ pub fn config(settings: &Settings) -> Result<controllers::Config> {
     let mut presets = vec![
         Preset::new("allocate-node-cidrs", true),
         Preset::new("cluster-cidr", settings.ranges.pods),
-        // As kubeadm has it: bootstrap tokens work, and are deleted when they expire.
+        // As with kubeadm: bootstrap tokens work, and are deleted when they expire.
         Preset::new("controllers", "*,bootstrap-signer-controller,token-cleaner-controller"),
         // Required, but not read.
         Preset::new("kubeconfig", "none"),
         Preset::new("leader-elect", false),
-        // Upstream waits ten seconds longer.
+        // Upstream's default is 50s.
         Preset::new("node-monitor-grace-period", "40s"),
         Preset::new("use-service-account-credentials", true),
     ];

@@ -21,14 +21,14 @@ pub const COMPONENT: Component = Component {
     ],
 };
 
-/// What the arguments make of the proxy.
+/// The proxy's settings after the arguments are applied.
 #[derive(Debug)]
 pub struct ProxySetup {
     pub config: Config,
     pub conntrack: Conntrack,
-    /// Where the user wants the health endpoints; port 0 for nowhere.
+    /// The address of the health endpoints, if the user has set one. Port 0 disables them.
     pub health: Option<SocketAddr>,
-    /// The same for the metrics.
+    /// The same for the metrics endpoint.
     pub metrics: Option<SocketAddr>,
 }
 

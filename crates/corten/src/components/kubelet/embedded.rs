@@ -1,7 +1,7 @@
 //! The kubelet inside `up` and `join`: `--kubelet-arg`.
 //!
-//! From weakest to strongest: the defaults of `up`, the file of `--kubelet-arg config=FILE`, the flags of `up`, the
-//! other arguments.
+//! In order of increasing precedence: the defaults of `up`, the file of `--kubelet-arg config=FILE`, the
+//! flags of `up`, and the other arguments.
 
 use std::path::Path;
 
@@ -49,7 +49,8 @@ pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
     let asked = load_file(&flags, &mut config)?;
     refuse_managed_fields(&defaults, &config)?;
     settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
-    // The low threshold of `up` must not refuse a high one that upstream accepts alone.
+    // The default low threshold of `up` must not invalidate a high threshold that upstream accepts on its
+    // own.
     let images = &mut config.image_gc;
     let high = flags.image_gc_high_threshold.unwrap_or(images.high_percent);
     if images.low_percent == defaults.image_gc.low_percent && high <= images.low_percent {
@@ -90,7 +91,7 @@ fn presets(settings: &Settings) -> Vec<Preset> {
     presets
 }
 
-/// The fields of a KubeletConfiguration that correspond to managed flags.
+/// Rejects the fields of a KubeletConfiguration that correspond to managed flags.
 fn refuse_managed_fields(before: &Config, after: &Config) -> Result<()> {
     let runtime = before.container_runtime_endpoint != after.container_runtime_endpoint;
     for (field, is_changed, reason) in [

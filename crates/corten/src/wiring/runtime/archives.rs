@@ -15,7 +15,7 @@ use crate::cluster::problems::{Problem, Problems};
 pub async fn import(directory: &Directory, images: &Images, external: Option<&Path>) -> Result<()> {
     let listing = std::fs::read_dir(directory.images())
         .with_context(|| format!("listing {}", directory.images().display()))?;
-    // Hidden files are what copying programs and editors leave.
+    // Hidden files are temporary files of copy tools and editors.
     let visible = listing.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     let mut files: Vec<PathBuf> = visible.map(|entry| entry.path()).filter(|path| !path.is_dir()).collect();
     files.sort();
@@ -50,7 +50,7 @@ pub async fn import(directory: &Directory, images: &Images, external: Option<&Pa
     crate::certificates::store::write_file(&record, &serde_json::to_vec_pretty(&imported)?, 0o644)
 }
 
-/// Differs when the file or the runtime is another.
+/// A fingerprint that changes with the file or the runtime.
 fn stamp(file: &Path, external: Option<&Path>) -> Result<String> {
     let data = std::fs::metadata(file).with_context(|| format!("reading {}", file.display()))?;
     anyhow::ensure!(data.is_file(), "{} is not a regular file", file.display());

@@ -16,13 +16,13 @@ use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::{Directory, preflight};
 use crate::wiring::node::Parts;
 
-/// For a runtime that does not tell: CRI-O's default, and containerd's.
+/// For a runtime that does not report it: the default of both CRI-O and containerd.
 const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
-/// What every cluster's file begins with.
+/// The file name prefix that all clusters share.
 const PREFIX: &str = "10-corten";
 const CONFIGURATION: &str = "CNI configuration";
 const PLUGINS: &str = "CNI plugins of the runtime";
-/// Catches what inotify does not tell: plugins that were installed meanwhile.
+/// Catches what inotify misses: plugins that were installed meanwhile.
 const RECHECK: Duration = Duration::from_secs(30);
 const RECHECK_WITHOUT_INOTIFY: Duration = Duration::from_secs(1);
 const RECORD_VERSION: u32 = 1;
@@ -34,11 +34,11 @@ struct Record {
     file: PathBuf,
 }
 
-/// Where a runtime looks.
+/// The directories in which a runtime looks for CNI configuration and plugins.
 #[derive(Debug, PartialEq, Eq)]
 struct CniDirectories {
     conf_dir: PathBuf,
-    /// Empty if it does not tell.
+    /// Empty if the runtime does not report them.
     bin_dirs: Vec<PathBuf>,
 }
 
@@ -55,7 +55,7 @@ impl CniDirectories {
     }
 }
 
-/// Keeps the copy current until the shutdown. What is in its way is reported before this returns.
+/// Keeps the copy current until the shutdown. Conflicts are reported before this returns.
 pub fn keep(directory: &Directory, configuration: &tree::Value, parts: &Parts) -> Result<()> {
     let CniDirectories { conf_dir, bin_dirs } = CniDirectories::of(configuration);
     let source = directory.cni();
@@ -94,7 +94,7 @@ pub fn keep(directory: &Directory, configuration: &tree::Value, parts: &Parts) -
     Ok(())
 }
 
-/// Other names do not count: a write that keeps failing would wake itself with its temporary file.
+/// Ignores other file names: a write that keeps failing would trigger itself through its temporary file.
 async fn configuration_changed(watch: &FileWatch) {
     while !watch
         .changed()

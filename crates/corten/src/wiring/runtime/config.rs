@@ -55,8 +55,8 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
     Ok(Plan { config, hosts: registries.hosts, problems: exposure.into_iter().chain(fallback).collect() })
 }
 
-/// What to start containerd with in order to stop pods: with the drop-ins, if there are any, and without, so that a
-/// mistake in them never keeps a cluster from being taken down.
+/// The containerd configurations for stopping pods: with the drop-ins, if there are any, and without, so that
+/// a mistake in them never blocks a teardown.
 pub fn teardown_configs(directory: &Directory, settings: &Settings) -> (Option<Config>, Config) {
     let mut plain = base(directory, &settings.node);
     plain.systemd_cgroup = crate::wiring::cgroups::uses_systemd(settings);
@@ -74,7 +74,7 @@ pub fn pause_image(node: &NodeOptions) -> &str {
     given(&node.pause_image).unwrap_or(PAUSE)
 }
 
-/// An empty flag is one that was taken back.
+/// An empty flag counts as unset.
 pub fn given(flag: &Option<String>) -> Option<&str> {
     flag.as_deref().filter(|value| !value.is_empty())
 }

@@ -13,7 +13,8 @@ use crate::cluster::options::NodeOptions;
 use crate::cluster::problems::{Problem, Problems};
 use crate::wiring::node::Parts;
 
-/// The start goes on without a runtime that is silent for longer. The node is not Ready then, and says why.
+/// The start continues if the runtime does not respond within this time. The node is then not Ready, and
+/// reports why.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -34,7 +35,8 @@ pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
     Ok(())
 }
 
-/// Settings that are not refused, since earlier versions accepted them or they apply without being asked for.
+/// Warns about settings that have no effect with an external runtime. They are not errors, since earlier
+/// versions accepted them or they apply by default.
 pub fn unused_settings(directory: &Directory, settings: &Settings) -> Option<Problem> {
     let files = registries::file(directory, &settings.node)
         .into_iter()
@@ -80,7 +82,7 @@ async fn configuration(client: &cri::Client) -> Result<tree::Value, cri::Error> 
     Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }
 
-/// Waits until the runtime answers, and returns its [`configuration`].
+/// Waits until the runtime responds, and returns its [`configuration`].
 async fn connect(client: &cri::Client) -> Result<tree::Value> {
     loop {
         match configuration(client).await {

@@ -22,7 +22,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::problems::{Problem, Problems};
 
-/// The image that holds a pod's namespaces open; built by this program at the first start.
+/// The pause image, which holds a pod's namespaces open. Corten builds it at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
 
 /// The container runtime of a node that is starting.
@@ -44,7 +44,7 @@ impl Runtime {
     }
 }
 
-/// Refuses settings, and files that they name, with which the runtime could not do what they ask for.
+/// Rejects settings, and files that they name, which the runtime could not honour.
 pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     match &settings.container_runtime_endpoint {
         Some(_) => external::refuse_containerd_flags(&settings.node),
@@ -52,7 +52,7 @@ pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     }
 }
 
-/// What is wrong with the runtime's configuration and snapshotter, as far as that shows without starting it. `settings` is
+/// The problems with the runtime's configuration and snapshotter that show without starting it. `settings` is
 /// `None` before the first start.
 pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
     if let Some(settings) = settings.filter(|settings| settings.container_runtime_endpoint.is_some()) {

@@ -1,5 +1,6 @@
-//! Finds out whether the runtime can run a pod, by running an empty sandbox: that needs the sandbox image, a mount by the
-//! snapshotter and the default runtime handler. A runtime calls itself ready without any of them.
+//! Tests whether the runtime can run a pod, by running an empty sandbox. That needs the sandbox image, a
+//! mount by the snapshotter and the default runtime handler; a runtime reports itself ready without any of
+//! them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub async fn check(directory: &Directory, client: &cri::Client, own: Option<&Con
 
 async fn run(directory: &Directory, client: &cri::Client, own: Option<&Config>) -> Result<(), cri::Error> {
     let labels = BTreeMap::from([(LABEL.to_owned(), directory.id())]);
-    // One that a crash has left would hold the name.
+    // A sandbox left by a crash would hold the name.
     remove(client, &labels).await?;
     let uses_systemd = match own {
         Some(config) => config.systemd_cgroup,

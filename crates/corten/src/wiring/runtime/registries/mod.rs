@@ -63,7 +63,7 @@ struct TlsEntry {
     insecure_skip_verify: Option<bool>,
 }
 
-/// What containerd is told.
+/// The registry configuration for containerd.
 #[derive(Debug)]
 pub struct Registries {
     pub hosts: BTreeMap<String, Hosts>,
@@ -87,7 +87,7 @@ struct MirrorUrl {
 /// The `registries.yaml` of this cluster, if it has one.
 pub fn file(directory: &Directory, node: &NodeOptions) -> Option<PathBuf> {
     let given = node.private_registry.clone().filter(|path| !path.as_os_str().is_empty());
-    // A link that leads nowhere is an error, not an absent file.
+    // A dangling symlink is an error, not an absent file.
     let exists = |path: &PathBuf| directory.is_default() && path.symlink_metadata().is_ok();
     given.or_else(|| Some(PathBuf::from(SYSTEM_FILE)).filter(exists))
 }
@@ -116,7 +116,7 @@ pub fn load(
     Ok((entries.plan(), exposure))
 }
 
-/// Brings the `hosts.toml` files up to date, and names those of the user's that count instead.
+/// Updates the `hosts.toml` files, and reports the user's own files that take precedence.
 pub fn write(
     directory: &Directory,
     flags: &[String],
