@@ -14,6 +14,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("go-compat", ""),
     ("exposition", ""),
     ("tls", ""),
+    ("pki", "tls"),
     ("http-plumbing", ""),
     ("oci", ""),
     ("systemd", ""),

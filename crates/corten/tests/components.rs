@@ -4,8 +4,6 @@
 //! Start reading at the test at the end. The code above it sets up and removes the certificates, network and
 //! container runtime.
 
-#[path = "../src/certificates/issue.rs"]
-mod issue;
 #[path = "e2e/ports.rs"]
 mod ports;
 
@@ -19,8 +17,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cri::containerd::{self, Containerd, Images};
-use issue::{Authority, Pair, Subject};
 use network::cni;
+use pki::issue::{self, Authority, Pair, Subject};
 use ports::free_port;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;

@@ -1,30 +1,22 @@
 //! The cluster's own certificates. They are created at the first start, and renewed long before they expire,
 //! without a restart.
 //!
-//! [`issue`] creates them, [`plan`] decides which are due, [`Store`] keeps them as files (keys with mode
-//! 0600), and [`rotate`] renews them at run time and hands them to the servers and clients that use them. A
-//! joined node has no CA key: it requests its certificates from the API server ([`requested`]), and fetches
-//! the CA certificate when that is renewed ([`trusted`]).
+//! The crate [`pki`] issues and stores them. [`rotate`] renews them at run time and hands them to the servers and clients
+//! that use them. A joined node has no CA key: it requests its certificates from the API server ([`requested`]), and
+//! fetches the CA certificate when that is renewed ([`trusted`]).
 //!
 //! `D/pki` uses kubeadm's names: `ca`, `apiserver`, `apiserver-kubelet-client`, `kubelet`, `admin`,
 //! `front-proxy-ca` and `front-proxy-client`, each as `.crt` and `.key`. `sa.key` and `sa.pub` sign and
 //! verify service account tokens. A certificate from the front proxy CA may assert any user, so that CA is
 //! trusted for nothing else.
 
-pub mod issue;
-pub mod plan;
 pub mod requested;
 pub mod rotate;
-pub mod store;
-pub mod tls;
 pub mod trusted;
 
 use std::path::Path;
 
 use controllers::AuthorityFiles;
-
-pub use issue::Pair;
-pub use store::Store;
 
 /// A CA's certificate and key files, for the controllers that sign with it.
 pub fn authority_files(certificate: &Path, key: &Path) -> AuthorityFiles {

@@ -14,12 +14,12 @@ use api::core::v1::ObjectReference;
 use api::meta::v1::ObjectMeta;
 use client::{Access, Client, EventType, Informer, ListParams, Recorder, Secret};
 use jiff::{SignedDuration, Timestamp};
+use pki::file::write_file;
+use pki::issue::{BACKDATE_SECONDS, Pair};
+use pki::plan::{Facts, facts};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tokio_util::sync::CancellationToken;
 
-use super::issue::{BACKDATE_SECONDS, Pair};
-use super::plan::{Facts, facts};
-use super::store::write_file;
 use crate::wiring::World;
 
 /// The signer of kubelet serving certificates.
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn a_certificate_for_the_nodes_address_is_better_than_one_that_lasts_longer() {
-        use crate::certificates::issue::{Authority, Subject};
+        use pki::issue::{Authority, Subject};
 
         let temporary = tempfile::tempdir().unwrap();
         let (old, new) = (IpAddr::from([192, 0, 2, 2]), IpAddr::from([192, 0, 2, 3]));

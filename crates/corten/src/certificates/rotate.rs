@@ -7,11 +7,10 @@ use std::time::Duration;
 use anyhow::Result;
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
+use pki::identity::Identity;
+use pki::issue::{Pair, Subject};
+use pki::store::Store;
 use tokio_util::sync::CancellationToken;
-
-use super::issue::{Pair, Subject};
-use super::store::Store;
-use super::tls::Identity;
 
 /// The longest interval between renewal checks. Renewal is due months before expiry, so a missed check is
 /// harmless.
@@ -196,7 +195,7 @@ mod tests {
             tokio::time::sleep(GLANCE * 2).await;
             for name in ["ca", "apiserver", "admin"] {
                 let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
-                let facts = super::super::plan::facts(&pem).unwrap();
+                let facts = pki::plan::facts(&pem).unwrap();
                 assert!((facts.not_before..facts.not_after).contains(&second), "{name} at {second}");
             }
         }
@@ -223,7 +222,7 @@ mod tests {
                 "front-proxy-client",
             ] {
                 let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
-                let facts = super::super::plan::facts(&pem).unwrap();
+                let facts = pki::plan::facts(&pem).unwrap();
                 assert!(
                     facts.not_before <= now.as_second() && now.as_second() < facts.not_after,
                     "day {day}"

@@ -9,11 +9,12 @@ use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
 use client::Client;
 use kinds::certificates::pem;
+use pki::file::write_file;
+use pki::plan::{facts, old};
+use pki::store::signed_by;
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{facts, old};
 use super::rotate::LOOK_EVERY;
-use super::store::{signed_by, write_file};
 
 /// The ConfigMap that holds the cluster CA in every namespace.
 pub const PUBLISHED: &str = "kube-root-ca.crt";
@@ -63,7 +64,8 @@ fn successor(kept: &str, published: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::issue::{Authority, Subject};
+    use pki::issue::{Authority, Subject};
+
     use super::*;
 
     #[test]

@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pki::plan::facts;
 
 use super::{Finding, Target};
-use crate::certificates::plan::facts;
 use crate::cluster::Directory;
 
 const SUBJECT: &str = "clock";

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pki::issue::Pair;
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
 use super::directory::Settings;
 use super::ranges::Ranges;
-use crate::certificates::Pair;
 
 /// The kubeconfig's context. Every part of the node authenticates as the kubelet.
 const KUBELET: &str = "kubelet";

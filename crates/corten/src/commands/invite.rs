@@ -5,10 +5,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use pki::issue::Subject;
 
 use super::Which;
-use crate::certificates;
-use crate::certificates::issue::Subject;
 use crate::cluster::invitation::{self, Told};
 use crate::wiring::World;
 
@@ -36,7 +35,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         bail!("{:?} cannot be the new node's name {}", flags.name, problems.join("; "));
     }
     let now = World::real().clock.now();
-    let mut pki = certificates::Store::open(&directory.pki())?;
+    let mut pki = pki::store::Store::open(&directory.pki())?;
     if let Some(seconds) = settings.certificate_validity {
         pki = pki.with_validity(seconds);
     }

@@ -6,11 +6,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use pki::file::write_file;
+use pki::store::signed_by;
 
 use super::arguments::{self, Sources};
 use super::up_flags::{REMEMBERED, RuntimeFlags, StartFlags};
 use super::{Which, detach, process, up};
-use crate::certificates::store::{signed_by, write_file};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::{Directory, invitation, settings};
@@ -132,8 +133,9 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
+    use pki::issue::{Authority, Subject};
+
     use super::*;
-    use crate::certificates::issue::{Authority, Subject};
 
     fn authority(key: Option<&str>) -> Authority {
         Authority::new("kubernetes", key, now()).unwrap()

@@ -134,7 +134,7 @@ impl Flags {
 /// The minimum is what a renewal takes on a busy machine; the maximum is a third of the CA's lifetime.
 fn validity(text: &str) -> Result<Duration, String> {
     let given = crate::components::duration(text)?;
-    let longest = Duration::from_secs(crate::certificates::issue::AUTHORITY_DAYS.unsigned_abs() * 86_400 / 3);
+    let longest = Duration::from_secs(pki::issue::AUTHORITY_DAYS.unsigned_abs() * 86_400 / 3);
     if given < Duration::from_secs(15) || given > longest {
         return Err(format!("must be between 15s and {}h", longest.as_secs() / 3600));
     }

@@ -19,6 +19,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use pki::identity::Identity;
+use pki::issue::{Authority, Pair, Subject};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,9 +33,6 @@ use super::guard::{Delegation, Guard};
 use super::read;
 use super::reload::{Watched, follow};
 use super::tls_names::HandshakeFlags;
-use crate::certificates::Pair;
-use crate::certificates::issue::{Authority, Subject};
-use crate::certificates::tls::Identity;
 use crate::wiring::World;
 
 /// The timeout for a client's TLS handshake and request headers.

@@ -18,6 +18,8 @@ use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
+use pki::identity::{Authorities, Identity};
+use pki::issue::{Pair, Subject};
 
 use super::given::{Given, WithGiven};
 use super::kube_apiserver_access::{self, AccessFlags};
@@ -31,9 +33,6 @@ use super::kube_apiserver_tls::{ByName, TlsFlags};
 use super::reload::{Watched, follow, follow_patiently};
 use super::request_header::RequestHeaderFlags;
 use super::{Common, duration, execute, positive_duration, read};
-use crate::certificates::Pair;
-use crate::certificates::issue::Subject;
-use crate::certificates::tls::{Authorities, Identity};
 use crate::wiring::{World, api_server, store};
 
 #[derive(Args)]

@@ -8,10 +8,10 @@ use apiserver::aggregator::peers::{Config, GATE};
 use apiserver::connection::Address;
 use apiserver::server::{ApiServer, features::Gates};
 use clap::Args;
+use pki::identity::Authorities;
 
 use super::read;
 use super::reload::Watched;
-use crate::certificates::tls::Authorities;
 
 #[derive(Args)]
 pub struct PeerFlags {

@@ -6,16 +6,15 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use apiserver::server::tls::Agreement;
 use jiff::Timestamp;
+use pki::file::write_file;
+use pki::identity::Identity;
+use pki::issue::{AUTHORITY_DAYS, Authority, Pair, Subject};
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::read;
 use super::tls_names::HandshakeFlags;
-use crate::certificates::Pair;
-use crate::certificates::issue::{AUTHORITY_DAYS, Authority, Subject};
-use crate::certificates::store::write_file;
-use crate::certificates::tls::Identity;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct TlsFlags {

@@ -10,12 +10,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Access, Client, HttpTransport, Secret};
 use jiff::Timestamp;
+use pki::file::write_file;
+use pki::issue::Subject;
+use pki::plan::facts;
+use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::issue::Subject;
-use crate::certificates::plan::facts;
 use crate::certificates::requested::{Requested, bytes};
-use crate::certificates::store::{Store, write_file};
 use crate::wiring::World;
 
 /// How often the serving certificate is checked for renewal.
@@ -117,8 +118,9 @@ fn render(bootstrap: &Access, certificate: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use pki::issue::Authority;
+
     use super::*;
-    use crate::certificates::issue::Authority;
     use crate::certificates::requested::Purpose;
 
     #[test]

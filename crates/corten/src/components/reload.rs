@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::BoxFuture;
+use pki::identity::Identity;
+use pki::issue::Pair;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::certificates::Pair;
-use crate::certificates::tls::Identity;
 
 /// How often files are polled; shorter in tests.
 const LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };

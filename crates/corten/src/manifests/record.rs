@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use pki::file::write_file;
 use serde::{Deserialize, Serialize};
-
-use crate::certificates::store::write_file;
 
 const VERSION: u32 = 1;
 

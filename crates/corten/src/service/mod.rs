@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use pki::file::write_file;
 
-use crate::certificates::store::write_file;
 use crate::cluster::{Directory, config_file};
 
 pub const UNIT: &str = "corten.service";

@@ -13,14 +13,15 @@ use apiserver::encryption::{self, Encryption};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
+use pki::identity::Authorities;
 use rustls::client::ResolvesClientCert;
 use rustls::server::ResolvesServerCert;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
-use crate::certificates::tls::Authorities;
-use crate::components::{kube_apiserver_etcd::EtcdFlags, read};
+use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::components::read;
 
 /// Upstream's default issuer of service account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

@@ -76,14 +76,14 @@ async fn begin(
     // containerd takes longest, so it begins first.
     let runtime = runtime::start(directory, settings, &node_parts)?;
 
-    let mut pki = certificates::Store::open(&directory.pki())?;
+    let mut pki = pki::store::Store::open(&directory.pki())?;
     if let Some(seconds) = settings.certificate_validity {
         pki = pki.with_validity(seconds);
     }
     let wanted = wanted(settings)?;
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
-    let of_kubelets = certificates::tls::Authorities::new(&bundle.authority.certificate)?;
+    let of_kubelets = pki::identity::Authorities::new(&bundle.authority.certificate)?;
     let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 

@@ -6,11 +6,11 @@ use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use client::{Client, Event, Gvr, Informer, Key, Kind, ListParams, Patch, WorkQueue, key_of};
+use pki::plan::asked;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
 use super::World;
-use crate::certificates::plan::asked;
 use crate::certificates::requested::SERVING;
 use crate::certificates::trusted::PUBLISHED;
 use crate::cluster::Directory;
@@ -155,7 +155,8 @@ fn is_expected(request: &CertificateSigningRequest, invited: impl Fn(&str) -> Op
         return false;
     };
     let told = invited(node).map(|told| (vec![told.name], vec![told.address]));
-    told.is_some() && told == asked(&spec.request.0)
+    let requested = || asked(&kinds::certificates::request_der(&spec.request.0).ok()?);
+    told.is_some() && told == requested()
 }
 
 #[cfg(test)]

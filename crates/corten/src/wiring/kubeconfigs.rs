@@ -4,9 +4,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use pki::file::write_file_with;
 
 use crate::certificates::rotate::Bundle;
-use crate::certificates::store::write_file_with;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::ControlPlaneOptions;
 use crate::cluster::problems::{Problem, Problems};

@@ -9,9 +9,9 @@ use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::StorageClass;
 use client::Client;
 use kubelet::local_path::{self, LocalPath, Locations, PROVISIONER};
+use pki::file::write_file;
 
 use super::{World, node};
-use crate::certificates::store::write_file;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;

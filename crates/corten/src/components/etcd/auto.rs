@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pki::issue::Subject;
+use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
 use super::options::split;
 use super::sources::Given;
-use crate::certificates::Store;
-use crate::certificates::issue::Subject;
 use crate::wiring::World;
 
 const YEAR: i64 = 365 * 86_400;

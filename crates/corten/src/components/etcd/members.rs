@@ -10,14 +10,14 @@ use bytes::Bytes;
 use etcd::client::{Client, Config, Tls, within};
 use etcd::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use etcd::raft::{ClientTls, introduce};
+use pki::issue::{Authority, Subject};
+use pki::store::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::repair::Damage;
 use super::sources::{Asked, read};
-use crate::certificates::Store;
-use crate::certificates::issue::{Authority, Subject};
 
 /// Only ends a hanging test; it is not a performance bound.
 const TIMEOUT: Duration = Duration::from_secs(60);

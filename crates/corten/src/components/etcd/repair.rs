@@ -10,10 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use etcd::Store;
 use etcd::raft::{ClientTls, introduce, replace};
+use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
-
-use crate::certificates::store::write_file;
 
 /// The peers may be starting too, and accept membership changes only after five seconds of being connected.
 const TIMEOUT: Duration = Duration::from_secs(20);

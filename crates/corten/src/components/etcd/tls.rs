@@ -7,14 +7,14 @@ use anyhow::{Context, Result, bail};
 use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pki::identity::{Identity, certificates};
+use pki::issue::Pair;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::auto::Made;
 use super::sources::Given;
-use crate::certificates::Pair;
-use crate::certificates::tls::{Identity, certificates};
 use crate::components::reload::Watched;
 
 /// The TLS files of a listener, and the permitted versions and cipher suites.
@@ -164,9 +164,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
         builder.dangerous().with_custom_certificate_verifier(etcd::client::unverified())
     } else {
         let trusted = match authorities.first() {
-            Some(text) => {
-                crate::certificates::tls::authorities(text).context("reading --peer-trusted-ca-file")?
-            }
+            Some(text) => pki::identity::authorities(text).context("reading --peer-trusted-ca-file")?,
             None => etcd::client::Tls::default().authorities()?,
         };
         builder.dangerous().with_custom_certificate_verifier(tls::believing(trusted))

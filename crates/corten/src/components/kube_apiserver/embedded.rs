@@ -9,11 +9,11 @@ use apiserver::authentication::{self, token_file};
 use apiserver::authorization::{Asked, Mode};
 use apiserver::server::{ApiServer, Config, tls::Agreement};
 use etcd::Store;
+use pki::identity::Identity;
 use rustls::server::ResolvesServerCert;
 use tokio_util::sync::CancellationToken;
 
 use super::{Credentials, Flags, egress_of, follow_authentication, options_with, ports, tune};
-use crate::certificates::tls::Identity;
 use crate::cluster::directory::Settings;
 use crate::components::embedding::{Component, Preset, last_value, require_absolute};
 use crate::components::given::WithGiven;

@@ -47,7 +47,7 @@ pub async fn import(directory: &Directory, images: &Images, external: Option<&Pa
     if imported == before {
         return Ok(());
     }
-    crate::certificates::store::write_file(&record, &serde_json::to_vec_pretty(&imported)?, 0o644)
+    pki::file::write_file(&record, &serde_json::to_vec_pretty(&imported)?, 0o644)
 }
 
 /// A fingerprint that changes with the file or the runtime.

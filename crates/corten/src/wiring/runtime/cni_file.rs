@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use linux::inotify::FileWatch;
+use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 
-use crate::certificates::store::write_file;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::{Directory, preflight};
 use crate::wiring::node::Parts;

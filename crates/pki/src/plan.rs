@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use x509_parser::extensions::{ParsedExtension, SubjectAlternativeName};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509CertificationRequest};
 
-use super::issue::{BACKDATE_SECONDS, Subject};
+use crate::issue::{BACKDATE_SECONDS, Subject};
 
 /// The start of 2026. A clock that shows an earlier time is certainly wrong.
 const LONG_PAST: i64 = 1_767_225_600;
@@ -53,10 +53,9 @@ pub fn facts(pem: &str) -> Option<Facts> {
     Some(facts)
 }
 
-/// The DNS names and IP addresses that a PEM-encoded CSR requests.
-pub fn asked(pem: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
-    let der = kinds::certificates::request_der(pem).ok()?;
-    let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
+/// The DNS names and IP addresses that a DER-encoded CSR requests.
+pub fn asked(der: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
+    let (_, request) = X509CertificationRequest::from_der(der).ok()?;
     let mut all = (Vec::new(), Vec::new());
     for extension in request.requested_extensions()? {
         if let ParsedExtension::SubjectAlternativeName(names) = extension {
@@ -131,8 +130,8 @@ fn life(facts: &Facts) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::issue::{AUTHORITY_DAYS, Authority, LEAF_DAYS};
     use super::*;
+    use crate::issue::{AUTHORITY_DAYS, Authority, LEAF_DAYS};
 
     const YEAR: i64 = LEAF_DAYS * 86_400;
 
@@ -205,8 +204,8 @@ mod tests {
         let leaf = first.sign(&Subject::client("admin", &["system:masters"]), at(0)).unwrap();
         let renewed = Authority::new("kubernetes", Some(&first.pair.key), at(3000)).unwrap();
         assert_ne!(first.pair.certificate, renewed.pair.certificate);
-        assert!(super::super::store::signed_by(&leaf.certificate, &renewed.pair.certificate));
+        assert!(crate::store::signed_by(&leaf.certificate, &renewed.pair.certificate));
         let other = Authority::new("kubernetes", None, at(0)).unwrap();
-        assert!(!super::super::store::signed_by(&leaf.certificate, &other.pair.certificate));
+        assert!(!crate::store::signed_by(&leaf.certificate, &other.pair.certificate));
     }
 }

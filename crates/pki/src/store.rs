@@ -1,15 +1,14 @@
 //! Stores certificates on disk as `NAME.crt` and `NAME.key`. Keys are readable only by their owner.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::issue::{Authority, LEAF_DAYS, Pair, Subject, service_account_key};
-use super::{plan, tls};
+use crate::file::write_file;
+use crate::issue::{Authority, LEAF_DAYS, Pair, Subject, service_account_key};
+use crate::{identity, plan};
 
 /// A directory of certificates and keys, such as `D/pki`.
 #[derive(Clone, Debug)]
@@ -104,7 +103,7 @@ impl Store {
         now: Timestamp,
     ) -> Result<(Pair, bool)> {
         // A crash between the two writes leaves a new key beside the old certificate.
-        let pair = self.pair(name)?.filter(|pair| tls::certified_key(pair).is_ok());
+        let pair = self.pair(name)?.filter(|pair| identity::certified_key(pair).is_ok());
         let pem = pair.as_ref().map(|pair| pair.certificate.as_str());
         let signed = pem.is_some_and(|pem| signed_by(pem, &authority.pair.certificate));
         match (plan::due(pem, signed, subject, self.validity, now), pair) {
@@ -154,35 +153,6 @@ pub fn signed_by(certificate: &str, authority: &str) -> bool {
         return false;
     };
     leaf.verify_signature(Some(authority.public_key())).is_ok()
-}
-
-/// Writes a file atomically and durably: to a temporary name, synced, then renamed.
-pub fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    write_file_with(path, bytes, mode, |_| Ok(()))
-}
-
-/// Like [`write_file`]. `prepare` gets the open file before the rename, to set its owner or mode.
-pub fn write_file_with(
-    path: &Path,
-    bytes: &[u8],
-    mode: u32,
-    prepare: impl FnOnce(&std::fs::File) -> std::io::Result<()>,
-) -> Result<()> {
-    let write = || -> std::io::Result<()> {
-        let mut name = path.as_os_str().to_owned();
-        name.push(".new");
-        let temporary = PathBuf::from(name);
-        // An existing file is left from a crash or, in `/tmp`, may be another user's file or symlink planted
-        // to capture a key.
-        let _ = std::fs::remove_file(&temporary);
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(bytes)?;
-        prepare(&file)?;
-        file.sync_all()?;
-        etcd::disk::rename_durably(&temporary, path)
-    };
-    write().with_context(|| format!("writing {}", path.display()))
 }
 
 #[cfg(test)]

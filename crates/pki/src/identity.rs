@@ -6,12 +6,12 @@ use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, RootCertStore};
 
-use super::issue::Pair;
+use crate::issue::Pair;
 
 /// A certificate and key for a TLS server or client. After [`Identity::set`], the next handshake uses the new
 /// one.
@@ -115,8 +115,10 @@ impl ServerCertVerifier for Authorities {
     }
 }
 
-pub(super) fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
-    apiserver::connection::trust::certified_key(&pair.certificate, &pair.key).map_err(anyhow::Error::msg)
+pub(crate) fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
+    let chain = certificates(&pair.certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).context("reading a private key")?;
+    tls::pair(chain, &key).map_err(anyhow::Error::msg)
 }
 
 /// Parses every certificate in `pem`.
