@@ -28,7 +28,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("etcd", "exposition go-compat http-plumbing linux tls"),
     ("etcd-cli", "etcd go-compat tls"),
     ("client", "api apimachinery http-plumbing linux tls tree"),
-    ("component-base", "api client"),
+    ("component-base", "api apimachinery client exposition http-plumbing tls"),
     ("cri", "linux"),
     ("network", "api apimachinery client exposition linux tree"),
     ("proxy", "api apimachinery client exposition kinds linux network tree"),

@@ -1,5 +1,8 @@
-//! What the components' own HTTPS endpoints share, as upstream's `k8s.io/component-base` and delegated authentication.
+//! What the components' own HTTP endpoints share, as in upstream's `k8s.io/component-base`.
 //!
-//! [`reviews`] asks the API server to authenticate and authorize a caller, and caches the results.
+//! [`endpoints`] serves health checks and metrics. On an HTTPS port, a [`guard`] delegates authentication and
+//! authorization to the API server, through the cached [`reviews`]. Command-line flags stay in the binary.
 
+pub mod endpoints;
+pub mod guard;
 pub mod reviews;

@@ -41,11 +41,6 @@ impl Reviews {
         Reviews { client, lifetimes, users: Answers::default(), allowed: Answers::default() }
     }
 
-    /// Who is asked.
-    pub fn client(&self) -> &Client {
-        &self.client
-    }
-
     /// Whose a token is, if anybody's.
     pub async fn user_of(&self, token: &str) -> Result<Option<UserInfo>> {
         if let Some(known) = self.users.get(token.as_bytes()) {

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use component_base::endpoints;
 use controllers::Controllers;
 
 use super::absent::{Absent, OfControllers};
-use super::health::{self, Serving};
 use super::kube_controller_manager_signing::Signing;
 use super::kube_controller_manager_tuning::Tuning;
 use super::service_accounts::ServiceAccounts;
+use super::serving::Serving;
 use super::{Common, Kubeconfig, Leadership, duration, execute, measured, positive_duration, read};
 
 const NAME: &str = "kube-controller-manager";
@@ -141,7 +142,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         let leads = Arc::new(AtomicBool::new(!flags.leadership.leader_elect));
         let (counted, queues) = (controllers.metrics(), client.metrics().cloned());
-        let pages = health::leader_pages(NAME, leads.clone(), registry, move || {
+        let pages = endpoints::leader_pages(NAME, leads.clone(), registry, move || {
             queues.iter().for_each(client::Metrics::refresh);
             counted.text()
         });

@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::SharedInformers;
+use component_base::endpoints;
 use linux::netlink::IpNet;
 use proxy::{Config, NodePortAddresses, Proxy};
 
 use super::feature_gates::Features;
 use super::kube_proxy_configuration::{Said, bind_address, load};
-use super::kube_proxy_pages as pages;
-use super::{Common, client_of, execute, health, kube_proxy_checks, node_name, oom_score};
+use super::{Common, client_of, execute, kube_proxy_checks, kube_proxy_pages as pages, node_name, oom_score};
 
 #[derive(Args)]
 pub struct Flags {
@@ -136,9 +136,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
         kube_proxy_checks::start(proxy.handle(), client, &node, &world, &shutdown);
         let at = said.healthz.unwrap_or(pages::HEALTH);
-        health::start_plain(at, pages::health_pages(proxy.handle(), world.clock.clone()), &shutdown).await?;
+        endpoints::start_plain(at, pages::health_pages(proxy.handle(), world.clock.clone()), &shutdown)
+            .await?;
         let at = said.metrics.unwrap_or(pages::METRICS);
-        health::start_plain(at, pages::metrics_pages(proxy.handle()), &shutdown).await?;
+        endpoints::start_plain(at, pages::metrics_pages(proxy.handle()), &shutdown).await?;
         proxy.run(shutdown).await;
         Ok(())
     })

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use api::core::v1::ObjectReference;
 use client::{Client, EventType, Recorder};
+use component_base::endpoints::{self, Page, Pages};
 use proxy::{Handle, HealthCheck, HealthChecks};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::health::{self, Page, Pages};
 use crate::wiring::World;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ async fn keep_open(
             match TcpListener::bind(address).await {
                 Ok(listener) => {
                     let pages = pages(address, wanted.clone(), healthy.clone());
-                    open.insert(address, health::serve_plain(listener, pages));
+                    open.insert(address, endpoints::serve_plain(listener, pages));
                 }
                 Err(error) => {
                     if !known.contains(&address) {
@@ -92,13 +92,21 @@ fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: He
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::components::health::tests::ask;
+
+    /// The raw response to a request such as `GET /`.
+    pub async fn ask(mut stream: tokio::net::TcpStream, request: &str) -> std::io::Result<String> {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        Ok(answer)
+    }
 
     async fn until_open(address: SocketAddr, open: bool) {
         for _ in 0..3000 {

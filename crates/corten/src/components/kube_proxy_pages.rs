@@ -4,12 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use apimachinery::clock::Clock;
+use component_base::endpoints::{self, Page, Pages};
 use jiff::Timestamp;
 use proxy::{Handle, Health};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
-
-use super::health::{self, Page, Pages};
 
 /// The default address at which load balancers check this node.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10256);
@@ -48,7 +47,7 @@ pub async fn start_where_free(
     ];
     let mut errors = Vec::new();
     for (what, address, pages) in ports {
-        let started = health::start_plain(address, pages, shutdown).await;
+        let started = endpoints::start_plain(address, pages, shutdown).await.map_err(anyhow::Error::from);
         errors.push(
             started
                 .inspect_err(|error| tracing::info!("the proxy runs without its {what} port: {error:#}"))
@@ -86,7 +85,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::components::health::tests::ask;
+    use crate::components::kube_proxy_checks::tests::ask;
     use crate::wiring::World;
 
     #[tokio::test]

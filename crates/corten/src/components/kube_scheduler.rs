@@ -10,13 +10,14 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context, Result};
 use clap::Args;
 use client::{Key, SharedInformers};
+use component_base::endpoints::{self, Page};
 use scheduler::{Scheduler, View};
 
 use super::absent::{Absent, OfScheduler};
 use super::feature_gates::Features;
 use super::given::WithGiven;
-use super::health::{self, Page, Serving};
 use super::kube_scheduler_configuration::load;
+use super::serving::Serving;
 use super::{Common, Leadership, client_of, execute, measured};
 
 const NAME: &str = "kube-scheduler";
@@ -63,7 +64,7 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
         let view = scheduler.view();
         view.register(&mut registry);
         let (refreshed, counted) = (view.clone(), client.metrics().cloned());
-        let pages = health::leader_pages(NAME, leads.clone(), registry, move || {
+        let pages = endpoints::leader_pages(NAME, leads.clone(), registry, move || {
             refreshed.refresh();
             counted.iter().for_each(client::Metrics::refresh);
             String::new()
@@ -78,7 +79,7 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
 }
 
 /// Adds `/debug/explain-pod/NAMESPACE/NAME` to the endpoints.
-fn with_explanations(pages: health::Pages, view: View) -> health::Pages {
+fn with_explanations(pages: endpoints::Pages, view: View) -> endpoints::Pages {
     Arc::new(move |path| match path.strip_prefix("/debug/explain-pod/") {
         Some(pod) => {
             let (namespace, name) = pod.split_once('/')?;

@@ -4,12 +4,11 @@
 mod absent;
 pub mod command_line;
 mod configuration;
+mod delegation;
 pub mod embedding;
 pub mod etcd;
 mod feature_gates;
 pub mod given;
-mod guard;
-mod health;
 pub mod kube_apiserver;
 mod kube_apiserver_access;
 mod kube_apiserver_admission;
@@ -40,6 +39,7 @@ mod oom_score;
 mod reload;
 mod request_header;
 mod service_accounts;
+mod serving;
 mod tls_names;
 mod warnings;
 

@@ -1,5 +1,6 @@
-//! Delegated authentication and authorization for a component's endpoints, as in upstream's
-//! `k8s.io/apiserver`: the API server decides, through TokenReview and SubjectAccessReview requests.
+//! The flags for delegated authentication and authorization, from which a component's [`Guard`] is built.
+//!
+//! Client certificates are verified here, because that uses the API server's code, which `component-base` may not depend on.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,15 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::authentication::v1::UserInfo;
-use api::authorization::v1::{NonResourceAttributes, SubjectAccessReviewSpec};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
-use apimachinery::wildcard;
 use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
-use component_base::reviews::{Answers, Lifetimes, Reviews};
-use http::{Request, StatusCode};
+use component_base::guard::{self, Guard};
+use component_base::reviews::{Answers, Lifetimes};
+use http::{HeaderMap, StatusCode};
 
 use super::request_header::RequestHeaderFlags;
 use super::{client_of, duration, read};
@@ -65,34 +65,43 @@ fn open_path(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Whether a path matches one of the always-allowed paths. The leading slash is optional in both.
-fn is_open(open: &[String], path: &str) -> bool {
-    let path = path.strip_prefix('/').unwrap_or(path);
-    let covers = |entry: &String| wildcard::covers(entry.strip_prefix('/').unwrap_or(entry), path);
-    open.iter().filter(|entry| !entry.is_empty()).any(covers)
-}
-
 impl Delegation {
-    fn reviews(&self, client: Client) -> Reviews {
-        let lifetimes = Lifetimes {
-            somebody: self.authentication_token_webhook_cache_ttl,
-            nobody: self.authentication_token_webhook_cache_ttl,
-            allowed: self.authorization_webhook_cache_authorized_ttl,
-            denied: self.authorization_webhook_cache_unauthorized_ttl,
-        };
-        Reviews::new(client, lifetimes)
+    /// Creates the guard of the component `name`, after the startup lookup that the flags may require.
+    pub async fn guard(&self, name: &str, world: &World) -> Result<Guard> {
+        let connect = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
+        self.authorities()?;
+        let authentication = connect(&self.authentication_kubeconfig)?;
+        self.guard_with(authentication, connect(&self.authorization_kubeconfig)?, world).await
     }
 
-    pub fn guard(&self, name: &str, world: &World) -> Result<Guard> {
-        let ask = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
-        self.authorities()?;
-        Ok(Guard {
+    async fn guard_with(
+        &self,
+        authentication: Option<Client>,
+        authorization: Option<Client>,
+        world: &World,
+    ) -> Result<Guard> {
+        let certificates = Arc::new(ClientCertificates {
             flags: self.clone(),
             clock: world.clock.clone(),
-            authentication: ask(&self.authentication_kubeconfig)?.map(|client| self.reviews(client)),
-            authorization: ask(&self.authorization_kubeconfig)?.map(|client| self.reviews(client)),
+            client: authentication.clone(),
             published: Answers::default(),
-        })
+        });
+        certificates.look_up().await?;
+        Ok(Guard::new(guard::Config {
+            always_allow_paths: self.authorization_always_allow_paths.clone(),
+            certificates: Box::new(move |chain, headers| {
+                let certificates = certificates.clone();
+                Box::pin(async move { certificates.authenticate(&chain, &headers).await })
+            }),
+            authentication,
+            authorization,
+            lifetimes: Lifetimes {
+                somebody: self.authentication_token_webhook_cache_ttl,
+                nobody: self.authentication_token_webhook_cache_ttl,
+                allowed: self.authorization_webhook_cache_authorized_ttl,
+                denied: self.authorization_webhook_cache_unauthorized_ttl,
+            },
+        }))
     }
 
     /// Reads the CAs from their files.
@@ -143,17 +152,6 @@ impl Authorities {
     }
 }
 
-/// Authenticates and authorizes requests by asking the API server. Without a client for that, only the
-/// always-allowed paths are served to users outside `system:masters`.
-pub struct Guard {
-    flags: Delegation,
-    clock: Arc<dyn Clock>,
-    authentication: Option<Reviews>,
-    authorization: Option<Reviews>,
-    /// The cached ConfigMap with the cluster's CAs.
-    published: Answers<BTreeMap<String, String>>,
-}
-
 /// Converts a user to the type that reviews use.
 fn named(user: &apiserver::request::UserInfo) -> UserInfo {
     UserInfo {
@@ -164,12 +162,17 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
     }
 }
 
-fn failed(error: client::Error) -> StatusCode {
-    tracing::warn!(error = %error.chain(), "delegated authentication or authorization failed");
-    StatusCode::INTERNAL_SERVER_ERROR
+/// Authenticates client certificates and front proxies, with the API server's own verifiers.
+struct ClientCertificates {
+    flags: Delegation,
+    clock: Arc<dyn Clock>,
+    /// Reads the cluster's CAs.
+    client: Option<Client>,
+    /// The cached ConfigMap with the cluster's CAs.
+    published: Answers<BTreeMap<String, String>>,
 }
 
-impl Guard {
+impl ClientCertificates {
     /// Looks up the cluster's CAs at startup, and fails if that fails and the flags do not tolerate it. A
     /// missing ConfigMap is not a failure.
     pub async fn look_up(&self) -> Result<()> {
@@ -177,8 +180,8 @@ impl Guard {
         let spared = flags.authentication_tolerate_lookup_failure
             || flags.authentication_skip_lookup
             || flags.proxies.requestheader_client_ca_file.is_some();
-        let Some(asked) = self.authentication.as_ref().filter(|_| !spared) else { return Ok(()) };
-        match Authorities::of_cluster(asked.client(), &self.published).await {
+        let Some(client) = self.client.as_ref().filter(|_| !spared) else { return Ok(()) };
+        match Authorities::of_cluster(client, &self.published).await {
             Err(error) if !error.downcast_ref::<client::Error>().is_some_and(client::Error::is_not_found) => {
                 Err(error.context(
                     "looking up the cluster's client CAs, with --authentication-tolerate-lookup-failure=false",
@@ -193,12 +196,11 @@ impl Guard {
     async fn authorities(&self) -> Result<Authorities> {
         let given = self.flags.authorities()?;
         let lacks = given.certificates.is_none() || given.proxies.is_none();
-        let Some(asked) =
-            self.authentication.as_ref().filter(|_| lacks && !self.flags.authentication_skip_lookup)
+        let Some(client) = self.client.as_ref().filter(|_| lacks && !self.flags.authentication_skip_lookup)
         else {
             return Ok(given);
         };
-        let published = Authorities::of_cluster(asked.client(), &self.published)
+        let published = Authorities::of_cluster(client, &self.published)
             .await
             .inspect_err(|error| tracing::warn!("looking up the cluster's client CAs: {error:#}"))
             .unwrap_or_default();
@@ -208,70 +210,26 @@ impl Guard {
         })
     }
 
-    /// Authenticates a request: by a front proxy's headers, else by a valid client certificate, else by a
-    /// token. `None` means anonymous.
-    async fn sender<B>(
+    /// Implements [`guard::CertificateAuthenticator`]. A front proxy's headers come before its own certificate.
+    async fn authenticate(
         &self,
-        request: &Request<B>,
         chain: &Arc<[Vec<u8>]>,
+        headers: &HeaderMap,
     ) -> Result<Option<UserInfo>, StatusCode> {
-        let authorities =
-            if chain.is_empty() { Ok(Authorities::default()) } else { self.authorities().await };
-        let Authorities { certificates, proxies } = authorities.map_err(|error| {
+        let Authorities { certificates, proxies } = self.authorities().await.map_err(|error| {
             tracing::warn!("reading the client CAs: {error:#}");
             StatusCode::INTERNAL_SERVER_ERROR
         })?;
         // The headers of a client that is not a front proxy are ignored.
-        let proxied = proxies
-            .and_then(|proxies| proxies.authenticate(chain, request.headers(), self.clock.now()).ok()?);
-        // Without a client for TokenReviews, a token is ignored.
-        let token = http_plumbing::server::bearer_token(request.headers()).zip(self.authentication.as_ref());
-        let verified = match certificates {
-            Some(verifier) if proxied.is_none() => match verifier.authenticate(chain, self.clock.now()) {
-                Ok(user) => user,
-                Err(_) if token.is_some() => None,
-                Err(_) => return Err(StatusCode::UNAUTHORIZED),
-            },
-            _ => None,
-        };
-        match (proxied.or(verified), token) {
-            (Some(user), _) => Ok(Some(named(&user))),
-            (None, None) => Ok(None),
-            (None, Some((token, asked))) => {
-                asked.user_of(token).await.map_err(failed)?.ok_or(StatusCode::UNAUTHORIZED).map(Some)
+        let proxied =
+            proxies.and_then(|proxies| proxies.authenticate(chain, headers, self.clock.now()).ok()?);
+        let user = match certificates {
+            Some(verifier) if proxied.is_none() => {
+                verifier.authenticate(chain, self.clock.now()).map_err(|_| StatusCode::UNAUTHORIZED)?
             }
-        }
-    }
-
-    /// Invalid credentials are rejected on every path. Credentials that cannot be checked, as when the API
-    /// server is down, still get the always-allowed paths.
-    pub async fn check<B>(&self, request: &Request<B>, chain: &Arc<[Vec<u8>]>) -> Result<(), StatusCode> {
-        let sender = self.sender(request, chain).await;
-        let is_wrong = sender.as_ref().is_err_and(|status| *status == StatusCode::UNAUTHORIZED);
-        if !is_wrong && is_open(&self.flags.authorization_always_allow_paths, request.uri().path()) {
-            return Ok(());
-        }
-        let user = sender?.unwrap_or_else(|| UserInfo {
-            username: Some("system:anonymous".to_owned()),
-            groups: Some(vec!["system:unauthenticated".to_owned()]),
-            ..UserInfo::default()
-        });
-        if user.groups.iter().flatten().any(|group| group == apiserver::authorization::PRIVILEGED_GROUP) {
-            return Ok(());
-        }
-        let asked = self.authorization.as_ref().ok_or(StatusCode::FORBIDDEN)?;
-        let question = SubjectAccessReviewSpec {
-            user: user.username,
-            groups: user.groups,
-            uid: user.uid,
-            extra: user.extra,
-            non_resource_attributes: Some(NonResourceAttributes {
-                path: Some(request.uri().path().to_owned()),
-                verb: Some(request.method().as_str().to_lowercase()),
-            }),
-            ..SubjectAccessReviewSpec::default()
+            _ => proxied,
         };
-        if asked.allows(question).await.map_err(failed)? { Ok(()) } else { Err(StatusCode::FORBIDDEN) }
+        Ok(user.map(|user| named(&user)))
     }
 }
 
@@ -281,6 +239,7 @@ mod tests {
 
     use clap::Parser;
     use futures::future::BoxFuture;
+    use http::Request;
     use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 
     use super::*;
@@ -316,9 +275,7 @@ mod tests {
         let server = Arc::new(Counting::default());
         let client = Client::new(server.clone(), "test");
         let flags = Program::parse_from(["", "--authorization-webhook-cache-unauthorized-ttl=1m"]).flags;
-        let mut guard = flags.guard("test", &World::real()).unwrap();
-        guard.authentication = Some(flags.reviews(client.clone()));
-        guard.authorization = Some(flags.reviews(client));
+        let guard = flags.guard_with(Some(client.clone()), Some(client), &World::real()).await.unwrap();
         let chain: Arc<[Vec<u8>]> = Vec::new().into();
         let check = async |header: &str, path: &str| {
             let request = Request::get(path).header(http::header::AUTHORIZATION, header).body(()).unwrap();
@@ -345,7 +302,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, old.pem()).unwrap();
         let flags = Program::parse_from(["", "--client-ca-file", file.path().to_str().unwrap()]).flags;
-        let guard = flags.guard("test", &World::real()).unwrap();
+        let guard = flags.guard("test", &World::real()).await.unwrap();
         let check = async |issuer: &CertifiedIssuer<'_, KeyPair>, group: &str| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::OrganizationName, group);
@@ -364,7 +321,7 @@ mod tests {
         let check = async |given: Option<&str>, path: &str, expect: bool| {
             let flag = given.map(|paths| format!("--authorization-always-allow-paths={paths}"));
             let flags = Program::parse_from([""].into_iter().chain(flag.as_deref())).flags;
-            let guard = flags.guard("test", &World::real()).unwrap();
+            let guard = flags.guard("test", &World::real()).await.unwrap();
             let request = Request::get(path).body(()).unwrap();
             let answer = guard.check(&request, &Vec::new().into()).await;
             assert_eq!(answer.is_ok(), expect, "{given:?} {path}");
@@ -414,8 +371,7 @@ mod tests {
             (None, "Bearer wrong", "/metrics", Err(StatusCode::FORBIDDEN), 0),
         ] {
             let flags = Program::parse_from([""]).flags;
-            let mut guard = flags.guard("test", &World::real()).unwrap();
-            guard.authentication = asked.map(|client| flags.reviews(client.clone()));
+            let guard = flags.guard_with(asked.cloned(), None, &World::real()).await.unwrap();
             let request = Request::get(path).header(http::header::AUTHORIZATION, header).body(()).unwrap();
             let answer = guard.check(&request, &Vec::new().into()).await;
             assert_eq!((answer, server.0.swap(0, Ordering::Relaxed)), (expect, requests), "{header} {path}");
@@ -431,9 +387,8 @@ mod tests {
         ] {
             let flag = format!("--authentication-tolerate-lookup-failure={tolerated}");
             let flags = Program::parse_from(["", flag.as_str()]).flags;
-            let mut guard = flags.guard("test", &World::real()).unwrap();
-            guard.authentication = Some(flags.reviews(Client::new(Arc::new(server), "test")));
-            assert_eq!(guard.look_up().await.is_ok(), expect, "{flag}");
+            let client = Client::new(Arc::new(server), "test");
+            assert_eq!(flags.guard_with(Some(client), None, &World::real()).await.is_ok(), expect, "{flag}");
         }
     }
 }

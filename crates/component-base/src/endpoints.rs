@@ -2,16 +2,12 @@
 //! authorization.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use apiserver::server::tls;
 use bytes::Bytes;
-use clap::Args;
 use exposition::{classic, process};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -19,8 +15,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use pki::identity::Identity;
-use pki::issue::{Authority, Pair, Subject};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,11 +23,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::guard::{Delegation, Guard};
-use super::read;
-use super::reload::{Watched, follow};
-use super::tls_names::HandshakeFlags;
-use crate::wiring::World;
+use crate::guard::Guard;
 
 /// The timeout for a client's TLS handshake and request headers.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -125,75 +115,40 @@ pub fn leader_pages(
     })
 }
 
-/// The flags of a component's HTTPS endpoints.
-#[derive(Args, Clone, Debug)]
-pub struct Serving {
-    /// The IP address that the HTTPS port listens on
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
-    bind_address: IpAddr,
-    /// The HTTPS port for health checks and metrics; 0 disables it [default: 10257 for the controller
-    /// manager, 10259 for the scheduler]
-    #[arg(long, value_name = "P")]
-    secure_port: Option<u16>,
-    /// Bind with SO_REUSEPORT, so that several processes can share the port
-    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
-    permit_port_sharing: bool,
-    /// The serving certificate [default: a self-signed one, generated at startup]
-    #[arg(long, value_name = "FILE")]
-    tls_cert_file: Option<PathBuf>,
-    /// The private key of --tls-cert-file
-    #[arg(long, value_name = "FILE")]
-    tls_private_key_file: Option<PathBuf>,
-    #[command(flatten)]
-    handshake: HandshakeFlags,
-    #[command(flatten)]
-    delegation: Delegation,
+/// The address could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("listening on {address}")]
+pub struct BindError {
+    address: SocketAddr,
+    source: std::io::Error,
 }
 
-impl Serving {
-    /// The serving certificate. Its files are reloaded on change until `shutdown`.
-    fn identity(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<Identity>> {
-        match (&self.tls_cert_file, &self.tls_private_key_file) {
-            (Some(certificate), Some(key)) => {
-                let identity = Identity::new(&Pair { certificate: read(certificate)?, key: read(key)? })?;
-                let files = Watched::pair([certificate.clone(), key.clone()], identity.clone());
-                tokio::spawn(follow(vec![files], shutdown.clone()));
-                Ok(identity)
-            }
-            (None, None) => Identity::new(&self_signed(self.bind_address, world)?),
-            _ => bail!("--tls-cert-file and --tls-private-key-file must be set together"),
-        }
-    }
+/// The settings of a component's HTTPS port.
+pub struct SecureConfig {
+    pub address: SocketAddr,
+    /// Bind with `SO_REUSEPORT`.
+    pub permit_port_sharing: bool,
+    pub tls: Arc<rustls::ServerConfig>,
+    pub guard: Guard,
+}
 
-    fn tls(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<rustls::ServerConfig>> {
-        let identity = self.identity(world, shutdown)?;
-        tls::server_config(identity, &self.handshake.agreement()?).context("preparing TLS")
-    }
-
-    /// Binds the port, and serves in the background until `shutdown`.
-    pub async fn start(
-        &self,
-        name: &str,
-        port: u16,
-        pages: Pages,
-        world: &World,
-        shutdown: &CancellationToken,
-    ) -> Result<()> {
-        let port = self.secure_port.unwrap_or(port);
-        if port == 0 {
-            return Ok(());
-        }
-        let config = self.tls(world, shutdown)?;
-        let guard = self.delegation.guard(name, world)?;
-        guard.look_up().await?;
-        let listener = bind(SocketAddr::new(self.bind_address, port), self.permit_port_sharing).await?;
-        spawn(listener, Some(config), Some(guard), pages, shutdown);
-        Ok(())
-    }
+/// Binds the port, and serves HTTPS in the background until `shutdown`.
+pub async fn start_secure(
+    config: SecureConfig,
+    pages: Pages,
+    shutdown: &CancellationToken,
+) -> Result<(), BindError> {
+    let listener = bind(config.address, config.permit_port_sharing).await?;
+    spawn(listener, Some(config.tls), Some(config.guard), pages, shutdown);
+    Ok(())
 }
 
 /// Serves plain HTTP without authentication until `shutdown`. Port 0 disables it.
-pub async fn start_plain(address: SocketAddr, pages: Pages, shutdown: &CancellationToken) -> Result<()> {
+pub async fn start_plain(
+    address: SocketAddr,
+    pages: Pages,
+    shutdown: &CancellationToken,
+) -> Result<(), BindError> {
     if address.port() == 0 {
         return Ok(());
     }
@@ -206,21 +161,9 @@ pub fn serve_plain(listener: TcpListener, pages: Pages) -> AbortOnDropHandle<()>
     AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, pages)))
 }
 
-/// A self-signed certificate, as upstream generates for a component without one.
-fn self_signed(address: IpAddr, world: &World) -> Result<Pair> {
-    let now = world.clock.now();
-    let addresses = if address.is_unspecified() {
-        vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(std::net::Ipv6Addr::LOCALHOST)]
-    } else {
-        vec![address]
-    };
-    Authority::new("localhost-ca", None, now)?
-        .sign(&Subject::server("localhost", vec!["localhost".to_owned()], addresses), now)
-}
-
-async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener> {
+async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener, BindError> {
     let bound = if shared { bind_shared(address) } else { TcpListener::bind(address).await };
-    bound.with_context(|| format!("listening on {address}"))
+    bound.map_err(|source| BindError { address, source })
 }
 
 fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
@@ -328,14 +271,13 @@ async fn answer<B>(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use clap::FromArgMatches as _;
+mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
     /// The raw response to a request such as `GET /`.
-    pub async fn ask(mut stream: TcpStream, request: &str) -> std::io::Result<String> {
+    async fn ask(mut stream: TcpStream, request: &str) -> std::io::Result<String> {
         stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;
@@ -367,61 +309,5 @@ pub(super) mod tests {
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         assert_eq!(ask(silent.remove(0), "GET /").await.unwrap_or_default(), "");
         assert!(ask(silent.remove(0), "GET /").await.unwrap().ends_with("ok"));
-    }
-
-    fn serving(flags: &[&str]) -> Serving {
-        let command = Serving::augment_args(clap::Command::new("x")).no_binary_name(true);
-        Serving::from_arg_matches(&command.get_matches_from(flags)).unwrap()
-    }
-
-    #[tokio::test]
-    async fn what_a_client_of_tls_1_2_gets() {
-        let suite = async |flag: &str| {
-            let server = serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap();
-            let client = rustls::ClientConfig::builder_with_provider(tls::provider())
-                .with_protocol_versions(&[&rustls::version::TLS12])
-                .unwrap()
-                .dangerous()
-                .with_custom_certificate_verifier(tls::any_server())
-                .with_no_client_auth();
-            let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
-            let name = rustls::pki_types::ServerName::try_from("localhost").unwrap();
-            let (near, far) = tokio::io::duplex(64 << 10);
-            let (connected, _) = tokio::join!(connector.connect(name, near), ::tls::accept(&server, far));
-            connected.ok().and_then(|stream| stream.get_ref().1.negotiated_cipher_suite()?.suite().as_str())
-        };
-        let chosen = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
-        assert_eq!(suite(&format!("--tls-cipher-suites={chosen}")).await, Some(chosen));
-        assert_eq!(suite("--tls-min-version=VersionTLS13").await, None);
-    }
-
-    #[tokio::test]
-    async fn a_port_is_shared_only_if_that_is_permitted() {
-        let first = bind(SocketAddr::from(([127, 0, 0, 1], 0)), true).await.unwrap();
-        let port = first.local_addr().unwrap().port();
-        for (flag, expect) in [("--permit-port-sharing=false", false), ("--permit-port-sharing", true)] {
-            let flags = serving(&["--bind-address=127.0.0.1", flag]);
-            let started = flags.start("test", port, ok(), &World::real(), &CancellationToken::new()).await;
-            assert_eq!(started.is_ok(), expect, "{flag}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_certificate_is_taken_up() {
-        let (directory, world) = (tempfile::tempdir().unwrap(), World::real());
-        let [certificate, key] = ["crt", "key"].map(|name| directory.path().join(name).display().to_string());
-        let renew = || {
-            let pair = self_signed(Ipv4Addr::LOCALHOST.into(), &world).unwrap();
-            std::fs::write(&certificate, &pair.certificate).unwrap();
-            std::fs::write(&key, &pair.key).unwrap();
-            Identity::new(&pair).unwrap().key()
-        };
-        renew();
-        let flags =
-            serving(&["--tls-cert-file", certificate.as_str(), "--tls-private-key-file", key.as_str()]);
-        let identity = flags.identity(&world, &CancellationToken::new()).unwrap();
-        let new = renew();
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        assert_eq!(identity.key().cert, new.cert);
     }
 }
