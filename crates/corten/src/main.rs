@@ -6,6 +6,7 @@ mod check;
 mod cluster;
 mod commands;
 mod components;
+mod flags;
 mod logging;
 mod manifests;
 mod service;
@@ -18,8 +19,8 @@ use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use components::command_line::{as_in_go, without_empty};
-use components::given::WithGiven;
+use flags::go_compat::{as_in_go, without_empty};
+use flags::parsed::WithGiven;
 use tikv_jemallocator::Jemalloc;
 
 /// See docs/decisions/0008-allocator.md for why this is not glibc's allocator.
@@ -85,19 +86,19 @@ enum Command {
     Etcdutl(commands::etcdutl::Flags),
     /// Run the API server, with the built-in store or an etcd
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeApiserver(Box<WithGiven<components::kube_apiserver::Flags>>),
+    KubeApiserver(Box<WithGiven<components::apiserver::Flags>>),
     /// Run the controller manager
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeControllerManager(Box<components::kube_controller_manager::Flags>),
+    KubeControllerManager(Box<components::controller_manager::Flags>),
     /// Run the scheduler
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeScheduler(Box<WithGiven<components::kube_scheduler::Flags>>),
+    KubeScheduler(Box<WithGiven<components::scheduler::Flags>>),
     /// Run the kubelet
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
     Kubelet(Box<components::kubelet::Flags>),
     /// Run the Service proxy
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeProxy(components::kube_proxy::Flags),
+    KubeProxy(components::proxy::Flags),
     /// Run an etcd server on Corten's store
     #[command(disable_help_flag = true)]
     Etcd(components::etcd::Flags),
@@ -154,11 +155,11 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Image(command) => commands::image::run(command),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
-        Command::KubeApiserver(flags) => components::kube_apiserver::run(*flags),
-        Command::KubeControllerManager(flags) => components::kube_controller_manager::run(*flags),
-        Command::KubeScheduler(flags) => components::kube_scheduler::run(*flags),
+        Command::KubeApiserver(flags) => components::apiserver::run(*flags),
+        Command::KubeControllerManager(flags) => components::controller_manager::run(*flags),
+        Command::KubeScheduler(flags) => components::scheduler::run(*flags),
         Command::Kubelet(flags) => components::kubelet::run(*flags),
-        Command::KubeProxy(flags) => components::kube_proxy::run(flags),
+        Command::KubeProxy(flags) => components::proxy::run(flags),
         Command::Etcd(flags) => components::etcd::run(flags),
     }
 }

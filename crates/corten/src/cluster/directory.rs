@@ -13,8 +13,8 @@ use super::invitation::Told;
 use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
 use super::{config_file, contents};
-use crate::components::kube_apiserver_etcd::EtcdFlags;
-use crate::components::kubelet_eviction::EvictionFlags;
+use crate::flags::etcd::EtcdFlags;
+use crate::flags::eviction::EvictionFlags;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;

@@ -11,8 +11,8 @@ use super::options::Feature;
 use super::{address, ranges, remembered, routing};
 use crate::commands::arguments;
 use crate::commands::up::Flags;
-use crate::components::kube_apiserver_etcd::EtcdFlags;
-use crate::components::kubelet_eviction::EvictionFlags;
+use crate::flags::etcd::EtcdFlags;
+use crate::flags::eviction::EvictionFlags;
 
 pub const SECURE_PORT: u16 = 6443;
 pub const KUBELET_PORT: u16 = 10250;
@@ -204,7 +204,7 @@ fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
     let Some(given) = &flags.encryption_provider_config else { return Ok(kept) };
     let check = || {
         let file = std::path::absolute(given)?;
-        let text = crate::components::read(&file)?;
+        let text = crate::text::read(&file)?;
         apiserver::encryption::configuration::read(&text).map(|_| file).map_err(anyhow::Error::msg)
     };
     (!given.is_empty())

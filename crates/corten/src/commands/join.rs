@@ -15,7 +15,7 @@ use super::{Which, detach, process, up};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::{Directory, invitation, settings};
-use crate::components::kubelet_eviction::EvictionFlags;
+use crate::flags::eviction::EvictionFlags;
 
 pub const ABOUT: &str = "Join this machine to a cluster as a node, with an invitation file";
 
@@ -87,7 +87,7 @@ pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let authority = directory.authority();
     if let Some(server) = kept.as_ref().and_then(|kept| kept.server.as_ref())
         && authority.exists()
-        && !signed_by(&invited.kubelet.certificate, &crate::components::read(&authority)?)
+        && !signed_by(&invited.kubelet.certificate, &crate::text::read(&authority)?)
     {
         bail!(
             "{} is a node of the cluster at {server}, and the invitation is another cluster's: corten \

@@ -12,8 +12,8 @@ use super::Which;
 use super::arguments::{self, Sources};
 use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
 use crate::cluster::ranges::Range;
-use crate::components::kube_apiserver_etcd::EtcdFlags;
-use crate::components::kubelet_eviction::EvictionFlags;
+use crate::flags::etcd::EtcdFlags;
+use crate::flags::eviction::EvictionFlags;
 
 /// Set in the environment when the process re-executes itself for a new node IP.
 pub const MOVED: &str = "CORTEN_MOVED";
@@ -133,7 +133,7 @@ impl Flags {
 
 /// The minimum is what a renewal takes on a busy machine; the maximum is a third of the CA's lifetime.
 fn validity(text: &str) -> Result<Duration, String> {
-    let given = crate::components::duration(text)?;
+    let given = crate::flags::duration(text)?;
     let longest = Duration::from_secs(pki::issue::AUTHORITY_DAYS.unsigned_abs() * 86_400 / 3);
     if given < Duration::from_secs(15) || given > longest {
         return Err(format!("must be between 15s and {}h", longest.as_secs() / 3600));

@@ -18,8 +18,10 @@ use component_base::guard::{self, Guard};
 use component_base::reviews::{Answers, Lifetimes};
 use http::{HeaderMap, StatusCode};
 
-use super::request_header::RequestHeaderFlags;
-use super::{client_of, duration, read};
+use super::client_of;
+use crate::flags::duration;
+use crate::flags::request_header::RequestHeaderFlags;
+use crate::text::read;
 use crate::wiring::World;
 
 /// How long the CAs read from the cluster are cached.

@@ -1,47 +1,17 @@
 //! The standalone components, each under its upstream name and with upstream's flags. No flag is ignored
 //! silently, and an unknown one is rejected.
 
-mod absent;
-pub mod command_line;
-mod configuration;
+pub mod apiserver;
+pub mod component_args;
+pub mod controller_manager;
 mod delegation;
-pub mod embedding;
 pub mod etcd;
-mod feature_gates;
-pub mod given;
-pub mod kube_apiserver;
-mod kube_apiserver_access;
-mod kube_apiserver_admission;
-mod kube_apiserver_audit;
-pub mod kube_apiserver_etcd;
-mod kube_apiserver_keys;
-mod kube_apiserver_other;
-mod kube_apiserver_peers;
-mod kube_apiserver_tls;
-pub mod kube_controller_manager;
-mod kube_controller_manager_flags;
-mod kube_controller_manager_signing;
-mod kube_controller_manager_tuning;
-pub mod kube_proxy;
-pub mod kube_proxy_checks;
-mod kube_proxy_configuration;
-pub mod kube_proxy_pages;
-pub mod kube_scheduler;
-mod kube_scheduler_configuration;
 pub mod kubelet;
-mod kubelet_certificates;
-mod kubelet_configuration;
-pub mod kubelet_eviction;
-mod kubelet_kernel;
-mod kubelet_reserved;
-mod kubelet_unbuilt;
 mod oom_score;
+pub mod proxy;
 mod reload;
-mod request_header;
-mod service_accounts;
+pub mod scheduler;
 mod serving;
-mod tls_names;
-mod warnings;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -50,15 +20,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apimachinery::time::parse_duration;
 use clap::Args;
 use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorder, Secret};
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use self::absent::{Absent, OfAll};
 use crate::commands::up::cancel_on_signal;
+use crate::flags::duration;
+use crate::flags::unsupported::{Absent, OfAll};
 use crate::logging;
+use crate::text::read;
 use crate::wiring::World;
 
 /// Flags of every component.
@@ -164,7 +135,7 @@ impl Leadership {
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
         let identity =
-            format!("{}_{}", host.to_string_lossy(), apiserver::registry::meta::uid(&*world.entropy));
+            format!("{}_{}", host.to_string_lossy(), ::apiserver::registry::meta::uid(&*world.entropy));
         let name = self.leader_elect_resource_name.as_deref().unwrap_or(name);
         let config = LeaderConfig {
             lease_duration: self.leader_elect_lease_duration,
@@ -194,19 +165,6 @@ impl Leadership {
     }
 }
 
-/// Parses a non-negative Go duration: `40s`, `1m30s`, `500ms`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let nanos = parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok());
-    nanos
-        .map(Duration::from_nanos)
-        .ok_or_else(|| "expected a duration, such as 1m30s, from 0s to 292 years".to_owned())
-}
-
-/// Parses a duration that must not be zero.
-fn positive_duration(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be longer than 0s".to_owned())
-}
-
 /// Starts logging and the tokio runtime, and runs a component until it returns. SIGINT and SIGTERM cancel its
 /// token.
 fn execute<F>(common: &Common, work: impl FnOnce(World, CancellationToken) -> F) -> Result<ExitCode>
@@ -225,10 +183,6 @@ where
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-pub(crate) fn read(path: &Path) -> Result<String> {
-    crate::text::read(path)
-}
-
 /// The node name in lower case: `given`, or else the host name.
 fn node_name(given: Option<&str>) -> Result<String> {
     match given.map(str::trim) {
@@ -244,16 +198,6 @@ fn node_name(given: Option<&str>) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn durations() {
-        for (text, expect) in [("0", 0), ("40s", 40), ("1m30s", 90), ("2h", 7200)] {
-            assert_eq!(super::duration(text).unwrap().as_secs(), expect, "{text}");
-        }
-        for text in ["-1s", "soon", "5 minutes", "PT5M"] {
-            assert!(super::duration(text).is_err(), "{text}");
-        }
-    }
-
     #[test]
     fn names_of_nodes() {
         assert!(super::node_name(Some(" ")).is_err());

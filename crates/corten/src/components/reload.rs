@@ -32,7 +32,7 @@ pub struct Watched {
 impl Watched {
     /// Applies the files at once: they may have changed since the caller read them.
     pub fn new(files: Vec<PathBuf>, apply: impl Fn(&[String]) -> Result<()> + Send + 'static) -> Self {
-        Self::read_by(super::read, files, apply)
+        Self::read_by(crate::text::read, files, apply)
     }
 
     /// Like [`Self::new`], with a custom function that reads a file.
@@ -115,7 +115,7 @@ pub async fn follow_patiently(
     let mut again: Option<Instant> = None;
     loop {
         tokio::time::sleep(LOOK).await;
-        let text = super::read(&file).ok();
+        let text = crate::text::read(&file).ok();
         if text == seen && again.is_none_or(|at| Instant::now() < at) {
             continue;
         }

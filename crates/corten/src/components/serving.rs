@@ -13,9 +13,9 @@ use pki::issue::{Authority, Pair, Subject};
 use tokio_util::sync::CancellationToken;
 
 use super::delegation::Delegation;
-use super::read;
 use super::reload::{Watched, follow};
-use super::tls_names::HandshakeFlags;
+use crate::flags::tls_names::HandshakeFlags;
+use crate::text::read;
 use crate::wiring::World;
 
 /// The flags of a component's HTTPS endpoints.

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::flags::etcd::EtcdFlags;
 
 /// The defaults: twice a day, with more than two days of history.
 const SCHEDULE: &str = "0 */12 * * *";

@@ -20,8 +20,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::World;
-use crate::components::kube_apiserver_etcd::EtcdFlags;
-use crate::components::read;
+use crate::flags::etcd::EtcdFlags;
+use crate::text::read;
 
 /// Upstream's default issuer of service account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

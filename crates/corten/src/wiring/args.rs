@@ -18,13 +18,13 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::CgroupDriver;
 use crate::cluster::problems::{Problem, Problems};
-use crate::components::embedding::Component;
-use crate::components::kube_apiserver::embedded as apiserver_args;
-use crate::components::kube_controller_manager::embedded as controller_args;
-use crate::components::kube_proxy::embedded::{self as proxy_args, ProxySetup};
-use crate::components::kube_proxy_pages as pages;
-use crate::components::kube_scheduler::embedded as scheduler_args;
-use crate::components::kubelet::embedded as kubelet_args;
+use crate::components::apiserver::in_process as apiserver_args;
+use crate::components::component_args::Component;
+use crate::components::controller_manager::in_process as controller_args;
+use crate::components::kubelet::in_process as kubelet_args;
+use crate::components::proxy::in_process::ProxySetup;
+use crate::components::proxy::{health as pages, in_process as proxy_args};
+use crate::components::scheduler::in_process as scheduler_args;
 
 /// Finds the errors that a start would hit, so that an invalid setting is never saved. Reads the files that
 /// the settings name, and changes nothing. Warnings are left to the start.
@@ -158,7 +158,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
-    use crate::components::embedding::tests::{settings, words};
+    use crate::components::component_args::tests::{settings, words};
 
     #[derive(Parser)]
     struct Line {

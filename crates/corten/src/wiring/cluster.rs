@@ -24,9 +24,9 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::commands::up::Progress;
-use crate::components::kube_apiserver::{Credentials, embedded as apiserver_args};
-use crate::components::kube_controller_manager::embedded as controller_args;
-use crate::components::kube_scheduler::embedded as scheduler_args;
+use crate::components::apiserver::{Credentials, in_process as apiserver_args};
+use crate::components::controller_manager::in_process as controller_args;
+use crate::components::scheduler::in_process as scheduler_args;
 use crate::snapshots::{self, Snapshots, State};
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.

@@ -11,7 +11,7 @@ use super::{node_metadata, pod_logs};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
-use crate::components::kubelet::{embedded, reservations, taint};
+use crate::components::kubelet::{in_process, reservations, taint};
 
 /// Pods cannot reach the stub resolver of systemd-resolved. As with kubeadm, they get its upstream servers.
 const RESOLVED_STUB: &str = "nameserver 127.0.0.53";
@@ -41,10 +41,10 @@ pub fn requested(
     }
     reservations(&node.system_reserved).context("--system-reserved")?;
     node.resolv_conf.as_deref().map(check_resolv_conf).transpose().context("--resolv-conf")?;
-    let mut config = embedded::COMPONENT.configure(warnings, || {
+    let mut config = in_process::COMPONENT.configure(warnings, || {
         let defaults = defaults(directory, settings);
         let resolv_conf = defaults.resolver_config.clone();
-        let config = embedded::config(settings, defaults)?;
+        let config = in_process::config(settings, defaults)?;
         if config.resolver_config != resolv_conf && !config.resolver_config.is_empty() {
             check_resolv_conf(Path::new(&config.resolver_config)).context("resolv-conf")?;
         }

@@ -17,7 +17,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::ranges::{Range, Ranges};
-use crate::components::kube_proxy_checks;
+use crate::components::proxy::health_check_ports;
 
 pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -89,7 +89,13 @@ pub async fn start(
     let services = proxy.handle();
     // Otherwise these ports are left to the proxy that takes its place.
     if settings.is_enabled(Feature::KubeProxy) {
-        kube_proxy_checks::start(proxy.handle(), client.clone(), &settings.node_name, world, &parts.shutdown);
+        health_check_ports::start(
+            proxy.handle(),
+            client.clone(),
+            &settings.node_name,
+            world,
+            &parts.shutdown,
+        );
         super::args::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, &parts.shutdown).await;
     }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));

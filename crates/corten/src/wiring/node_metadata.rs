@@ -17,7 +17,7 @@ use super::node::Parts;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
-use crate::components::embedding::last_value;
+use crate::components::component_args::last_value;
 
 const ANNOTATION: &str = "corten.dev/configured-metadata";
 const RECORD_VERSION: u32 = 1;

@@ -20,7 +20,7 @@ use super::World;
 use super::workers::WORKERS;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-use crate::components::kube_apiserver_etcd::EtcdFlags;
+use crate::flags::etcd::EtcdFlags;
 
 /// How long to wait for a failed store to report its error.
 const TELLING: Duration = Duration::from_millis(200);

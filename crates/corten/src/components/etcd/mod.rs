@@ -43,7 +43,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let given = match sources::read(&flags.flags, std::env::vars())? {
         Asked::Run(given) => given,
         Asked::File(path) => {
-            let text = super::read(path.as_ref())?;
+            let text = crate::text::read(path.as_ref())?;
             sources::file(&text).with_context(|| format!("reading {path}"))?
         }
         Asked::Version => {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use tree::Value;
 
 use super::flags::{Effect, FLAGS, Flag, Kind, find};
-use crate::components::duration;
+use crate::flags::duration;
 
 /// The settings that were set, by flag name.
 #[derive(Debug, Default)]

@@ -1,0 +1,245 @@
+//! The kubelet inside `up` and `join`: `--kubelet-arg`.
+//!
+//! In order of increasing precedence: the defaults of `up`, the file of `--kubelet-arg config=FILE`, the
+//! flags of `up`, and the other arguments.
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use clap::ValueEnum as _;
+use kubelet::Config;
+use kubelet::config::ImageGc;
+
+use super::{Flags, apply_flags, check_host, field_of_file, load_file};
+use crate::cluster::directory::Settings;
+use crate::cluster::options::CgroupDriver;
+use crate::components::component_args::{Component, Preset, last_value, require_absolute, split};
+use crate::flags::warnings::warn;
+
+const CERTIFICATES: &str = "Corten issues and renews the node's certificates";
+const PORT: &str = "Corten takes the first free port from 10250 on";
+const CGROUP_ROOT: &str = "each cluster has a cgroup of its own";
+
+pub const COMPONENT: Component = Component {
+    name: "kubelet",
+    managed: &[
+        (&["hostname-override"], "use --node-name"),
+        (&["node-ip"], "use --node-ip"),
+        (&["cluster-domain"], "use --cluster-domain"),
+        (&["container-runtime-endpoint"], "use --container-runtime-endpoint"),
+        (&["root-dir"], "use --data-dir, or mount a disk at its kubelet folder"),
+        (&["port"], PORT),
+        (&["cgroup-root"], CGROUP_ROOT),
+        (
+            &["cert-dir", "client-ca-file", "rotate-certificates", "tls-cert-file", "tls-private-key-file"],
+            CERTIFICATES,
+        ),
+    ],
+};
+
+/// Applies the settings and arguments to the `config` that `up` would use without them.
+pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
+    cgroup_driver(settings)?;
+    let mut arguments = settings.node.kubelet_arg.clone();
+    arguments.retain(|argument| split(argument).0 != "cgroup-driver");
+    let flags = COMPONENT.parse::<Flags>(&presets(settings), &arguments)?.0;
+    flags.common.absent.note();
+    flags.absent.note();
+    let defaults = config.clone();
+    let asked = load_file(&flags, &mut config)?;
+    refuse_managed_fields(&defaults, &config)?;
+    settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
+    // The default low threshold of `up` must not invalidate a high threshold that upstream accepts on its
+    // own.
+    let images = &mut config.image_gc;
+    let high = flags.image_gc_high_threshold.unwrap_or(images.high_percent);
+    if images.low_percent == defaults.image_gc.low_percent && high <= images.low_percent {
+        images.low_percent = ImageGc::default().low_percent;
+    }
+    let (mut config, asked) = apply_flags(flags, config, asked)?;
+    (config.root_dir, config.node_ips) = (defaults.root_dir, defaults.node_ips);
+    if !config.resolver_config.is_empty() {
+        require_absolute("resolv-conf", Path::new(&config.resolver_config))?;
+    }
+    if asked.oom_score_adj.is_some() {
+        warn("oomScoreAdj has no effect: all components share one process");
+    }
+    check_host(&asked)?;
+    Ok(config)
+}
+
+fn presets(settings: &Settings) -> Vec<Preset> {
+    let node = &settings.node;
+    let list = |items: &[String]| Some(items.join(",")).filter(|list| !list.is_empty());
+    let chosen = [
+        ("--max-pods", "max-pods", node.max_pods.map(|pods| pods.to_string())),
+        ("--resolv-conf", "resolv-conf", node.resolv_conf.as_ref().map(|file| file.display().to_string())),
+        ("--system-reserved", "system-reserved", list(&node.system_reserved)),
+        ("--allowed-unsafe-sysctls", "allowed-unsafe-sysctls", list(&settings.allowed_unsafe_sysctls)),
+    ];
+    let mut presets = vec![
+        Preset::new("cluster-domain", &settings.cluster_domain),
+        Preset::new("hostname-override", &settings.node_name),
+        // Required, but not read.
+        Preset::new("kubeconfig", "none"),
+        Preset::new("node-ip", settings.advertise_address),
+        Preset::new("rotate-certificates", true),
+    ];
+    let preset =
+        |(setting, flag, value): (_, _, Option<String>)| Some(Preset::from_setting(setting, flag, value?));
+    presets.extend(chosen.into_iter().filter_map(preset));
+    presets
+}
+
+/// Rejects the fields of a KubeletConfiguration that correspond to managed flags.
+fn refuse_managed_fields(before: &Config, after: &Config) -> Result<()> {
+    let runtime = before.container_runtime_endpoint != after.container_runtime_endpoint;
+    for (field, is_changed, reason) in [
+        ("clusterDomain", before.cluster_domain != after.cluster_domain, "use --cluster-domain"),
+        ("containerRuntimeEndpoint", runtime, "use --container-runtime-endpoint"),
+        ("port", before.port != after.port, PORT),
+        ("cgroupRoot", before.cgroup_root != after.cgroup_root, CGROUP_ROOT),
+        ("tlsCertFile", before.tls_cert_file != after.tls_cert_file, CERTIFICATES),
+        ("tlsPrivateKeyFile", before.tls_private_key_file != after.tls_private_key_file, CERTIFICATES),
+        ("clientCAFile", before.client_ca_file != after.client_ca_file, CERTIFICATES),
+        ("podLogsDir", before.pod_logs_dir != after.pod_logs_dir, "it depends on --data-dir"),
+        ("registerNode", !after.register_node, "the node must register to become Ready"),
+    ] {
+        if is_changed {
+            bail!("{field} cannot be set in the kubelet's configuration file: {reason}");
+        }
+    }
+    Ok(())
+}
+
+/// The cgroup driver that `--cgroup-driver`, the kubelet's argument or its file asks for. containerd must use the same
+/// one, so it is a setting of the whole node.
+pub fn cgroup_driver(settings: &Settings) -> Result<Option<CgroupDriver>> {
+    let (own, arguments) = (settings.node.cgroup_driver, &settings.node.kubelet_arg);
+    if arguments.iter().any(|argument| split(argument) == ("cgroup-driver".to_owned(), None)) {
+        bail!("cgroup-driver needs a value: give cgroupfs or systemd");
+    }
+    let name = match (last_value(arguments, "cgroup-driver"), last_value(arguments, "config")) {
+        (Some(name), _) => name.to_owned(),
+        (None, Some(file)) if own.is_none() && Path::new(file).is_absolute() => {
+            field_of_file(Path::new(file), "cgroupDriver")?
+        }
+        _ => String::new(),
+    };
+    match CgroupDriver::from_str(&name, false) {
+        _ if name.is_empty() => Ok(own),
+        Ok(driver) if own.is_none_or(|own| own == driver) => Ok(Some(driver)),
+        Ok(_) => bail!("cgroup-driver={name} contradicts --cgroup-driver: give only one of them"),
+        Err(_) => bail!("{name:?} is not a cgroup driver: give cgroupfs or systemd"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::component_args::tests::{assert_no_flag_is_ignored, settings, words};
+
+    fn file(body: &str) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
+        std::fs::write(&file, format!("{head}{body}")).unwrap();
+        file
+    }
+
+    fn with_arguments(line: &str) -> Settings {
+        let mut settings = settings();
+        settings.node.kubelet_arg = words(line);
+        settings
+    }
+
+    #[test]
+    fn without_arguments_nothing_changes() {
+        let defaults = Config { root_dir: "/d".into(), healthz: None, ..Config::new("a") };
+        let found = config(&settings(), defaults.clone()).unwrap();
+        assert_eq!(format!("{found:?}"), format!("{defaults:?}"));
+    }
+
+    #[test]
+    fn arguments_beat_settings_which_beat_the_file() {
+        let file = file("maxPods: 10\nkubeReserved: {cpu: 100m}\nsystemReserved: {cpu: '1', pid: '5'}\n");
+        let mut settings = with_arguments(&format!("config={}", file.path().display()));
+        let found = |settings: &Settings| {
+            let config = config(settings, Config::new("a")).unwrap();
+            format!("{} {:?}", config.max_pods, config.reserved)
+        };
+        assert_eq!(found(&settings), r#"10 {"cpu": "1100m", "pid": "5"}"#);
+        (settings.node.max_pods, settings.node.system_reserved) = (Some(20), words("cpu=200m memory=1Gi"));
+        assert_eq!(found(&settings), r#"20 {"cpu": "300m", "memory": "1Gi"}"#);
+        settings.node.kubelet_arg.extend(words("max-pods=30 kube-reserved="));
+        assert_eq!(found(&settings), r#"30 {"cpu": "200m", "memory": "1Gi"}"#);
+    }
+
+    #[test]
+    fn the_file_cannot_set_what_is_managed() {
+        for body in ["port: 7", "cgroupRoot: /a", "registerNode: false", "clusterDomain: a", "podLogsDir: /a"]
+        {
+            let file = file(body);
+            let settings = with_arguments(&format!("config={}", file.path().display()));
+            let error = config(&settings, Config::new("a")).unwrap_err().to_string();
+            assert!(error.starts_with(body.split(':').next().unwrap()), "{body}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_cgroup_driver_has_three_sources() {
+        use CgroupDriver::{Cgroupfs, Systemd};
+        let file = file("cgroupDriver: systemd");
+        let named = format!("config={}", file.path().display());
+        for (own, line, expect) in [
+            (None, "", Some(None)),
+            (None, "--cgroup-driver=systemd", Some(Some(Systemd))),
+            (None, &named, Some(Some(Systemd))),
+            (Some(Cgroupfs), &named, Some(Some(Cgroupfs))),
+            (Some(Cgroupfs), "cgroup-driver=systemd", None),
+            (None, "cgroup-driver=runc", None),
+            (None, "cgroup-driver", None),
+        ] {
+            let mut settings = with_arguments(line);
+            settings.node.cgroup_driver = own;
+            assert_eq!(cgroup_driver(&settings).ok(), expect, "{own:?} {line}");
+        }
+    }
+
+    #[test]
+    fn no_flag_is_ignored() {
+        let file = file("maxPods: 7");
+        let samples = [
+            &format!("config={}", file.path().display()),
+            "eviction-hard=memory.available<1Gi",
+            "eviction-soft-grace-period=memory.available=1m",
+            "eviction-soft-grace-period=memory.available=1m eviction-soft=memory.available<1Gi",
+            "eviction-minimum-reclaim=memory.available=1Gi",
+            "register-with-taints=a:NoSchedule",
+            "address=127.0.0.1",
+            "healthz-bind-address=127.0.0.2",
+            "cluster-dns=10.0.0.1",
+            "tls-min-version=VersionTLS13",
+            "tls-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+            "resolv-conf=/r",
+            "pod-manifest-path=/m",
+            "image-gc-high-threshold=99",
+            "system-reserved=cpu=1",
+            "kube-reserved=cpu=1",
+            "authorization-mode=AlwaysAllow",
+            "feature-gates=HPAScaleToZero=true",
+            "cgroup-driver=systemd",
+            "read-only-port=0",
+        ];
+        assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {
+            // The first takes one value only. The others check the host, and set nothing.
+            let checks = ["read-only-port", "protect-kernel-defaults", "fail-swap-on"];
+            let checks = checks.map(|name| last_value(&arguments, name));
+            let settings = with_arguments(&arguments.join(" "));
+            Ok(format!(
+                "{:?} {:?} {checks:?}",
+                config(&settings, Config::new("a"))?,
+                cgroup_driver(&settings)?
+            ))
+        });
+    }
+}

@@ -1,0 +1,97 @@
+//! The fields of a `KubeletConfiguration` that Corten does not implement.
+
+use crate::flags::unsupported::{FLEX_VOLUMES, RATES};
+
+/// Rejected, unless they have a zero value.
+pub const UNBUILT: &[&str] = &[
+    "enableServer",
+    "staticPodURL",
+    "staticPodURLHeader",
+    "readOnlyPort",
+    "tlsCurvePreferences",
+    "serverTLSBootstrap",
+    "registryPullQPS",
+    "registryBurst",
+    "enableDebuggingHandlers",
+    "enableContentionProfiling",
+    "kubeletCgroups",
+    "systemCgroups",
+    "cpuManagerPolicy",
+    "cpuManagerPolicyOptions",
+    "memoryManagerPolicy",
+    "topologyManagerPolicy",
+    "topologyManagerScope",
+    "topologyManagerPolicyOptions",
+    "qosReserved",
+    "podCIDR",
+    "podPidsLimit",
+    "runOnce",
+    "cpuCFSQuotaPeriod",
+    "contentType",
+    "maxParallelImagePulls",
+    "podsPerCore",
+    "enableControllerAttachDetach",
+    "makeIPTablesUtilChains",
+    "iptablesMasqueradeBit",
+    "iptablesDropBit",
+    "featureGates",
+    "containerLogMaxWorkers",
+    "configMapAndSecretChangeDetectionStrategy",
+    "reservedSystemCPUs",
+    "showHiddenMetricsForVersion",
+    "kernelMemcgNotification",
+    "logging",
+    "enableSystemLogQuery",
+    "crashLoopBackOff",
+    "reservedMemory",
+    "enableProfilingHandler",
+    "enableDebugFlagsHandler",
+    "memoryThrottlingFactor",
+    "memoryReservationPolicy",
+    "tracing",
+    "localStorageCapacityIsolation",
+    "imageServiceEndpoint",
+    "failCgroupV1",
+    "userNamespaces",
+];
+
+/// Values of those fields that match this kubelet's behaviour, and are accepted.
+pub const ANYWAY: &[(&str, &str)] = &[
+    ("enableServer", "true"),
+    ("readOnlyPort", "0"),
+    ("serverTLSBootstrap", "false"),
+    ("enableDebuggingHandlers", "true"),
+    ("enableContentionProfiling", "false"),
+    ("enableProfilingHandler", "false"),
+    ("enableDebugFlagsHandler", "false"),
+    ("enableSystemLogQuery", "false"),
+    ("enableControllerAttachDetach", "true"),
+    ("cpuManagerPolicy", "\"none\""),
+    ("memoryManagerPolicy", "\"None\""),
+    ("topologyManagerPolicy", "\"none\""),
+    ("cpuCFSQuotaPeriod", "\"100ms\""),
+    ("podPidsLimit", "-1"),
+    ("podsPerCore", "0"),
+    ("runOnce", "false"),
+    ("containerLogMaxWorkers", "1"),
+];
+
+const LIMITS: &str = "only the cgroup of all pods gets limits";
+
+/// Ignored with a warning that gives the reason, so that installers' files load. They only tune something
+/// that Corten does not have.
+pub const IDLE: &[(&str, &str)] = &[
+    ("hairpinMode", "the pod network decides that, as upstream"),
+    ("streamingConnectionIdleTimeout", "idle streams are not closed by the kubelet, as upstream"),
+    ("volumePluginDir", FLEX_VOLUMES),
+    ("kubeAPIQPS", RATES),
+    ("kubeAPIBurst", RATES),
+    ("eventRecordQPS", RATES),
+    ("eventBurst", RATES),
+    ("httpCheckFrequency", "static pods are read only from files"),
+    ("cpuManagerReconcilePeriod", "the CPU manager is not supported"),
+    ("volumeStatsAggPeriod", "volume statistics have no aggregation period"),
+    ("maxOpenFiles", "the limit is raised to the hard limit at startup"),
+    ("kubeReservedCgroup", LIMITS),
+    ("systemReservedCgroup", LIMITS),
+];

@@ -1,0 +1,50 @@
+//! The scheduler inside `up`: `--kube-scheduler-arg`.
+
+use anyhow::Result;
+
+use super::{Flags, load};
+use crate::cluster::directory::Settings;
+use crate::components::component_args::{Component, Preset, SERVING};
+use crate::flags::parsed::Given;
+use crate::flags::warnings::warn;
+
+pub const COMPONENT: Component = Component { name: super::NAME, managed: &[SERVING] };
+
+pub fn config(settings: &Settings) -> Result<scheduler::Config> {
+    // The kubeconfig is required, but not read.
+    let presets = [Preset::new("kubeconfig", "none"), Preset::new("leader-elect", false)];
+    let mut flags = COMPONENT.parse::<Flags>(&presets, &settings.control_plane.kube_scheduler_arg)?.0;
+    flags.common.absent.note();
+    flags.absent.note();
+    flags.features.check_unused(super::NAME)?;
+    let mut config = scheduler::Config::default();
+    if let Some(path) = &flags.config {
+        if load(path, &mut config, &mut flags.leadership, &Given::default())?.is_some() {
+            warn("clientConnection.kubeconfig has no effect: the scheduler shares the API server's process");
+        }
+        if flags.leadership.leader_elect {
+            warn("leaderElection has no effect: one scheduler runs");
+        }
+    }
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::components::component_args::tests::{assert_no_flag_is_ignored, settings};
+
+    #[test]
+    fn no_flag_is_ignored() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
+                    profiles: [{schedulerName: mine}]\n";
+        std::fs::write(&file, text).unwrap();
+        let samples = [&format!("config={}", file.path().display()), "feature-gates=HPAScaleToZero=true"];
+        assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {
+            let mut settings = settings();
+            settings.control_plane.kube_scheduler_arg = arguments;
+            Ok(format!("{:?}", config(&settings)?))
+        });
+    }
+}
