@@ -1,11 +1,28 @@
-//! `corten`: Kubernetes in one binary. Start here; each command has a file of its own under `commands` (what a
-//! user of a cluster types) or `components` (one upstream program each).
+//! `corten`: Kubernetes in one binary. This crate holds flags and wiring. Each command for users has a file under
+//! `commands`, and each standalone component a folder under `components`.
+//!
+//! A module imports only from the layers below it:
+//!
+//! ```text
+//! commands:       commands
+//! diagnostics:    check
+//! assembly:       wiring
+//! components:     components manifests service snapshots unsupported
+//! servers:        api_server datastore
+//! state:          certificates cluster
+//! flags:          flags
+//! basics:         environment executor logging text world
+//! ```
 
+mod api_server;
 mod certificates;
 mod check;
 mod cluster;
 mod commands;
 mod components;
+mod datastore;
+mod environment;
+mod executor;
 mod flags;
 mod logging;
 mod manifests;
@@ -14,6 +31,7 @@ mod snapshots;
 mod text;
 mod unsupported;
 mod wiring;
+mod world;
 
 use std::process::ExitCode;
 

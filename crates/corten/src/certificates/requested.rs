@@ -20,7 +20,7 @@ use pki::plan::{Facts, facts};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tokio_util::sync::CancellationToken;
 
-use crate::wiring::World;
+use crate::world::World;
 
 /// The signer of kubelet serving certificates.
 pub const SERVING: &str = "kubernetes.io/kubelet-serving";

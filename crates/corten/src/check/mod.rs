@@ -15,8 +15,7 @@ mod running;
 
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems, Severity};
-use crate::cluster::{Directory, routing};
-use crate::commands::process;
+use crate::cluster::{Directory, pid_file, routing};
 use crate::wiring;
 
 /// The result of one check.
@@ -98,7 +97,7 @@ struct Target<'a> {
 
 impl<'a> Target<'a> {
     fn new(directory: &'a Directory, settings: Option<&'a Settings>, is_quick: bool) -> Target<'a> {
-        let state = match process::running(&directory.pid_file()) {
+        let state = match pid_file::running(&directory.pid_file()) {
             Ok(Some(_)) => ClusterState::Running,
             // A directory that the caller may not read looks empty.
             Ok(None) if directory.pid_file().try_exists().is_ok() => ClusterState::Stopped,

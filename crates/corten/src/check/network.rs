@@ -3,9 +3,9 @@
 use network::cni::Names;
 
 use super::{ClusterState, Finding, NEEDS_ROOT, Target};
+use crate::cluster::directory::SECURE_PORT;
 use crate::cluster::ranges::{self, Ranges};
 use crate::cluster::routing::{self, Table};
-use crate::cluster::settings::SECURE_PORT;
 
 pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();

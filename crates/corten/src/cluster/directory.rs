@@ -19,6 +19,8 @@ use crate::flags::eviction::EvictionFlags;
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
 
+/// The default port of the API server.
+pub const SECURE_PORT: u16 = 6443;
 /// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
 const LONGEST_PATH: usize = 70;
 

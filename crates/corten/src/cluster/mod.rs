@@ -8,6 +8,7 @@ pub mod directory;
 pub mod invitation;
 pub mod kubeconfig;
 pub mod options;
+pub mod pid_file;
 pub mod preflight;
 pub mod problems;
 pub mod ranges;
@@ -15,6 +16,5 @@ pub mod remembered;
 pub mod reserve;
 pub mod routing;
 pub mod run_record;
-pub mod settings;
 
 pub use directory::Directory;

@@ -5,8 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::directory::Settings;
-use super::settings::SECURE_PORT;
+use super::directory::{SECURE_PORT, Settings};
 
 /// Chosen at the first start, and fixed for the life of the cluster.
 pub const FIXED: [&str; 4] = ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];

@@ -7,8 +7,9 @@ use clap::Args;
 use serde::Serialize;
 
 use super::config::NextStart;
-use super::{Output, Which, process};
+use super::{Output, Which};
 use crate::check::{self, Finding};
+use crate::cluster::pid_file;
 use crate::cluster::problems::{Problem, Severity};
 
 #[derive(Args)]
@@ -53,7 +54,7 @@ fn entry(finding: &Finding) -> Entry<'_> {
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let (kept, next) = (directory.settings(), NextStart::of(&flags.which, Vec::new()));
-    let is_stopped = matches!(process::running(&directory.pid_file()), Ok(None));
+    let is_stopped = matches!(pid_file::running(&directory.pid_file()), Ok(None));
     let next_settings = next.as_ref().ok().map(|next| &next.settings).filter(|_| is_stopped);
     let mut findings =
         check::everything(&directory, next_settings.or(kept.as_ref().ok().and_then(Option::as_ref)));

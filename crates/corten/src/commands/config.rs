@@ -8,9 +8,9 @@ use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 
 use super::arguments::{self, NOT_KEYS, Source, Sources};
-use super::{Output, Which, up};
+use super::{Output, Which, settings, up};
 use crate::cluster::directory::Settings;
-use crate::cluster::{remembered, settings};
+use crate::cluster::remembered;
 use crate::service::Service;
 
 #[derive(Subcommand)]

@@ -10,9 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::config::NextStart;
-use super::{Which, detach, process, require_root, up};
-use crate::cluster::Directory;
+use super::{Which, detach, require_root, up};
 use crate::cluster::run_record::{Outcome, RunRecord};
+use crate::cluster::{Directory, pid_file};
 use crate::service::{Service, units};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     let directory = which.directory()?;
     let service = Service::of(&directory);
     if service.is_none()
-        && let Some(unit) = process::running(&directory.pid_file())?.and_then(units::supervising)
+        && let Some(unit) = pid_file::running(&directory.pid_file())?.and_then(units::supervising)
     {
         units::control("restart", &unit)?;
         println!("restarted {unit}");
@@ -70,7 +70,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
 
 /// Stops the process of a data directory, so that no service manager starts it again.
 pub fn stop_process(directory: &Directory) -> Result<()> {
-    let running = || process::running(&directory.pid_file());
+    let running = || pid_file::running(&directory.pid_file());
     // Also if the service is waiting to be restarted.
     if let Some(service) = Service::of(directory) {
         service.stop()?;

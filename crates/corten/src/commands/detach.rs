@@ -9,19 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio_util::sync::CancellationToken;
 
-use super::progress;
-use super::up::cancel_on_signal;
 use crate::cluster::Directory;
-
-/// Marks the background process.
-const DETACHED: &str = "CORTEN_DETACHED";
+use crate::environment::DETACHED;
+use crate::executor::cancel_on_signal;
+use crate::wiring::progress;
 
 /// A start in the background fails when its node is not Ready after this long.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(300);
-
-pub fn is_detached() -> bool {
-    std::env::var_os(DETACHED).is_some()
-}
 
 /// Runs this program with the arguments `words` in the background, and prints its output until the node is
 /// Ready.

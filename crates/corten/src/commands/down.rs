@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{Which, control, process, require_root};
-use crate::cluster::{Directory, contents};
+use super::{Which, control, require_root};
+use crate::cluster::{Directory, contents, pid_file};
 use crate::service::Service;
 use crate::wiring;
 
@@ -59,14 +59,14 @@ pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Re
         return remove_its_service();
     };
     crate::cluster::reserve::spend_if_needed(&directory);
-    let _claim = match process::claim(&directory.pid_file())? {
+    let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(wiring::teardown::run(&directory, &settings, max_grace))?;
     // Taking and releasing the lock removes a lock file left by a crash or an older version.
-    drop(process::turn(process::START_LOCK, Duration::ZERO));
+    drop(pid_file::turn(pid_file::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");
     remove_its_service()?;
     if delete {
@@ -179,10 +179,10 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         std::fs::create_dir(&store).unwrap();
         let directory = Directory { root: dir.path().to_owned() };
-        let _claim = process::claim(&directory.pid_file()).unwrap().unwrap();
+        let _claim = pid_file::claim(&directory.pid_file()).unwrap().unwrap();
         remove_all_but_the_last(&directory).unwrap();
         assert!(settings.exists() && !file.exists() && !store.exists());
-        assert!(process::claim(&directory.pid_file()).unwrap().is_err());
+        assert!(pid_file::claim(&directory.pid_file()).unwrap().is_err());
         purge(&directory).unwrap();
         assert!(!dir.path().exists());
     }

@@ -12,7 +12,7 @@ use client::{Access, Client, HttpTransport, Key, SharedInformers};
 use scheduler::{Config, Scheduler};
 
 use super::Which;
-use crate::wiring::World;
+use crate::world::World;
 
 /// The timeout for reading the cluster's state.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::down::{self, GracePeriod};
-use super::{Which, control, join, require_root, up};
-use crate::cluster::{Directory, settings};
+use super::{Which, control, join, require_root, settings, up};
+use crate::cluster::Directory;
 use crate::service::{Manager, Service, files};
 
 #[derive(Args)]

@@ -9,7 +9,7 @@ use pki::issue::Subject;
 
 use super::Which;
 use crate::cluster::invitation::{self, Told};
-use crate::wiring::World;
+use crate::world::World;
 
 #[derive(Args)]
 pub struct Flags {

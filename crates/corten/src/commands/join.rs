@@ -11,10 +11,10 @@ use pki::store::signed_by;
 
 use super::arguments::{self, Sources};
 use super::up_flags::{REMEMBERED, RuntimeFlags, StartFlags};
-use super::{Which, detach, process, up};
+use super::{Which, settings, up};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
-use crate::cluster::{Directory, invitation, settings};
+use crate::cluster::{Directory, invitation, pid_file};
 use crate::flags::eviction::EvictionFlags;
 
 pub const ABOUT: &str = "Join this machine to a cluster as a node, with an invitation file";
@@ -58,7 +58,7 @@ fn source(given: PathBuf, directory: &Directory, detached: bool) -> PathBuf {
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let (flags, membership) = prepare(flags)?;
-    if let Some(pid) = process::running(&directory.pid_file())? {
+    if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!("the node in {} is already running, as process {pid}", directory.root.display());
     }
     membership.save(&directory)?;
@@ -76,7 +76,7 @@ pub struct Membership {
 /// Checks the invitation and the flags, and writes nothing: a refused invitation must not replace the node's own.
 pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let directory = flags.which.directory()?;
-    let file = source(flags.invitation, &directory, detach::is_detached());
+    let file = source(flags.invitation, &directory, crate::environment::is_detached());
     let text = crate::text::read(&file)?;
     let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
     let kept = directory.settings()?;

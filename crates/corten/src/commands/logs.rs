@@ -6,9 +6,9 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{Which, process, require_root};
-use crate::cluster::Directory;
+use super::{Which, require_root};
 use crate::cluster::run_record::{Log, RunRecord};
+use crate::cluster::{Directory, pid_file};
 use crate::service::{self, Manager, Service, units};
 
 #[derive(Args)]
@@ -47,7 +47,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     };
     let lines = flags.lines.to_string();
     let mut command;
-    match location(&directory, process::running(&directory.pid_file())?) {
+    match location(&directory, pid_file::running(&directory.pid_file())?) {
         Log::Journal(unit) => {
             command = program("journalctl")?;
             command.args(["--no-pager", "--output=cat", &format!("--unit={unit}"), "--lines", &lines]);

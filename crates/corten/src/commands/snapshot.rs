@@ -10,10 +10,11 @@ use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::client::Client;
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 
-use super::{Which, process};
-use crate::cluster::Directory;
+use super::Which;
 use crate::cluster::directory::Settings;
-use crate::{snapshots, wiring};
+use crate::cluster::{Directory, pid_file};
+use crate::world::World;
+use crate::{datastore, snapshots};
 
 /// A restored store continues far above any revision that can have been issued since the snapshot, so that
 /// clients with an old resource version do not mistake new data for what they have cached. Upstream advises
@@ -59,7 +60,7 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     if let Some(server) = &settings.server {
         bail!("this machine is a node of the cluster at {server}, which holds the state");
     }
-    let world = wiring::World::real();
+    let world = World::real();
     let file = file.unwrap_or_else(|| {
         let name = snapshots::plan::name(world.clock.now(), &snapshots::mark(&settings));
         directory.snapshots(Some(&settings)).join(name)
@@ -67,13 +68,13 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
     if let Some(parent) = file.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
     }
-    match process::claim(&directory.pid_file())? {
+    match pid_file::claim(&directory.pid_file())? {
         Ok(_claim) if settings.etcd.is_none() => {
             // Opening it would create an empty store.
             if !directory.store().join("meta").exists() {
                 bail!("there is no store in {}", directory.store().display());
             }
-            let opened = wiring::store::open(&directory.store(), &world)?;
+            let opened = datastore::open(&directory.store(), &world)?;
             let saved = snapshots::save(&opened.store, &file);
             opened.close();
             saved?;
@@ -143,7 +144,7 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     }
     let contents = Contents::open(snapshot).with_context(|| format!("reading {}", file.display()))?;
     directory.create()?;
-    let _claim = match process::claim(&directory.pid_file())? {
+    let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("the cluster is running, as process {pid}: corten down stops it"),
     };
@@ -182,9 +183,9 @@ fn replace(directory: &Directory, contents: Contents) -> Result<i64> {
     let (store, fresh, before) =
         (directory.store(), directory.restored_store(), directory.root.join("store.before-restore"));
     remove(&fresh)?;
-    wiring::store::make_directory(&fresh)?;
+    datastore::make_directory(&fresh)?;
     let wanted = Restore {
-        cluster_id: wiring::store::new_id(&wiring::World::real()),
+        cluster_id: datastore::new_id(&World::real()),
         settings: Vec::new(),
         skip_revisions: Some(SKIP_REVISIONS),
     };
@@ -234,7 +235,7 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, _) = cluster(temporary.path());
         let file = temporary.path().join("a.db");
-        let opened = wiring::store::open(&directory.store(), &wiring::World::real()).unwrap();
+        let opened = datastore::open(&directory.store(), &World::real()).unwrap();
         snapshots::save(&opened.store, &file).unwrap();
         assert!(restore(&directory, &file).unwrap_err().to_string().starts_with("another process"));
         opened.close();
@@ -251,7 +252,7 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, settings) = cluster(temporary.path());
         std::fs::create_dir(directory.restored_store()).unwrap();
-        assert!(wiring::store::of_cluster(&directory, &settings, &wiring::World::real()).await.is_err());
+        assert!(datastore::of_cluster(&directory, &settings, &World::real()).await.is_err());
         save(&directory, None).unwrap_err();
         assert!(!directory.store().exists());
     }
@@ -261,7 +262,7 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, _) = cluster(temporary.path());
         let file = temporary.path().join("a.db");
-        let opened = wiring::store::open(&directory.store(), &wiring::World::real()).unwrap();
+        let opened = datastore::open(&directory.store(), &World::real()).unwrap();
         snapshots::save(&opened.store, &file).unwrap();
         opened.close();
 

@@ -10,14 +10,14 @@ use clap::Args;
 use client::{Access, Client, HttpTransport, ListParams};
 use serde::Serialize;
 
-use super::{Output, Which, logs, process, require_root};
-use crate::cluster::Directory;
+use super::{Output, Which, logs, require_root};
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::run_record::{Log, RunRecord};
+use crate::cluster::{Directory, pid_file};
 use crate::service::Service;
-use crate::snapshots;
-use crate::wiring::{self, World};
+use crate::world::World;
+use crate::{snapshots, wiring};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -110,7 +110,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     let Some(settings) = directory.settings()? else { return Ok(status) };
     require_root("corten status")?;
     status.last_snapshot = last_snapshot(directory, &settings);
-    status.pid = process::running(&directory.pid_file())?;
+    status.pid = pid_file::running(&directory.pid_file())?;
     let Some(pid) = status.pid else { return Ok(Status { state: State::Stopped, ..status }) };
     status.state = State::Running;
     status.resident_bytes = resident_bytes(pid);

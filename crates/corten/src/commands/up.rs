@@ -8,16 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio_util::sync::CancellationToken;
 
-pub use super::progress::Progress;
 pub use super::up_flags::Flags;
 use super::up_flags::MOVED;
-use super::{detach, process};
+use super::{detach, settings};
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::Problems;
 use crate::cluster::run_record::Log;
-use crate::cluster::{Directory, address, preflight, reserve, settings};
+use crate::cluster::{Directory, address, pid_file, preflight, reserve};
+use crate::environment::is_detached;
+use crate::executor::{self, cancel_on_signal};
 use crate::service::{Manager, notify, units};
 use crate::text::shell_quote;
+use crate::wiring::progress::Progress;
 use crate::{check, logging, wiring};
 
 /// The longest that a cluster which cannot become Ready delays the start of others.
@@ -33,7 +35,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
     preflight::check(nix::unistd::geteuid().is_root(), endpoint.or(remembered.as_ref()).is_none())?;
     endpoint.map_or(Ok(()), |endpoint| preflight::answers(endpoint))?;
-    if let Some(pid) = process::running(&directory.pid_file())? {
+    if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
             "the cluster in {} is already running, as process {pid}; corten restart{} restarts it",
             directory.root.display(),
@@ -42,7 +44,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     }
     reserve::spend_if_needed(&directory);
     // `detach` may come from the configuration file, which the background process and the service also read.
-    if flags.detach && !detach::is_detached() && Manager::of_this_process().is_none() {
+    if flags.detach && !is_detached() && Manager::of_this_process().is_none() {
         detach::run(&directory, std::env::args_os().skip(1))?;
     } else {
         claim_and_serve(&flags, &directory)?;
@@ -58,12 +60,12 @@ pub fn check_machine(settings: &Settings) -> Result<()> {
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     directory.create()?;
-    let _claim = match process::claim(&directory.pid_file())? {
+    let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("the cluster in {} is already running, as process {pid}", directory.root.display()),
     };
     let log = match units::own_journal() {
-        _ if detach::is_detached() || Manager::of_this_process() == Some(Manager::OpenRc) => Log::File,
+        _ if is_detached() || Manager::of_this_process() == Some(Manager::OpenRc) => Log::File,
         Some(unit) => Log::Journal(unit),
         None => Log::StandardError,
     };
@@ -71,12 +73,12 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     let file = (log == Log::File).then(|| directory.log_file());
     logging::start(if quiet { "warn" } else { logging::level(flags.start.v) }, file.as_deref())?;
     Problems::of(directory).clear_all();
-    let progress = Progress::new(directory, log, detach::is_detached().then_some(detach::READY_TIMEOUT));
+    let progress = Progress::new(directory, log, is_detached().then_some(detach::READY_TIMEOUT));
     serve(flags, directory, &progress).inspect_err(|error| progress.fail(error))
 }
 
 fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()> {
-    let turn = process::turn(process::START_LOCK, START_LOCK_TIMEOUT);
+    let turn = pid_file::turn(pid_file::START_LOCK, START_LOCK_TIMEOUT);
     let dropped = directory.settings()?.map(|kept| settings::dropped_from_file(&kept, flags));
     let settings = settings::decide(directory, flags)?;
     for key in dropped.into_iter().flatten() {
@@ -91,7 +93,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         ));
     }
 
-    let runtime = wiring::runtime()?;
+    let runtime = executor::runtime()?;
     let ended = runtime.block_on(async {
         let told = CancellationToken::new();
         tokio::spawn(cancel_on_signal(told.clone()));
@@ -162,20 +164,4 @@ fn start_again() -> std::io::Error {
         .args(args)
         .env(MOVED, "1")
         .exec()
-}
-
-/// Cancels `shutdown` on the first SIGINT or SIGTERM.
-pub async fn cancel_on_signal(shutdown: CancellationToken) {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut interrupt), Ok(mut terminate)) =
-        (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
-    else {
-        return;
-    };
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-    shutdown.cancel();
 }

@@ -22,7 +22,7 @@ use super::client_of;
 use crate::flags::duration;
 use crate::flags::request_header::RequestHeaderFlags;
 use crate::text::read;
-use crate::wiring::World;
+use crate::world::World;
 
 /// How long the CAs read from the cluster are cached.
 const HOLDS: Duration = Duration::from_secs(10);

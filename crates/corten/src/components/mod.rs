@@ -25,12 +25,12 @@ use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorde
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::up::cancel_on_signal;
+use crate::executor::cancel_on_signal;
 use crate::flags::duration;
 use crate::flags::unsupported::{Absent, OfAll};
 use crate::logging;
 use crate::text::read;
-use crate::wiring::World;
+use crate::world::World;
 
 /// Flags of every component.
 #[derive(Args, Clone, Debug)]
@@ -173,7 +173,7 @@ where
 {
     logging::start(logging::level(common.v), None)?;
     common.absent.note();
-    let runtime = crate::wiring::runtime()?;
+    let runtime = crate::executor::runtime()?;
     let ended = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         tokio::spawn(cancel_on_signal(shutdown.clone()));

@@ -16,7 +16,7 @@ use super::delegation::Delegation;
 use super::reload::{Watched, follow};
 use crate::flags::tls_names::HandshakeFlags;
 use crate::text::read;
-use crate::wiring::World;
+use crate::world::World;
 
 /// The flags of a component's HTTPS endpoints.
 #[derive(Args, Clone, Debug)]

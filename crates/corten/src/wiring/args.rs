@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
 
-use super::{World, kubeconfigs};
+use super::kubeconfigs;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::CgroupDriver;
@@ -25,6 +25,7 @@ use crate::components::kubelet::in_process as kubelet_args;
 use crate::components::proxy::in_process::ProxySetup;
 use crate::components::proxy::{health as pages, in_process as proxy_args};
 use crate::components::scheduler::in_process as scheduler_args;
+use crate::world::World;
 
 /// Finds the errors that a start would hit, so that an invalid setting is never saved. Reads the files that
 /// the settings name, and changes nothing. Warnings are left to the start.

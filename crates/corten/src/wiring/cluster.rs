@@ -14,25 +14,26 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::kubeconfigs::Kubeconfigs;
+use super::progress::Progress;
 use super::{
-    World, api_server, args, joined, manifests, network, node, node_metadata, node_ready, pod_logs, runtime,
-    store, transport, volumes,
+    args, joined, manifests, network, node, node_metadata, node_ready, pod_logs, runtime, transport, volumes,
 };
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
-use crate::commands::up::Progress;
 use crate::components::apiserver::{Credentials, in_process as apiserver_args};
 use crate::components::controller_manager::in_process as controller_args;
 use crate::components::scheduler::in_process as scheduler_args;
 use crate::snapshots::{self, Snapshots, State};
+use crate::world::World;
+use crate::{api_server, datastore};
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster {
     /// `None` on a joined node.
-    server: Option<(api_server::Serving, store::Opened)>,
+    server: Option<(api_server::Serving, datastore::Opened)>,
     /// All tasks that use the API server. The shutdown token ends them.
     parts: TaskTracker,
     failed: tokio::sync::mpsc::Receiver<anyhow::Error>,
@@ -87,7 +88,7 @@ async fn begin(
     let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
-    let opened = store::of_cluster(directory, settings, &world).await?;
+    let opened = datastore::of_cluster(directory, settings, &world).await?;
     let credentials = Credentials {
         client_authority: Some(bundle.authority.certificate.clone()),
         request_header: Some(front_proxy(&bundle)?),
@@ -140,7 +141,7 @@ async fn begin(
     let state = match snapshots::elsewhere(settings)? {
         Some(etcd) => State::Elsewhere(etcd),
         None => {
-            parts.spawn(store::serve(&opened.store, &directory.etcd_socket(), shutdown.clone())?);
+            parts.spawn(datastore::serve(&opened.store, &directory.etcd_socket(), shutdown.clone())?);
             State::Here(opened.store.clone())
         }
     };

@@ -10,8 +10,8 @@ use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
 use network::dns;
 use tokio_util::sync::CancellationToken;
 
-use super::World;
 use crate::cluster::directory::Settings;
+use crate::world::World;
 
 /// How many of a ConfigMap's warnings one event names.
 const MAX_WARNINGS: usize = 10;

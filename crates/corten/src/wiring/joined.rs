@@ -10,11 +10,11 @@ use pki::plan::asked;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-use super::World;
 use crate::certificates::requested::SERVING;
 use crate::certificates::trusted::PUBLISHED;
 use crate::cluster::Directory;
 use crate::cluster::invitation::Told;
+use crate::world::World;
 
 /// The role for provisioning local volumes; see [`super::volumes`].
 const PROVISIONERS: &str = "corten:local-path-provisioner";

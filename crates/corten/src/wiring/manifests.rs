@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::Result;
 use client::Client;
 
-use super::World;
 use super::node::Parts;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
@@ -14,6 +13,7 @@ use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::manifests::{self, Controller};
 use crate::unsupported;
+use crate::world::World;
 
 /// How long the start waits for the first pass, so that `up` can print its problems. containerd starts meanwhile.
 const FIRST_PASS: Duration = Duration::from_millis(300);

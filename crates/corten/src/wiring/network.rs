@@ -9,7 +9,6 @@ use linux::netlink::IpNet;
 use network::status::{Failure, Part, Results, Status};
 use network::{cni, firewall, routes};
 
-use super::World;
 use super::node::Parts;
 use super::pod_network::PodNetwork;
 use crate::cluster::Directory;
@@ -18,6 +17,7 @@ use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::ranges::{Range, Ranges};
 use crate::components::proxy::health_check_ports;
+use crate::world::World;
 
 pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 

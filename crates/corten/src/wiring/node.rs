@@ -9,13 +9,14 @@ use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::progress::Progress;
 use super::runtime::{self, Runtime};
-use super::{World, volumes};
+use super::volumes;
 use crate::certificates::requested::{Purpose, Requested};
 use crate::certificates::trusted;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, reserve};
-use crate::commands::up::Progress;
+use crate::world::World;
 
 /// Tracks the cluster's background tasks, with their shutdown token and the channel for fatal errors.
 #[derive(Clone)]

@@ -8,11 +8,11 @@ use client::{Client, Informer, ListParams};
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::World;
 use super::node::Parts;
+use super::progress::Progress;
 use crate::cluster::Directory;
 use crate::cluster::problems::{Problem, Problems};
-use crate::commands::up::Progress;
+use crate::world::World;
 
 /// How long the kubelet may take to replace the status of an earlier run. A webhook that is down can block
 /// that indefinitely, and the user needs a running API server to remove it.

@@ -11,11 +11,12 @@ use network::{cni, dns};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::dns_objects;
 use super::network::{HOST_RESOLV_CONF, cni_config, prefix};
-use super::{World, dns_objects};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
+use crate::world::World;
 
 pub struct PodNetwork {
     pub directory: Directory,

@@ -11,11 +11,12 @@ use client::Client;
 use kubelet::local_path::{self, LocalPath, Locations, PROVISIONER};
 use pki::file::write_file;
 
-use super::{World, node};
+use super::node;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
+use crate::world::World;
 
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 

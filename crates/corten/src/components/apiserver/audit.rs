@@ -148,7 +148,7 @@ impl AuditFlags {
                 .with_context(|| format!("--audit-log-path {}", path.display()))?;
             let size = room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
             let (sink, entries) = Sink::new("log", self.audit_log_mode, size);
-            std::thread::spawn(move || log.run(entries, &*crate::wiring::World::real().clock));
+            std::thread::spawn(move || log.run(entries, &*crate::world::World::real().clock));
             sinks.push(sink);
         }
         if let Some(endpoint) = self.webhook(way)? {

@@ -14,13 +14,14 @@ use rustls::server::ResolvesServerCert;
 use tokio_util::sync::CancellationToken;
 
 use super::{Credentials, Flags, egress_of, follow_authentication, options_with, ports, tune};
+use crate::api_server;
 use crate::cluster::directory::Settings;
 use crate::components::component_args::{Component, Preset, last_value, require_absolute};
 use crate::components::reload::{Watched, follow};
 use crate::flags::parsed::WithGiven;
 use crate::flags::warnings::warn;
 use crate::text::read;
-use crate::wiring::{World, api_server};
+use crate::world::World;
 
 pub const COMPONENT: Component = Component {
     name: "kube-apiserver",
@@ -112,7 +113,7 @@ impl Arguments {
         flags.common.absent.note();
         flags.other.note();
         flags.tls.sni_files().try_for_each(|file| require_absolute("tls-sni-cert-key", file))?;
-        if last_value(arguments, "audit-log-path") == Some("-") && crate::commands::detach::is_detached() {
+        if last_value(arguments, "audit-log-path") == Some("-") && crate::environment::is_detached() {
             warn("--audit-log-path=- loses the events: with --detach there is no standard output");
         }
         // The tokens of running pods stay valid when the user sets another issuer.
@@ -190,8 +191,8 @@ impl Arguments {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api_server::{Kubelets, TokenKeys};
     use crate::components::component_args::tests::{assert_no_flag_is_ignored, settings, words};
-    use crate::wiring::api_server::{Kubelets, TokenKeys};
 
     fn arguments(all: Vec<String>) -> Result<Arguments> {
         let mut settings = settings();

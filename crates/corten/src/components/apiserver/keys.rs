@@ -6,9 +6,9 @@ use anyhow::{Context, Result};
 use apiserver::authentication::signer::{self, Signer};
 use clap::Args;
 
+use crate::api_server::TokenKeys;
 use crate::text::read;
-use crate::wiring::World;
-use crate::wiring::api_server::TokenKeys;
+use crate::world::World;
 
 #[derive(Args)]
 pub struct KeyFlags {

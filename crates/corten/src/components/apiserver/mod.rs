@@ -35,7 +35,8 @@ use crate::flags::parsed::{Given, WithGiven};
 use crate::flags::request_header::RequestHeaderFlags;
 use crate::flags::{duration, positive_duration};
 use crate::text::read;
-use crate::wiring::{World, api_server, store};
+use crate::world::World;
+use crate::{api_server, datastore};
 use access::AccessFlags;
 use admission::AdmissionFlags;
 use audit::AuditFlags;
@@ -290,8 +291,8 @@ pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
         let pair = Pair { certificate: read(&certificate)?, key: read(&key)? };
         let identity = Identity::new(&pair).with_context(|| certificate.display().to_string())?;
         let opened = match flags.etcd.mirror() {
-            Some(config) => store::connect(config).await?,
-            None => store::open(&flags.data_dir, &world)?,
+            Some(config) => datastore::connect(config).await?,
+            None => datastore::open(&flags.data_dir, &world)?,
         };
         let served = opened
             .during(serve(&flags, &given, options, &opened, (identity, shown), &world, &shutdown))
@@ -320,7 +321,7 @@ async fn serve(
     flags: &Flags,
     given: &Given,
     options: api_server::Options,
-    opened: &store::Opened,
+    opened: &datastore::Opened,
     (identity, shown): (Arc<Identity>, Shown),
     world: &World,
     shutdown: &tokio_util::sync::CancellationToken,

@@ -15,7 +15,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::wiring::World;
+use crate::world::World;
 
 const NAMESPACE: &str = "kube-system";
 /// The requested token lifetime, as upstream.

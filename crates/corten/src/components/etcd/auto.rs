@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::options::split;
 use super::sources::Given;
-use crate::wiring::World;
+use crate::world::World;
 
 const YEAR: i64 = 365 * 86_400;
 /// How often the certificates are checked for renewal.

@@ -17,8 +17,8 @@ use super::repair::{self, Damage};
 use super::sources::Given;
 use super::tls;
 use crate::components::reload::Watched;
-use crate::wiring::World;
-use crate::wiring::store::new_id;
+use crate::datastore::new_id;
+use crate::world::World;
 
 pub struct Peers {
     listeners: Vec<(TcpListener, Option<Tls>)>,
@@ -126,7 +126,7 @@ impl Peers {
         };
         let mut wire = Wire::new(store.clone(), replica.mailbox(), self.client);
         if !self.anywhere {
-            wire = wire.checking_origins(super::world().aside);
+            wire = wire.checking_origins(crate::world::for_etcd().aside);
         }
         let mut tasks = JoinSet::new();
         tasks.spawn(wire.clone().send(outgoing, shutdown.clone()));

@@ -23,9 +23,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::reload::follow;
-use crate::commands::up::cancel_on_signal;
+use crate::executor::cancel_on_signal;
 use crate::logging;
-use crate::wiring::World;
 use options::{Listen, Options};
 use repair::Damage;
 use sources::{Asked, Given};
@@ -56,7 +55,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
     };
     logging::start(given.get("log-level"), None)?;
-    let runtime = crate::wiring::runtime()?;
+    let runtime = crate::executor::runtime()?;
     let ended = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         tokio::spawn(cancel_on_signal(shutdown.clone()));
@@ -88,7 +87,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
     refuse_upstreams(&options.data, given)?;
-    crate::wiring::store::make_directory(&options.data)?;
+    crate::datastore::make_directory(&options.data)?;
     let (tls, mut watched) = match tls::Files::new(given, &options.data)? {
         Some(mut files) => {
             if let Some(made) = files.made.take() {
@@ -138,8 +137,12 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
         })
         .context("starting the store's thread")?;
 
-    let server =
-        Server::new(store.clone(), etcd::server::Config { syncs, ..options.server }, tokens, world());
+    let server = Server::new(
+        store.clone(),
+        etcd::server::Config { syncs, ..options.server },
+        tokens,
+        crate::world::for_etcd(),
+    );
     let serving: Vec<_> = listeners
         .into_iter()
         .map(|(listener, tls, for_clients)| {
@@ -194,14 +197,4 @@ fn refuse_upstreams(data: &Path, given: &Given) -> Result<()> {
          --data-dir {data}.corten",
         data = data.display()
     );
-}
-
-/// The real clock and the kernel's randomness.
-pub fn world() -> etcd::server::World {
-    let World { clock, entropy } = World::real();
-    etcd::server::World {
-        seconds: Arc::new(move || u64::try_from(clock.now().as_second()).unwrap_or(0)),
-        random: Arc::new(move |bytes| entropy.fill(bytes)),
-        aside: Arc::new(|work| drop(tokio::task::spawn_blocking(work))),
-    }
 }

@@ -17,7 +17,7 @@ use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::requested::{Requested, bytes};
-use crate::wiring::World;
+use crate::world::World;
 
 /// How often the serving certificate is checked for renewal.
 const LOOK_EVERY: Duration = Duration::from_secs(600);

@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
     use crate::components::proxy::health_check_ports::tests::ask;
-    use crate::wiring::World;
+    use crate::world::World;
 
     #[tokio::test]
     async fn a_port_that_is_taken_does_not_keep_the_other_shut() {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::wiring::World;
+use crate::world::World;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

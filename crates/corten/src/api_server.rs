@@ -19,9 +19,9 @@ use rustls::server::ResolvesServerCert;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::World;
 use crate::flags::etcd::EtcdFlags;
 use crate::text::read;
+use crate::world::World;
 
 /// Upstream's default issuer of service account tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

@@ -1,10 +1,11 @@
-//! The process's tokio runtime, and a way to wait until one of its workers is idle.
+//! The process's tokio runtime: its creation, its shutdown signals, and a way to wait until one of its workers is idle.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
 
 /// The workers of [`runtime`]. A process has one such runtime.
 pub static WORKERS: Workers = Workers::new();
@@ -18,6 +19,22 @@ pub fn runtime() -> Result<Runtime> {
         .enable_all()
         .build()
         .context("starting the runtime")
+}
+
+/// Cancels `shutdown` on the first SIGINT or SIGTERM.
+pub async fn cancel_on_signal(shutdown: CancellationToken) {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (Ok(mut interrupt), Ok(mut terminate)) =
+        (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
+    else {
+        return;
+    };
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    shutdown.cancel();
 }
 
 pub struct Workers {

@@ -16,11 +16,11 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::World;
-use super::workers::WORKERS;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::executor::WORKERS;
 use crate::flags::etcd::EtcdFlags;
+use crate::world::World;
 
 /// How long to wait for a failed store to report its error.
 const TELLING: Duration = Duration::from_millis(200);
@@ -146,7 +146,7 @@ pub fn serve(
     // The disk is the only limit.
     let config = etcd::server::Config { quota_bytes: None, ..etcd::server::Config::default() };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
-    let server = Server::new(store.clone(), config, tokens, crate::components::etcd::world());
+    let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
     Ok(async move { server.serve(listener, None, shutdown).await })
 }
 

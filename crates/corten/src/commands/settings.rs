@@ -6,16 +6,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use super::directory::{Directory, FORMAT, Settings, default_domain};
-use super::options::Feature;
-use super::{address, ranges, remembered, routing};
-use crate::commands::arguments;
-use crate::commands::up::Flags;
+use super::arguments;
+use super::up::Flags;
+use crate::cluster::directory::{Directory, FORMAT, SECURE_PORT, Settings, default_domain};
+use crate::cluster::options::Feature;
+use crate::cluster::{address, ranges, remembered, routing};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
 
-pub const SECURE_PORT: u16 = 6443;
-pub const KUBELET_PORT: u16 = 10250;
+const KUBELET_PORT: u16 = 10250;
 
 /// Resolves the settings for this start, and saves them if they are new or changed.
 ///
