@@ -29,10 +29,10 @@ use crate::guard::Guard;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Per port. The oldest connection is closed for a new one: if new ones queued, a few idle clients could make
 /// a health check fail.
-const MOST_CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 
 /// The response of an endpoint.
-pub struct Page {
+pub struct Reply {
     status: StatusCode,
     content_type: &'static str,
     /// The weight that a load balancer should give this node.
@@ -40,9 +40,9 @@ pub struct Page {
     body: String,
 }
 
-impl Page {
-    pub fn text(body: impl Into<String>) -> Page {
-        Page {
+impl Reply {
+    pub fn text(body: impl Into<String>) -> Reply {
+        Reply {
             status: StatusCode::OK,
             content_type: "text/plain; charset=utf-8",
             weight: None,
@@ -50,23 +50,23 @@ impl Page {
         }
     }
 
-    pub fn metrics(body: String) -> Page {
-        Page { content_type: "text/plain; version=0.0.4; charset=utf-8", ..Page::text(body) }
+    pub fn metrics(body: String) -> Reply {
+        Reply { content_type: "text/plain; version=0.0.4; charset=utf-8", ..Reply::text(body) }
     }
 
-    /// 200, or 503 when not `well`.
-    pub fn json(well: bool, body: impl ToString) -> Page {
-        let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        Page { status, content_type: "application/json", ..Page::text(body.to_string()) }
+    /// 200, or 503 when not `is_healthy`.
+    pub fn json(is_healthy: bool, body: impl ToString) -> Reply {
+        let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        Reply { status, content_type: "application/json", ..Reply::text(body.to_string()) }
     }
 
-    pub fn with_weight(self, weight: usize) -> Page {
-        Page { weight: Some(weight), ..self }
+    pub fn with_weight(self, weight: usize) -> Reply {
+        Reply { weight: Some(weight), ..self }
     }
 
-    fn error(status: StatusCode) -> Page {
+    fn error(status: StatusCode) -> Reply {
         let body = status.canonical_reason().unwrap_or_default().to_owned();
-        Page { status, ..Page::text(body) }
+        Reply { status, ..Reply::text(body) }
     }
 
     fn response(self) -> Response<Full<Bytes>> {
@@ -83,16 +83,16 @@ impl Page {
 }
 
 /// Returns the response for a path; `None` means 404.
-pub type Pages = Arc<dyn Fn(&str) -> Option<Page> + Send + Sync>;
+pub type Handler = Arc<dyn Fn(&str) -> Option<Reply> + Send + Sync>;
 
 /// The endpoints of a component with leader election. `refresh` is called before each scrape, and the text
 /// that it returns is appended to the metrics.
-pub fn leader_pages(
+pub fn leader_handler(
     name: &'static str,
     leads: Arc<AtomicBool>,
     mut registry: Registry,
     refresh: impl Fn() -> String + Send + Sync + 'static,
-) -> Pages {
+) -> Handler {
     let leader = Family::<Vec<(&str, &str)>, Gauge>::default();
     registry.register(
         "leader_election_master_status",
@@ -100,7 +100,7 @@ pub fn leader_pages(
         leader.clone(),
     );
     Arc::new(move |path| match path {
-        "/healthz" | "/livez" | "/readyz" => Some(Page::text("ok")),
+        "/healthz" | "/livez" | "/readyz" => Some(Reply::text("ok")),
         "/metrics" => {
             leader.get_or_create(&vec![("name", name)]).set(leads.load(Ordering::Relaxed).into());
             let more = refresh();
@@ -109,7 +109,7 @@ pub fn leader_pages(
             let _ = encode(&mut text, &registry);
             let mut text = classic(&text) + &more;
             process::write(&mut text);
-            Some(Page::metrics(text))
+            Some(Reply::metrics(text))
         }
         _ => None,
     })
@@ -135,30 +135,30 @@ pub struct SecureConfig {
 /// Binds the port, and serves HTTPS in the background until `shutdown`.
 pub async fn start_secure(
     config: SecureConfig,
-    pages: Pages,
+    handler: Handler,
     shutdown: &CancellationToken,
 ) -> Result<(), BindError> {
     let listener = bind(config.address, config.permit_port_sharing).await?;
-    spawn(listener, Some(config.tls), Some(config.guard), pages, shutdown);
+    spawn(listener, Some(config.tls), Some(config.guard), handler, shutdown);
     Ok(())
 }
 
 /// Serves plain HTTP without authentication until `shutdown`. Port 0 disables it.
 pub async fn start_plain(
     address: SocketAddr,
-    pages: Pages,
+    handler: Handler,
     shutdown: &CancellationToken,
 ) -> Result<(), BindError> {
     if address.port() == 0 {
         return Ok(());
     }
-    spawn(bind(address, false).await?, None, None, pages, shutdown);
+    spawn(bind(address, false).await?, None, None, handler, shutdown);
     Ok(())
 }
 
 /// Serves plain HTTP on a bound listener until the returned handle is dropped.
-pub fn serve_plain(listener: TcpListener, pages: Pages) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, pages)))
+pub fn serve_plain(listener: TcpListener, handler: Handler) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, handler)))
 }
 
 async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener, BindError> {
@@ -171,18 +171,18 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(true)?;
     socket.bind(address)?;
-    socket.listen(MOST_CONNECTIONS as u32)
+    socket.listen(MAX_CONNECTIONS as u32)
 }
 
 fn spawn(
     listener: TcpListener,
     tls: Option<Arc<rustls::ServerConfig>>,
     guard: Option<Guard>,
-    pages: Pages,
+    handler: Handler,
     shutdown: &CancellationToken,
 ) {
     let (shutdown, guard) = (shutdown.clone(), guard.map(Arc::new));
-    tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, pages)).await });
+    tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, handler)).await });
 }
 
 /// Never returns. Dropping the future closes the listener and its connections.
@@ -190,17 +190,17 @@ async fn serve(
     listener: TcpListener,
     tls: Option<Arc<rustls::ServerConfig>>,
     guard: Option<Arc<Guard>>,
-    pages: Pages,
+    handler: Handler,
 ) {
     let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
                 open.retain(|task| !task.is_finished());
-                if open.len() >= MOST_CONNECTIONS {
+                if open.len() >= MAX_CONNECTIONS {
                     open.pop_front();
                 }
-                let task = tokio::spawn(connection(stream, tls.clone(), guard.clone(), pages.clone()));
+                let task = tokio::spawn(connection(stream, tls.clone(), guard.clone(), handler.clone()));
                 open.push_back(AbortOnDropHandle::new(task));
             }
             Err(error) => {
@@ -215,15 +215,15 @@ async fn connection(
     stream: TcpStream,
     tls: Option<Arc<rustls::ServerConfig>>,
     guard: Option<Arc<Guard>>,
-    pages: Pages,
+    handler: Handler,
 ) {
     let service = |chain: Arc<[Vec<u8>]>| {
         service_fn(move |request: Request<hyper::body::Incoming>| {
-            let (guard, pages, chain) = (guard.clone(), pages.clone(), chain.clone());
+            let (guard, handler, chain) = (guard.clone(), handler.clone(), chain.clone());
             async move {
-                let page = answer(&request, &chain, guard, &pages).await;
+                let reply = answer(&request, &chain, guard, &handler).await;
                 Ok::<_, std::convert::Infallible>(
-                    http_plumbing::server::Head::of(&request).fit(page.response()),
+                    http_plumbing::server::Head::of(&request).fit(reply.response()),
                 )
             }
         })
@@ -256,18 +256,18 @@ async fn answer<B>(
     request: &Request<B>,
     chain: &Arc<[Vec<u8>]>,
     guard: Option<Arc<Guard>>,
-    pages: &Pages,
-) -> Page {
+    handler: &Handler,
+) -> Reply {
     // Unauthenticated ports accept any method, as upstream's do: some load balancers probe with OPTIONS.
     if guard.is_some() && !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return Page::error(StatusCode::METHOD_NOT_ALLOWED);
+        return Reply::error(StatusCode::METHOD_NOT_ALLOWED);
     }
     if let Some(guard) = guard
         && let Err(status) = guard.check(request, chain).await
     {
-        return Page::error(status);
+        return Reply::error(status);
     }
-    pages(request.uri().path()).unwrap_or_else(|| Page::error(StatusCode::NOT_FOUND))
+    handler(request.uri().path()).unwrap_or_else(|| Reply::error(StatusCode::NOT_FOUND))
 }
 
 #[cfg(test)]
@@ -284,8 +284,8 @@ mod tests {
         Ok(answer)
     }
 
-    fn ok() -> Pages {
-        Arc::new(|_: &str| Some(Page::text("ok")))
+    fn ok() -> Handler {
+        Arc::new(|_: &str| Some(Reply::text("ok")))
     }
 
     #[tokio::test(start_paused = true)]
@@ -302,7 +302,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, None, None, ok()));
         let mut silent = Vec::new();
-        for _ in 0..MOST_CONNECTIONS {
+        for _ in 0..MAX_CONNECTIONS {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
         let answer = ask(TcpStream::connect(address).await.unwrap(), "OPTIONS /").await.unwrap();

@@ -15,8 +15,9 @@ use crate::reviews::{Lifetimes, Reviews};
 /// Members of this group need no SubjectAccessReview.
 const PRIVILEGED_GROUP: &str = "system:masters";
 
-/// Authenticates a request by its non-empty, unverified certificate chain, and by its headers if it comes from a front
-/// proxy. `Ok(None)` means that no user is identified, and `Err(UNAUTHORIZED)` that the certificate is invalid.
+/// Authenticates a request by its non-empty, unverified certificate chain, and by its headers if it comes
+/// from a front proxy. `Ok(None)` means that no user is identified, and `Err(UNAUTHORIZED)` that the
+/// certificate is invalid.
 pub type CertificateAuthenticator = Box<
     dyn Fn(Arc<[Vec<u8>]>, HeaderMap) -> BoxFuture<'static, Result<Option<UserInfo>, StatusCode>>
         + Send
@@ -30,7 +31,8 @@ pub struct Config {
     pub certificates: CertificateAuthenticator,
     /// The client for TokenReviews. Without it, tokens are ignored.
     pub authentication: Option<Client>,
-    /// The client for SubjectAccessReviews. Without it, users outside `system:masters` get only the always-allowed paths.
+    /// The client for SubjectAccessReviews. Without it, users outside `system:masters` get only the
+    /// always-allowed paths.
     pub authorization: Option<Client>,
     pub lifetimes: Lifetimes,
 }
@@ -54,8 +56,8 @@ impl Guard {
         }
     }
 
-    /// Authenticates a request: by a front proxy's headers or a valid client certificate, else by a token. `None` means
-    /// anonymous.
+    /// Authenticates a request: by a front proxy's headers or a valid client certificate, else by a token.
+    /// `None` means anonymous.
     async fn sender<B>(
         &self,
         request: &Request<B>,

@@ -1,4 +1,4 @@
-//! For the servers' side: the API server is asked whose a token is and what they may do, and believed for a while.
+//! TokenReview and SubjectAccessReview requests to the API server, with cached results.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,97 +11,96 @@ use tokio::time::Instant;
 
 use client::{Client, Error, Result};
 
-/// With so many answers of one sort, all are forgotten.
-const MOST: usize = 1000;
+/// A cache is cleared when it reaches this size.
+const MAX_ENTRIES: usize = 1000;
 
-/// How long each answer is believed; zero: it is not kept. A request that has failed is no answer.
+/// How long each kind of result is cached; zero disables caching. Failed requests are never cached.
 #[derive(Clone, Copy, Debug)]
 pub struct Lifetimes {
-    /// A token is somebody's.
-    pub somebody: Duration,
-    /// A token is nobody's.
-    pub nobody: Duration,
-    /// They may.
+    /// For a valid token.
+    pub authenticated: Duration,
+    /// For an invalid token.
+    pub unauthenticated: Duration,
+    /// For an allowed request.
     pub allowed: Duration,
-    /// They may not.
+    /// For a denied request.
     pub denied: Duration,
 }
 
-/// TokenReviews and SubjectAccessReviews: what upstream calls delegated authentication and authorization.
+/// A caching client for delegated authentication and authorization.
 pub struct Reviews {
     client: Client,
     lifetimes: Lifetimes,
-    users: Answers<Option<UserInfo>>,
-    allowed: Answers<bool>,
+    users: TtlCache<Option<UserInfo>>,
+    allowed: TtlCache<bool>,
 }
 
 impl Reviews {
-    /// Nothing is known yet.
     pub fn new(client: Client, lifetimes: Lifetimes) -> Reviews {
-        Reviews { client, lifetimes, users: Answers::default(), allowed: Answers::default() }
+        Reviews { client, lifetimes, users: TtlCache::default(), allowed: TtlCache::default() }
     }
 
-    /// Whose a token is, if anybody's.
+    /// The user that a token belongs to; `None` if the token is invalid.
     pub async fn user_of(&self, token: &str) -> Result<Option<UserInfo>> {
-        if let Some(known) = self.users.get(token.as_bytes()) {
-            return Ok(known);
+        if let Some(cached) = self.users.get(token.as_bytes()) {
+            return Ok(cached);
         }
         let spec = TokenReviewSpec { token: token.to_owned(), audiences: None };
         let review = TokenReview { spec, ..TokenReview::default() };
-        let said = self.client.create(&review).await?.status.unwrap_or_default();
-        let user = if said.authenticated == Some(true) { said.user } else { None };
-        let holds = if user.is_some() { self.lifetimes.somebody } else { self.lifetimes.nobody };
-        Ok(self.users.keep(token.as_bytes(), user, holds))
+        let status = self.client.create(&review).await?.status.unwrap_or_default();
+        let user = if status.authenticated == Some(true) { status.user } else { None };
+        let ttl = if user.is_some() { self.lifetimes.authenticated } else { self.lifetimes.unauthenticated };
+        Ok(self.users.insert(token.as_bytes(), user, ttl))
     }
 
-    /// Whether somebody may do something.
+    /// Whether the API server allows the request that `spec` describes.
     pub async fn allows(&self, spec: SubjectAccessReviewSpec) -> Result<bool> {
-        let question = serde_json::to_vec(&spec).map_err(Error::request)?;
-        if let Some(known) = self.allowed.get(&question) {
-            return Ok(known);
+        let request = serde_json::to_vec(&spec).map_err(Error::request)?;
+        if let Some(cached) = self.allowed.get(&request) {
+            return Ok(cached);
         }
         let review = SubjectAccessReview { spec, ..SubjectAccessReview::default() };
-        let allowed = self.client.create(&review).await?.status.is_some_and(|said| said.allowed);
-        let holds = if allowed { self.lifetimes.allowed } else { self.lifetimes.denied };
-        Ok(self.allowed.keep(&question, allowed, holds))
+        let allowed = self.client.create(&review).await?.status.is_some_and(|status| status.allowed);
+        let ttl = if allowed { self.lifetimes.allowed } else { self.lifetimes.denied };
+        Ok(self.allowed.insert(&request, allowed, ttl))
     }
 }
 
-/// By the digest of the question, which may be a token: memory is read more easily than one thinks.
-type Known<T> = BTreeMap<Vec<u8>, (Instant, T)>;
+/// Keyed by the SHA-256 of the request, so that tokens are not kept in memory.
+type Entries<T> = BTreeMap<Vec<u8>, (Instant, T)>;
 
-/// What the API server has lately said.
+/// A size-limited cache of recent responses from the API server.
 #[derive(Default)]
-pub struct Answers<T>(Mutex<Known<T>>);
+pub struct TtlCache<T>(Mutex<Entries<T>>);
 
-impl<T: Clone> Answers<T> {
-    fn known(&self) -> MutexGuard<'_, Known<T>> {
+impl<T: Clone> TtlCache<T> {
+    fn entries(&self) -> MutexGuard<'_, Entries<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The answer, if it still holds.
-    pub fn get(&self, question: &[u8]) -> Option<T> {
-        let key = key(question);
-        let (until, answer) = self.known().get(&key).cloned()?;
-        (Instant::now() < until).then_some(answer)
+    /// The cached value, unless it has expired.
+    pub fn get(&self, request: &[u8]) -> Option<T> {
+        let key = key(request);
+        let (until, value) = self.entries().get(&key).cloned()?;
+        (Instant::now() < until).then_some(value)
     }
 
-    /// Gives the answer back. One that does not hold at all takes no room from others.
-    pub fn keep(&self, question: &[u8], answer: T, holds: Duration) -> T {
-        if holds.is_zero() {
-            return answer;
+    /// Caches `value` and returns it. With a zero `ttl` it is not stored, and so evicts nothing.
+    pub fn insert(&self, request: &[u8], value: T, ttl: Duration) -> T {
+        if ttl.is_zero() {
+            return value;
         }
-        let mut known = self.known();
-        if known.len() >= MOST {
-            known.clear();
+        let mut entries = self.entries();
+        if entries.len() >= MAX_ENTRIES {
+            entries.clear();
         }
-        known.insert(key(question), (Instant::now() + holds, answer.clone()));
-        answer
+        entries.insert(key(request), (Instant::now() + ttl, value.clone()));
+        value
     }
 }
 
-fn key(question: &[u8]) -> Vec<u8> {
-    digest(&SHA256, question).as_ref().to_vec()
+fn key(request: &[u8]) -> Vec<u8> {
+    digest(&SHA256, request).as_ref().to_vec()
 }
 
 #[cfg(test)]
@@ -109,18 +108,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn answers_go_with_their_time_or_when_too_many_are_kept() {
-        let (answers, second) = (Answers::<bool>::default(), Duration::from_secs(1));
-        answers.keep(b"short", false, second);
-        answers.keep(b"long", true, second * 2);
-        assert_eq!(answers.get(b"short"), Some(false));
+    async fn entries_expire_and_a_full_cache_is_cleared() {
+        let (cache, second) = (TtlCache::<bool>::default(), Duration::from_secs(1));
+        cache.insert(b"short", false, second);
+        cache.insert(b"long", true, second * 2);
+        assert_eq!(cache.get(b"short"), Some(false));
         tokio::time::advance(second).await;
-        assert_eq!(answers.get(b"short"), None);
-        for (holds, expect) in [(Duration::ZERO, Some(true)), (second, None)] {
-            for other in 0..MOST {
-                answers.keep(&other.to_be_bytes(), false, holds);
+        assert_eq!(cache.get(b"short"), None);
+        for (ttl, expect) in [(Duration::ZERO, Some(true)), (second, None)] {
+            for other in 0..MAX_ENTRIES {
+                cache.insert(&other.to_be_bytes(), false, ttl);
             }
-            assert_eq!(answers.get(b"long"), expect);
+            assert_eq!(cache.get(b"long"), expect);
         }
     }
 }

@@ -13,7 +13,7 @@ use apiserver::encryption::{self, Encryption};
 use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
-use pki::identity::Authorities;
+use pki::identity::CaBundle;
 use rustls::client::ResolvesClientCert;
 use rustls::server::ResolvesServerCert;
 use tokio::task::JoinHandle;
@@ -65,7 +65,7 @@ pub enum TokenKeys {
 /// The TLS settings for connections to kubelets.
 pub struct Kubelets {
     /// The CA of their serving certificates. Without it they are not verified (upstream's default).
-    pub authority: Option<Arc<Authorities>>,
+    pub authority: Option<Arc<CaBundle>>,
     /// The client certificate. Without it, only kubelets that allow anonymous requests respond.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
@@ -178,8 +178,8 @@ fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
     }))
 }
 
-/// A listening API server. [`Serving::stop`] ends its watches and waits for requests in flight.
-pub struct Serving {
+/// A listening API server. [`ServerHandle::stop`] ends its watches and waits for requests in flight.
+pub struct ServerHandle {
     pub server: Arc<ApiServer>,
     pub address: SocketAddr,
     shutdown: CancellationToken,
@@ -195,7 +195,7 @@ pub async fn start(
     identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::Agreement,
     auditor: Option<Arc<Auditor>>,
-) -> Result<Serving> {
+) -> Result<ServerHandle> {
     let listener = linux::tcp::bind(address).await.with_context(|| {
         format!("binding the API server to {address}; --secure-port chooses another port")
     })?;
@@ -207,10 +207,10 @@ pub async fn start(
         .await
         .map_err(anyhow::Error::new)
         .context("creating the bootstrap objects")?;
-    Ok(Serving { server, address, shutdown, listening, auditor })
+    Ok(ServerHandle { server, address, shutdown, listening, auditor })
 }
 
-impl Serving {
+impl ServerHandle {
     pub async fn stop(self) {
         self.stop_after(Duration::ZERO).await;
     }

@@ -23,14 +23,14 @@ use crate::flags::etcd::EtcdFlags;
 use crate::world::World;
 
 /// How long to wait for a failed store to report its error.
-const TELLING: Duration = Duration::from_millis(200);
+const FAILURE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// While every worker is busy, none could handle a write's result, and more writes are coming. The writer
 /// batches them for at most this long (docs/decisions/0011-gathering.md).
-const GATHER: Duration = Duration::from_millis(2);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
 
-/// An open store. [`Opened::close`] flushes queued writes and stops its thread.
-pub struct Opened {
+/// An open store. [`Datastore::close`] flushes queued writes and stops its thread.
+pub struct Datastore {
     pub store: Store,
     writer: Writer,
 }
@@ -43,18 +43,18 @@ enum Writer {
 }
 
 /// Opens a mirror of an external etcd, and starts following it.
-pub async fn connect(config: mirror::Config) -> Result<Opened> {
+pub async fn connect(config: mirror::Config) -> Result<Datastore> {
     let endpoints = config.client.endpoints.join(",");
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
     tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
-    Ok(Opened { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()) })
+    Ok(Datastore { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()) })
 }
 
 /// Opens the store that a cluster's settings name: an external etcd, or the directory.
 ///
 /// # Errors
 /// Also if the data is in the other place, since the cluster would come up empty.
-pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &World) -> Result<Opened> {
+pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &World) -> Result<Datastore> {
     let path = directory.store();
     let has_data = path.join("meta").exists();
     let of_member = has_data && is_members(&path)?;
@@ -102,7 +102,7 @@ pub fn make_directory(directory: &Path) -> Result<()> {
 }
 
 /// Opens the directory and starts the writer's thread.
-pub fn open(directory: &Path, world: &World) -> Result<Opened> {
+pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
     make_directory(directory)?;
     let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
     let disk = Arc::new(RealDisk::new(directory));
@@ -110,17 +110,18 @@ pub fn open(directory: &Path, world: &World) -> Result<Opened> {
     start(store, writer)
 }
 
-fn start(store: Store, writer: etcd::Writer) -> Result<Opened> {
+fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
     let begin = Instant::now();
     let (tell, failure) = watch::channel(None);
     let writer = std::thread::Builder::new()
         .name("store".to_owned())
         .spawn(move || {
-            let failed = writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(GATHER));
+            let failed =
+                writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(MAX_BATCH_DELAY));
             tell.send_replace(failed);
         })
         .context("starting the store's thread")?;
-    Ok(Opened { store, writer: Writer::Here(writer, failure) })
+    Ok(Datastore { store, writer: Writer::Here(writer, failure) })
 }
 
 /// A random ID for a new cluster.
@@ -150,7 +151,7 @@ pub fn serve(
     Ok(async move { server.serve(listener, None, shutdown).await })
 }
 
-impl Opened {
+impl Datastore {
     /// Returns when the store has failed permanently.
     pub async fn failed(&self) -> anyhow::Error {
         match &self.writer {
@@ -181,7 +182,9 @@ impl Opened {
         match &self.writer {
             Writer::Here(..) => Err(error),
             // The store's users see a failure before its task ends.
-            Writer::Elsewhere(_) => Err(tokio::time::timeout(TELLING, self.failed()).await.unwrap_or(error)),
+            Writer::Elsewhere(_) => {
+                Err(tokio::time::timeout(FAILURE_TIMEOUT, self.failed()).await.unwrap_or(error))
+            }
         }
     }
 

@@ -1,4 +1,5 @@
-//! The process's tokio runtime: its creation, its shutdown signals, and a way to wait until one of its workers is idle.
+//! The process's tokio runtime: its creation, its shutdown signals, and a way to wait until one of its
+//! workers is idle.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
 
 /// The size at which the log file is rotated.
-const LARGEST: u64 = 10 << 20;
+const MAX_FILE_SIZE: u64 = 10 << 20;
 
 /// Maps upstream's `-v` levels approximately: 0 and 1 are info, 2 to 4 debug, and above that trace.
 pub fn level(verbosity: u8) -> &'static str {
@@ -34,7 +34,7 @@ pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
         tracing_subscriber::fmt().with_env_filter(filter).with_target(true).log_internal_errors(false);
     match file {
         Some(path) => {
-            let file = Bounded::open(path, LARGEST)
+            let file = RotatingLog::open(path, MAX_FILE_SIZE)
                 .with_context(|| format!("opening the log {}", path.display()))?;
             subscriber.with_ansi(false).with_writer(Mutex::new(file)).init();
         }
@@ -43,14 +43,15 @@ pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
     Ok(())
 }
 
-/// A log that is copied to `NAME.1` and emptied when it is full. It is not renamed: standard error appends to the same file.
-struct Bounded {
+/// A log that is copied to `NAME.1` and emptied when it is full. It is not renamed: standard error appends to
+/// the same file.
+struct RotatingLog {
     file: File,
     older: PathBuf,
     largest: u64,
 }
 
-impl Bounded {
+impl RotatingLog {
     fn open(path: &Path, largest: u64) -> io::Result<Self> {
         let file = File::options().create(true).read(true).append(true).open(path)?;
         Ok(Self { file, older: path.with_added_extension("1"), largest })
@@ -63,7 +64,7 @@ impl Bounded {
     }
 }
 
-impl Write for Bounded {
+impl Write for RotatingLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let size = self.file.metadata()?.len();
         if size >= self.largest {
@@ -88,7 +89,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let read = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
         let path = directory.path().join("a.log");
-        let mut log = Bounded::open(&path, 4).unwrap();
+        let mut log = RotatingLog::open(&path, 4).unwrap();
         let mut errors = File::options().append(true).open(&path).unwrap();
         for line in ["one ", "two ", "three "] {
             log.write_all(line.as_bytes()).unwrap();

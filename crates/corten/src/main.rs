@@ -7,7 +7,7 @@
 //! commands:       commands
 //! diagnostics:    check
 //! assembly:       wiring
-//! components:     components manifests service snapshots unsupported
+//! components:     components manifests service snapshots unsupported_features
 //! servers:        api_server datastore
 //! state:          certificates cluster
 //! flags:          flags
@@ -29,7 +29,7 @@ mod manifests;
 mod service;
 mod snapshots;
 mod text;
-mod unsupported;
+mod unsupported_features;
 mod wiring;
 mod world;
 
@@ -37,8 +37,8 @@ use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use flags::go_compat::{as_in_go, without_empty};
-use flags::parsed::WithGiven;
+use flags::go_compat::{with_go_booleans, without_empty_flags};
+use flags::parsed::WithParsedFlags;
 use tikv_jemallocator::Jemalloc;
 
 /// See docs/decisions/0008-allocator.md for why this is not glibc's allocator.
@@ -57,7 +57,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    #[command(about = commands::up_flags::ABOUT, after_help = commands::up_flags::REMEMBERED)]
+    #[command(about = commands::up_flags::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
     Up(Box<commands::up::Flags>),
     /// Stop the cluster and its pods; --purge also deletes its data
     Down(commands::down::Flags),
@@ -87,7 +87,7 @@ enum Command {
     Uninstall(commands::install::UninstallFlags),
     /// Print an invitation file, with which another machine joins the cluster
     Invite(commands::invite::Flags),
-    #[command(about = commands::join::ABOUT, after_help = commands::up_flags::REMEMBERED)]
+    #[command(about = commands::join::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
     Join(Box<commands::join::Flags>),
     /// Explain why a pod is not scheduled, and what would let it be
     ExplainPod(commands::explain_pod::Flags),
@@ -103,19 +103,19 @@ enum Command {
     /// Inspect and restore etcd snapshots, Corten's or upstream's
     Etcdutl(commands::etcdutl::Flags),
     /// Run the API server, with the built-in store or an etcd
-    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeApiserver(Box<WithGiven<components::apiserver::Flags>>),
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
+    KubeApiserver(Box<WithParsedFlags<components::apiserver::Flags>>),
     /// Run the controller manager
-    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
     KubeControllerManager(Box<components::controller_manager::Flags>),
     /// Run the scheduler
-    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
-    KubeScheduler(Box<WithGiven<components::scheduler::Flags>>),
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
+    KubeScheduler(Box<WithParsedFlags<components::scheduler::Flags>>),
     /// Run the kubelet
-    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
     Kubelet(Box<components::kubelet::Flags>),
     /// Run the Service proxy
-    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = as_in_go)]
+    #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
     KubeProxy(components::proxy::Flags),
     /// Run an etcd server on Corten's store
     #[command(disable_help_flag = true)]
@@ -207,7 +207,9 @@ fn arguments(given: impl Iterator<Item = std::ffi::OsString>) -> Vec<std::ffi::O
     let corten = Cli::command();
     let program = words.get(1).and_then(|name| corten.find_subcommand(name));
     match program {
-        Some(program) if program.get_display_name() == Some(KUBERNETES) => without_empty(program, words),
+        Some(program) if program.get_display_name() == Some(KUBERNETES) => {
+            without_empty_flags(program, words)
+        }
         _ => words,
     }
 }

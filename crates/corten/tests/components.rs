@@ -18,7 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cri::containerd::{self, Containerd, Images};
 use network::cni;
-use pki::issue::{self, Authority, Pair, Subject};
+use pki::issue::{self, CertKeyPair, CertificateAuthority, Subject};
 use ports::free_port;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -78,7 +78,7 @@ fn plugins() -> Option<PathBuf> {
 }
 
 /// Whether this machine can run the test. If `CI` is set, a missing prerequisite is a failure.
-fn able() -> bool {
+fn can_run_cluster() -> bool {
     let mut missing: Vec<&str> = ["kubectl", "containerd", "runc", "nft", "busybox", "curl"]
         .into_iter()
         .filter(|program| find(program).is_none())
@@ -166,7 +166,7 @@ impl Drop for Program {
 struct Machine {
     programs: Vec<Program>,
     dir: PathBuf,
-    authority: Authority,
+    authority: CertificateAuthority,
     network: cni::Config,
     pods: String,
     services: String,
@@ -200,7 +200,7 @@ impl Machine {
             mtu: None,
         };
         let address = *runtime.block_on(cni::setup(&network)).unwrap().gateways.first().unwrap();
-        let authority = Authority::new("kubernetes", None, jiff::Timestamp::now()).unwrap();
+        let authority = CertificateAuthority::new("kubernetes", None, jiff::Timestamp::now()).unwrap();
         let mut containers = containerd::Config::below(&dir.join("c"));
         containers.cni_conf_dir = network.conf_dir.clone();
         containers.cni_bin_dir = plugins().unwrap();
@@ -253,7 +253,7 @@ impl Machine {
         File::create(self.dir.join(name)).and_then(|mut file| file.write_all(text.as_bytes())).unwrap();
     }
 
-    fn pair(&self, name: &str, pair: &Pair) {
+    fn pair(&self, name: &str, pair: &CertKeyPair) {
         self.write(&format!("{name}.crt"), &pair.certificate);
         self.write(&format!("{name}.key"), &pair.key);
     }
@@ -261,7 +261,7 @@ impl Machine {
     fn certificates(&self) {
         let now = jiff::Timestamp::now();
         self.pair("ca", &self.authority.pair);
-        let front = Authority::new("front-proxy-ca", None, now).unwrap();
+        let front = CertificateAuthority::new("front-proxy-ca", None, now).unwrap();
         self.pair("front-proxy-ca", &front.pair);
         self.pair(
             "front-proxy-client",
@@ -484,7 +484,7 @@ impl Machine {
             if text.is_empty() { Err("none yet".to_owned()) } else { Ok(STANDARD.decode(text).unwrap()) }
         });
         let certificate = String::from_utf8(certificate).unwrap();
-        self.pair(name, &Pair { certificate, key: key.serialize_pem() });
+        self.pair(name, &CertKeyPair { certificate, key: key.serialize_pem() });
         let path = |kind: &str| self.path(&format!("{name}.{kind}"));
         format!("--client-certificate={} --client-key={}", path("crt"), path("key"))
     }
@@ -587,7 +587,7 @@ fn page(url: &str, args: &[&str]) -> (String, String) {
 
 #[test]
 fn five_programs() {
-    if !able() {
+    if !can_run_cluster() {
         return;
     }
     let mut m = Machine::new();
@@ -837,7 +837,7 @@ fn a_lax_umask_lets_no_others_write() {
 /// file.
 #[test]
 fn the_api_server_finds_or_makes_its_certificate() {
-    if !able() {
+    if !can_run_cluster() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -861,7 +861,7 @@ fn the_api_server_finds_or_makes_its_certificate() {
 
 #[test]
 fn the_api_server_takes_no_client_for_a_proxy_and_tells_which_configuration_it_has() {
-    if !able() {
+    if !can_run_cluster() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

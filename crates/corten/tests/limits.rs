@@ -22,7 +22,8 @@ fn the_soft_limit_of_open_files_is_raised() {
     assert!(files.split_whitespace().next().unwrap().parse::<u64>().unwrap() > 100, "{files}");
 }
 
-/// One flag of `.cargo/config.toml` would leave them writable without the other (docs/decisions/0016-calls.md).
+/// One flag of `.cargo/config.toml` would leave them writable without the other
+/// (docs/decisions/0016-calls.md).
 #[test]
 fn the_addresses_of_libraries_functions_are_read_only() {
     let read =

@@ -11,7 +11,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, RootCertStore};
 
-use crate::issue::Pair;
+use crate::issue::CertKeyPair;
 
 /// A certificate and key for a TLS server or client. After [`Identity::set`], the next handshake uses the new
 /// one.
@@ -21,7 +21,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn new(pair: &Pair) -> Result<Arc<Identity>> {
+    pub fn new(pair: &CertKeyPair) -> Result<Arc<Identity>> {
         Ok(Arc::new(Identity { current: ArcSwap::from_pointee(certified_key(pair)?) }))
     }
 
@@ -30,7 +30,7 @@ impl Identity {
         self.current.load_full()
     }
 
-    pub fn set(&self, pair: &Pair) -> Result<()> {
+    pub fn set(&self, pair: &CertKeyPair) -> Result<()> {
         self.current.store(Arc::new(certified_key(pair)?));
         Ok(())
     }
@@ -52,13 +52,13 @@ impl rustls::client::ResolvesClientCert for Identity {
     }
 }
 
-/// The CAs that verify servers. [`Authorities::set`] replaces them for the next handshake.
+/// The CAs that verify servers. [`CaBundle::set`] replaces them for the next handshake.
 #[derive(Debug)]
-pub struct Authorities(ArcSwap<Arc<dyn ServerCertVerifier>>);
+pub struct CaBundle(ArcSwap<Arc<dyn ServerCertVerifier>>);
 
-impl Authorities {
-    pub fn new(pem: &str) -> Result<Arc<Authorities>> {
-        Ok(Arc::new(Authorities(ArcSwap::from_pointee(verifier(pem)?))))
+impl CaBundle {
+    pub fn new(pem: &str) -> Result<Arc<CaBundle>> {
+        Ok(Arc::new(CaBundle(ArcSwap::from_pointee(verifier(pem)?))))
     }
 
     pub fn set(&self, pem: &str) -> Result<()> {
@@ -80,7 +80,7 @@ pub fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     Ok(all)
 }
 
-impl ServerCertVerifier for Authorities {
+impl ServerCertVerifier for CaBundle {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -115,7 +115,7 @@ impl ServerCertVerifier for Authorities {
     }
 }
 
-pub(crate) fn certified_key(pair: &Pair) -> Result<CertifiedKey> {
+pub(crate) fn certified_key(pair: &CertKeyPair) -> Result<CertifiedKey> {
     let chain = certificates(&pair.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).context("reading a private key")?;
     tls::pair(chain, &key).map_err(anyhow::Error::msg)
@@ -136,11 +136,11 @@ mod tests {
     fn half_of_a_new_pair_is_not_shown() {
         let [old, new] = [(); 2].map(|()| {
             let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
-            Pair { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() }
+            CertKeyPair { certificate: made.cert.pem(), key: made.signing_key.serialize_pem() }
         });
         let identity = Identity::new(&old).unwrap();
         for certificate in [new.certificate.clone(), String::new()] {
-            assert!(identity.set(&Pair { certificate, key: old.key.clone() }).is_err());
+            assert!(identity.set(&CertKeyPair { certificate, key: old.key.clone() }).is_err());
             assert_eq!(identity.key().cert, certificates(&old.certificate).unwrap());
         }
         identity.set(&new).unwrap();
@@ -151,7 +151,7 @@ mod tests {
     fn authorities_are_exchanged() {
         let [old, new] =
             [(); 2].map(|()| rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap().cert);
-        let authorities = Authorities::new(&old.pem()).unwrap();
+        let authorities = CaBundle::new(&old.pem()).unwrap();
         let (name, now) =
             ("node".try_into().unwrap(), UnixTime::since_unix_epoch(std::time::Duration::from_secs(1 << 30)));
         let verified =

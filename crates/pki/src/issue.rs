@@ -11,7 +11,7 @@ use rcgen::{
 
 /// CAs are valid for ten years, and leaf certificates for one by default. Both are renewed when a third of
 /// that is left.
-pub const AUTHORITY_DAYS: i64 = 3650;
+pub const CA_DAYS: i64 = 3650;
 pub const LEAF_DAYS: i64 = 365;
 
 /// Certificates are backdated by five minutes to tolerate clock skew.
@@ -21,7 +21,7 @@ const DAY: i64 = 86_400;
 
 /// A certificate with its key, both in PEM.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Pair {
+pub struct CertKeyPair {
     pub certificate: String,
     pub key: String,
 }
@@ -56,14 +56,14 @@ impl Subject {
 }
 
 /// A CA: its certificate and signing key.
-pub struct Authority {
-    pub pair: Pair,
+pub struct CertificateAuthority {
+    pub pair: CertKeyPair,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a self-signed CA. With `key`, it renews an existing one: the key and name stay the same, so
     /// everything that it signed before stays valid.
-    pub fn new(common_name: &str, key: Option<&str>, now: Timestamp) -> Result<Authority> {
+    pub fn new(common_name: &str, key: Option<&str>, now: Timestamp) -> Result<CertificateAuthority> {
         let key = match key {
             Some(pem) => KeyPair::from_pem(pem).context("reading the CA key")?,
             None => new_key()?,
@@ -77,18 +77,18 @@ impl Authority {
             KeyUsagePurpose::KeyCertSign,
         ];
         params.subject_alt_names = vec![SanType::DnsName(common_name.try_into()?)];
-        valid(&mut params, now, AUTHORITY_DAYS * DAY)?;
+        valid(&mut params, now, CA_DAYS * DAY)?;
         let certificate = params.self_signed(&key).context("signing the CA certificate")?.pem();
-        Ok(Authority { pair: Pair { certificate, key: key.serialize_pem() } })
+        Ok(CertificateAuthority { pair: CertKeyPair { certificate, key: key.serialize_pem() } })
     }
 
     /// Signs a new certificate with a new key, for [`LEAF_DAYS`].
-    pub fn sign(&self, subject: &Subject, now: Timestamp) -> Result<Pair> {
+    pub fn sign(&self, subject: &Subject, now: Timestamp) -> Result<CertKeyPair> {
         self.sign_for(subject, now, LEAF_DAYS * DAY)
     }
 
     /// Signs a new certificate with a new key, valid for `seconds` from `now`.
-    pub fn sign_for(&self, subject: &Subject, now: Timestamp, seconds: i64) -> Result<Pair> {
+    pub fn sign_for(&self, subject: &Subject, now: Timestamp, seconds: i64) -> Result<CertKeyPair> {
         let authority_key = KeyPair::from_pem(&self.pair.key).context("reading the CA key")?;
         let issuer = Issuer::from_ca_cert_pem(&self.pair.certificate, authority_key)
             .context("reading the CA certificate")?;
@@ -111,7 +111,7 @@ impl Authority {
         let certificate = params
             .signed_by(&key, &issuer)
             .with_context(|| format!("signing the certificate for {}", subject.common_name))?;
-        Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(CertKeyPair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 

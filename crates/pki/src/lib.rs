@@ -1,8 +1,8 @@
 //! A small public key infrastructure: CAs and certificates in kubeadm's layout. It knows no Kubernetes API.
 //!
-//! [`issue`] creates CAs and certificates, [`plan`] decides when one must be reissued, and [`store`] keeps them as files,
-//! written atomically by [`mod@file`]. [`identity`] hands them to rustls in a form that can be replaced at run time. The
-//! current time is always an argument.
+//! [`issue`] creates CAs and certificates, [`plan`] decides when one must be reissued, and [`store`] keeps
+//! them as files, written atomically by [`mod@file`]. [`identity`] hands them to rustls in a form that can be
+//! replaced at run time. The current time is always an argument.
 
 pub mod file;
 pub mod identity;

@@ -10,11 +10,11 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Certificat
 use crate::issue::{BACKDATE_SECONDS, Subject};
 
 /// The start of 2026. A clock that shows an earlier time is certainly wrong.
-const LONG_PAST: i64 = 1_767_225_600;
+const EARLIEST_PLAUSIBLE_TIME: i64 = 1_767_225_600;
 
 /// Why a certificate must be reissued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum RenewalReason {
     Missing,
     /// The file is not a certificate, or the current CA has not signed it.
     Unusable,
@@ -30,7 +30,7 @@ pub enum Due {
 
 /// The fields of a certificate that renewal depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateInfo {
     pub not_before: i64,
     pub not_after: i64,
     pub names: Vec<String>,
@@ -38,10 +38,10 @@ pub struct Facts {
 }
 
 /// Parses the first certificate in `pem`.
-pub fn facts(pem: &str) -> Option<Facts> {
+pub fn parse_certificate(pem: &str) -> Option<CertificateInfo> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
     let (_, certificate) = X509Certificate::from_der(&pem.contents).ok()?;
-    let mut facts = Facts {
+    let mut facts = CertificateInfo {
         not_before: certificate.validity().not_before.timestamp(),
         not_after: certificate.validity().not_after.timestamp(),
         names: Vec::new(),
@@ -54,7 +54,7 @@ pub fn facts(pem: &str) -> Option<Facts> {
 }
 
 /// The DNS names and IP addresses that a DER-encoded CSR requests.
-pub fn asked(der: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
+pub fn requested_names(der: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
     let (_, request) = X509CertificationRequest::from_der(der).ok()?;
     let mut all = (Vec::new(), Vec::new());
     for extension in request.requested_extensions()? {
@@ -89,23 +89,29 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// Whether a certificate must be issued, and why. `pem` is the file's content if it exists, `signed` is
 /// whether the current CA has signed it, and `validity` is the lifetime of a new one in seconds.
-pub fn due(pem: Option<&str>, signed: bool, subject: &Subject, validity: i64, now: Timestamp) -> Option<Due> {
-    let Some(pem) = pem else { return Some(Due::Missing) };
-    let Some(facts) = facts(pem) else { return Some(Due::Unusable) };
+pub fn renewal_reason(
+    pem: Option<&str>,
+    signed: bool,
+    subject: &Subject,
+    validity: i64,
+    now: Timestamp,
+) -> Option<RenewalReason> {
+    let Some(pem) = pem else { return Some(RenewalReason::Missing) };
+    let Some(facts) = parse_certificate(pem) else { return Some(RenewalReason::Unusable) };
     if !signed {
-        return Some(Due::Unusable);
+        return Some(RenewalReason::Unusable);
     }
-    if old(&facts, now) {
-        return Some(Due::Old);
+    if expires_soon(&facts, now) {
+        return Some(RenewalReason::Old);
     }
-    if early(&facts, now) {
-        return Some(Due::Early);
+    if is_not_yet_valid(&facts, now) {
+        return Some(RenewalReason::Early);
     }
     if life(&facts) > validity {
-        return Some(Due::Long);
+        return Some(RenewalReason::Long);
     }
     let named = same(&subject.names, &facts.names) && same(&subject.addresses, &facts.addresses);
-    (!named).then_some(Due::Names)
+    (!named).then_some(RenewalReason::Names)
 }
 
 fn same<T: PartialEq>(some: &[T], others: &[T]) -> bool {
@@ -113,25 +119,25 @@ fn same<T: PartialEq>(some: &[T], others: &[T]) -> bool {
 }
 
 /// Whether less than a third of the certificate's lifetime is left.
-pub fn old(facts: &Facts, now: Timestamp) -> bool {
+pub fn expires_soon(facts: &CertificateInfo, now: Timestamp) -> bool {
     facts.not_after - now.as_second() < life(facts) / 3
 }
 
 /// Whether the certificate is not valid yet, by a plausible clock. Reissuing on a machine that boots in 1970
 /// would produce certificates that are expired once its clock is set.
-pub fn early(facts: &Facts, now: Timestamp) -> bool {
-    (LONG_PAST..facts.not_before).contains(&now.as_second())
+pub fn is_not_yet_valid(facts: &CertificateInfo, now: Timestamp) -> bool {
+    (EARLIEST_PLAUSIBLE_TIME..facts.not_before).contains(&now.as_second())
 }
 
 /// The certificate's lifetime in seconds, without the backdating.
-fn life(facts: &Facts) -> i64 {
+fn life(facts: &CertificateInfo) -> i64 {
     (facts.not_after - facts.not_before - BACKDATE_SECONDS).max(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::issue::{AUTHORITY_DAYS, Authority, LEAF_DAYS};
+    use crate::issue::{CA_DAYS, CertificateAuthority, LEAF_DAYS};
 
     const YEAR: i64 = LEAF_DAYS * 86_400;
 
@@ -141,71 +147,77 @@ mod tests {
 
     #[test]
     fn renewal_comes_when_a_third_is_left() {
-        let authority = Authority::new("kubernetes", None, at(0)).unwrap();
+        let authority = CertificateAuthority::new("kubernetes", None, at(0)).unwrap();
         let subject =
             Subject::server("kube-apiserver", vec!["kubernetes".into()], vec!["10.96.0.1".parse().unwrap()]);
         let pair = authority.sign(&subject, at(0)).unwrap();
-        let check = |day: i64, expect: Option<Due>| {
-            let got = due(Some(&pair.certificate), true, &subject, YEAR, at(day));
+        let check = |day: i64, expect: Option<RenewalReason>| {
+            let got = renewal_reason(Some(&pair.certificate), true, &subject, YEAR, at(day));
             assert_eq!(got, expect, "day {day}");
         };
         check(0, None);
         check(LEAF_DAYS * 2 / 3 - 1, None);
-        check(LEAF_DAYS * 2 / 3 + 1, Some(Due::Old));
-        check(LEAF_DAYS + 1, Some(Due::Old));
-        let facts = facts(&authority.pair.certificate).unwrap();
-        assert!(!old(&facts, at(AUTHORITY_DAYS * 2 / 3 - 1)));
-        assert!(old(&facts, at(AUTHORITY_DAYS * 2 / 3 + 1)));
+        check(LEAF_DAYS * 2 / 3 + 1, Some(RenewalReason::Old));
+        check(LEAF_DAYS + 1, Some(RenewalReason::Old));
+        let facts = parse_certificate(&authority.pair.certificate).unwrap();
+        assert!(!expires_soon(&facts, at(CA_DAYS * 2 / 3 - 1)));
+        assert!(expires_soon(&facts, at(CA_DAYS * 2 / 3 + 1)));
     }
 
     #[test]
     fn renewal_comes_when_the_clock_was_ahead() {
-        let authority = Authority::new("kubernetes", None, at(0)).unwrap();
+        let authority = CertificateAuthority::new("kubernetes", None, at(0)).unwrap();
         let subject = Subject::client("a", &[]);
         let pair = authority.sign(&subject, at(0)).unwrap();
-        let on = |day| due(Some(&pair.certificate), true, &subject, YEAR, at(day));
-        assert_eq!((on(0), on(-1), on(-LEAF_DAYS)), (None, Some(Due::Early), Some(Due::Early)));
-        assert_eq!(due(Some(&pair.certificate), true, &subject, YEAR, Timestamp::UNIX_EPOCH), None);
-        assert!(early(&facts(&authority.pair.certificate).unwrap(), at(-1)));
+        let on = |day| renewal_reason(Some(&pair.certificate), true, &subject, YEAR, at(day));
+        assert_eq!(
+            (on(0), on(-1), on(-LEAF_DAYS)),
+            (None, Some(RenewalReason::Early), Some(RenewalReason::Early))
+        );
+        assert_eq!(
+            renewal_reason(Some(&pair.certificate), true, &subject, YEAR, Timestamp::UNIX_EPOCH),
+            None
+        );
+        assert!(is_not_yet_valid(&parse_certificate(&authority.pair.certificate).unwrap(), at(-1)));
     }
 
     #[test]
     fn nothing_begins_before_1970() {
-        let authority = Authority::new("kubernetes", None, Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!(facts(&authority.pair.certificate).unwrap().not_before, 0);
+        let authority = CertificateAuthority::new("kubernetes", None, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(parse_certificate(&authority.pair.certificate).unwrap().not_before, 0);
     }
 
     #[test]
     fn other_reasons() {
-        let authority = Authority::new("kubernetes", None, at(0)).unwrap();
+        let authority = CertificateAuthority::new("kubernetes", None, at(0)).unwrap();
         let mut subject = Subject::server("kube-apiserver", vec!["kubernetes".into()], vec![]);
         let pair = authority.sign(&subject, at(0)).unwrap();
         let pem = Some(pair.certificate.as_str());
-        assert_eq!(due(None, false, &subject, YEAR, at(0)), Some(Due::Missing));
-        assert_eq!(due(Some("junk"), true, &subject, YEAR, at(0)), Some(Due::Unusable));
-        assert_eq!(due(pem, false, &subject, YEAR, at(0)), Some(Due::Unusable));
-        assert_eq!(due(pem, true, &subject, YEAR - 1, at(0)), Some(Due::Long));
+        assert_eq!(renewal_reason(None, false, &subject, YEAR, at(0)), Some(RenewalReason::Missing));
+        assert_eq!(renewal_reason(Some("junk"), true, &subject, YEAR, at(0)), Some(RenewalReason::Unusable));
+        assert_eq!(renewal_reason(pem, false, &subject, YEAR, at(0)), Some(RenewalReason::Unusable));
+        assert_eq!(renewal_reason(pem, true, &subject, YEAR - 1, at(0)), Some(RenewalReason::Long));
         subject.addresses.push("192.0.2.7".parse().unwrap());
-        assert_eq!(due(pem, true, &subject, YEAR, at(0)), Some(Due::Names));
+        assert_eq!(renewal_reason(pem, true, &subject, YEAR, at(0)), Some(RenewalReason::Names));
         let without_names = Subject::server("kube-apiserver", vec![], vec![]);
-        assert_eq!(due(pem, true, &without_names, YEAR, at(0)), Some(Due::Names));
+        assert_eq!(renewal_reason(pem, true, &without_names, YEAR, at(0)), Some(RenewalReason::Names));
         // A certificate that is valid for only seconds is also renewed in time, despite the backdating.
         let brief = authority.sign_for(&Subject::client("a", &[]), at(0), 30).unwrap();
         let after = |seconds| {
             let now = Timestamp::from_second(at(0).as_second() + seconds).unwrap();
-            due(Some(&brief.certificate), true, &Subject::client("a", &[]), 30, now)
+            renewal_reason(Some(&brief.certificate), true, &Subject::client("a", &[]), 30, now)
         };
-        assert_eq!((after(0), after(20), after(21)), (None, None, Some(Due::Old)));
+        assert_eq!((after(0), after(20), after(21)), (None, None, Some(RenewalReason::Old)));
     }
 
     #[test]
     fn a_renewed_authority_still_vouches_for_what_it_signed() {
-        let first = Authority::new("kubernetes", None, at(0)).unwrap();
+        let first = CertificateAuthority::new("kubernetes", None, at(0)).unwrap();
         let leaf = first.sign(&Subject::client("admin", &["system:masters"]), at(0)).unwrap();
-        let renewed = Authority::new("kubernetes", Some(&first.pair.key), at(3000)).unwrap();
+        let renewed = CertificateAuthority::new("kubernetes", Some(&first.pair.key), at(3000)).unwrap();
         assert_ne!(first.pair.certificate, renewed.pair.certificate);
         assert!(crate::store::signed_by(&leaf.certificate, &renewed.pair.certificate));
-        let other = Authority::new("kubernetes", None, at(0)).unwrap();
+        let other = CertificateAuthority::new("kubernetes", None, at(0)).unwrap();
         assert!(!crate::store::signed_by(&leaf.certificate, &other.pair.certificate));
     }
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::file::write_file;
-use crate::issue::{Authority, LEAF_DAYS, Pair, Subject, service_account_key};
+use crate::issue::{CertKeyPair, CertificateAuthority, LEAF_DAYS, Subject, service_account_key};
 use crate::{identity, plan};
 
 /// A directory of certificates and keys, such as `D/pki`.
@@ -52,13 +52,13 @@ impl Store {
         }
     }
 
-    fn pair(&self, name: &str) -> Result<Option<Pair>> {
+    fn pair(&self, name: &str) -> Result<Option<CertKeyPair>> {
         let certificate = self.read(&self.certificate_path(name))?;
         let key = self.read(&self.key_path(name))?;
-        Ok(certificate.zip(key).map(|(certificate, key)| Pair { certificate, key }))
+        Ok(certificate.zip(key).map(|(certificate, key)| CertKeyPair { certificate, key }))
     }
 
-    fn write(&self, name: &str, pair: &Pair) -> Result<()> {
+    fn write(&self, name: &str, pair: &CertKeyPair) -> Result<()> {
         write_file(&self.key_path(name), pair.key.as_bytes(), 0o600)?;
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
     }
@@ -66,28 +66,28 @@ impl Store {
     /// Loads the named CA. It is created if missing, and renewed with the same key if it expires soon or is
     /// not valid yet. An existing key is never replaced, nor is a certificate that is unparsable or has lost
     /// its key: that would lock out everything that trusts it.
-    pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<Authority> {
+    pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<CertificateAuthority> {
         let Some(pair) = self.pair(name)? else {
             let (key, certificate) = (self.key_path(name), self.certificate_path(name));
             if certificate.exists() {
                 return Err(half(&certificate, &key));
             }
-            let authority = Authority::new(common_name, self.read(&key)?.as_deref(), now)?;
+            let authority = CertificateAuthority::new(common_name, self.read(&key)?.as_deref(), now)?;
             self.write(name, &authority.pair)?;
             return Ok(authority);
         };
-        let facts = plan::facts(&pair.certificate)
+        let facts = plan::parse_certificate(&pair.certificate)
             .with_context(|| format!("{} is not a certificate", self.certificate_path(name).display()))?;
-        if !plan::old(&facts, now) && !plan::early(&facts, now) {
+        if !plan::expires_soon(&facts, now) && !plan::is_not_yet_valid(&facts, now) {
             if now.as_second() < facts.not_before {
                 tracing::warn!(
                     authority = name,
                     "this machine's clock shows {now}: certificates are not valid until it is set"
                 );
             }
-            return Ok(Authority { pair });
+            return Ok(CertificateAuthority { pair });
         }
-        let authority = Authority::new(common_name, Some(&pair.key), now)?;
+        let authority = CertificateAuthority::new(common_name, Some(&pair.key), now)?;
         self.write(name, &authority.pair)?;
         tracing::info!(certificate = name, "renewed the certificate authority");
         Ok(authority)
@@ -98,15 +98,15 @@ impl Store {
     pub fn leaf(
         &self,
         name: &str,
-        authority: &Authority,
+        authority: &CertificateAuthority,
         subject: &Subject,
         now: Timestamp,
-    ) -> Result<(Pair, bool)> {
+    ) -> Result<(CertKeyPair, bool)> {
         // A crash between the two writes leaves a new key beside the old certificate.
         let pair = self.pair(name)?.filter(|pair| identity::certified_key(pair).is_ok());
         let pem = pair.as_ref().map(|pair| pair.certificate.as_str());
         let signed = pem.is_some_and(|pem| signed_by(pem, &authority.pair.certificate));
-        match (plan::due(pem, signed, subject, self.validity, now), pair) {
+        match (plan::renewal_reason(pem, signed, subject, self.validity, now), pair) {
             (None, Some(pair)) => Ok((pair, false)),
             (due, _) => {
                 let pair = authority.sign_for(subject, now, self.validity)?;

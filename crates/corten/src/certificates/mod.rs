@@ -1,18 +1,18 @@
 //! The cluster's own certificates. They are created at the first start, and renewed long before they expire,
 //! without a restart.
 //!
-//! The crate [`pki`] issues and stores them. [`rotate`] renews them at run time and hands them to the servers and clients
-//! that use them. A joined node has no CA key: it requests its certificates from the API server ([`requested`]), and
-//! fetches the CA certificate when that is renewed ([`trusted`]).
+//! The crate [`pki`] issues and stores them. [`rotate`] renews them at run time and hands them to the servers
+//! and clients that use them. A joined node has no CA key: it requests its certificates from the API server
+//! ([`csr`]), and fetches the CA certificate when that is renewed ([`ca_refresh`]).
 //!
 //! `D/pki` uses kubeadm's names: `ca`, `apiserver`, `apiserver-kubelet-client`, `kubelet`, `admin`,
 //! `front-proxy-ca` and `front-proxy-client`, each as `.crt` and `.key`. `sa.key` and `sa.pub` sign and
 //! verify service account tokens. A certificate from the front proxy CA may assert any user, so that CA is
 //! trusted for nothing else.
 
-pub mod requested;
+pub mod ca_refresh;
+pub mod csr;
 pub mod rotate;
-pub mod trusted;
 
 use std::path::Path;
 

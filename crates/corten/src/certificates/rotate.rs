@@ -8,25 +8,25 @@ use anyhow::Result;
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
 use pki::identity::Identity;
-use pki::issue::{Pair, Subject};
+use pki::issue::{CertKeyPair, Subject};
 use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
 /// The longest interval between renewal checks. Renewal is due months before expiry, so a missed check is
 /// harmless.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(6 * 3600);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// How often the wall clock is read. Timers do not notice a clock change or a suspend.
-const GLANCE: Duration = Duration::from_secs(10);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of checks per certificate lifetime, so that several fall into the last third, when it is
 /// renewed.
-const LOOKS: u32 = 15;
+const CHECKS_PER_LIFETIME: u32 = 15;
 
 /// The check interval for certificates that are valid for `validity` seconds.
 fn look_every(validity: i64) -> Duration {
     let life = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
-    (life / LOOKS).min(LOOK_EVERY)
+    (life / CHECKS_PER_LIFETIME).min(CHECK_INTERVAL)
 }
 
 /// The common name with which the API server proxies to aggregated API servers, as with kubeadm.
@@ -34,7 +34,7 @@ pub const FRONT_PROXY: &str = "front-proxy-client";
 
 /// The names and addresses that a cluster's certificates must cover.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct CertificateSpec {
     /// The DNS names and IP addresses at which clients reach the API server.
     pub api_server_names: Vec<String>,
     pub api_server_addresses: Vec<IpAddr>,
@@ -45,19 +45,19 @@ pub struct Wanted {
 /// All certificates of a cluster with one node, as `corten up` uses them.
 #[derive(Clone)]
 pub struct Bundle {
-    pub authority: Pair,
-    pub api_server: Pair,
-    pub api_server_kubelet_client: Pair,
-    pub admin: Pair,
+    pub authority: CertKeyPair,
+    pub api_server: CertKeyPair,
+    pub api_server_kubelet_client: CertKeyPair,
+    pub admin: CertKeyPair,
     /// The front proxy CA, and below it the API server's client certificate for aggregated API servers.
-    pub front_proxy_authority: Pair,
-    pub front_proxy_client: Pair,
+    pub front_proxy_authority: CertKeyPair,
+    pub front_proxy_client: CertKeyPair,
     pub service_account_key: String,
     pub service_account_public_key: String,
 }
 
 /// Loads all certificates, and issues those that are missing or due.
-pub fn ensure(store: &Store, wanted: &Wanted, now: Timestamp) -> Result<Bundle> {
+pub fn ensure(store: &Store, wanted: &CertificateSpec, now: Timestamp) -> Result<Bundle> {
     let authority = store.authority("ca", "kubernetes", now)?;
     let leaf =
         |name: &str, subject: &Subject| store.leaf(name, &authority, subject, now).map(|(pair, _)| pair);
@@ -123,7 +123,7 @@ impl Identities {
 /// kubeconfig). A failure is logged and retried at the next check.
 pub async fn rotate(
     store: Store,
-    wanted: Wanted,
+    wanted: CertificateSpec,
     identities: Identities,
     clock: Arc<dyn Clock>,
     mut renewed: impl FnMut(&Bundle) -> Result<()>,
@@ -136,7 +136,7 @@ pub async fn rotate(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(pause.min(GLANCE)) => {}
+            () = tokio::time::sleep(pause.min(CLOCK_POLL_INTERVAL)) => {}
         }
         let now = clock.now();
         if looked.is_some_and(|at| at <= now && now.duration_since(at).unsigned_abs() < pause) {
@@ -157,8 +157,8 @@ mod tests {
 
     use super::*;
 
-    fn wanted() -> Wanted {
-        Wanted {
+    fn wanted() -> CertificateSpec {
+        CertificateSpec {
             api_server_names: vec!["kubernetes".into()],
             api_server_addresses: vec!["127.0.0.1".parse().unwrap()],
             node_name: "node".into(),
@@ -192,10 +192,10 @@ mod tests {
         // From 1970 to the right time, far beyond it, and back.
         for second in [1_800_000_000, 4_000_000_000, 1_800_000_000] {
             clock.0.store(second, Ordering::Relaxed);
-            tokio::time::sleep(GLANCE * 2).await;
+            tokio::time::sleep(CLOCK_POLL_INTERVAL * 2).await;
             for name in ["ca", "apiserver", "admin"] {
                 let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
-                let facts = pki::plan::facts(&pem).unwrap();
+                let facts = pki::plan::parse_certificate(&pem).unwrap();
                 assert!((facts.not_before..facts.not_after).contains(&second), "{name} at {second}");
             }
         }
@@ -222,7 +222,7 @@ mod tests {
                 "front-proxy-client",
             ] {
                 let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
-                let facts = pki::plan::facts(&pem).unwrap();
+                let facts = pki::plan::parse_certificate(&pem).unwrap();
                 assert!(
                     facts.not_before <= now.as_second() && now.as_second() < facts.not_after,
                     "day {day}"

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pki::plan::facts;
+use pki::plan::parse_certificate;
 
 use super::{Finding, Target};
 use crate::cluster::Directory;
@@ -44,8 +44,8 @@ async fn is_synchronized() -> Option<bool> {
 fn certificates_valid_from(directory: &Directory) -> Option<Timestamp> {
     let files = directory.pki().read_dir().ok()?.flatten().map(|entry| entry.path());
     let certificates = files.filter(|path| path.extension().is_some_and(|it| it == "crt" || it == "pem"));
-    let starts =
-        certificates.filter_map(|path| Some(facts(&std::fs::read_to_string(path).ok()?)?.not_before));
+    let starts = certificates
+        .filter_map(|path| Some(parse_certificate(&std::fs::read_to_string(path).ok()?)?.not_before));
     Timestamp::from_second(starts.max()?).ok()
 }
 

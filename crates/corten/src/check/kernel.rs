@@ -44,7 +44,7 @@ enum Support {
     Available,
     /// Configured as a module, but the module is not installed.
     NotInstalled,
-    NotBuilt,
+    NotConfigured,
     /// Neither the kernel's configuration nor its list of modules can be read.
     Unknown,
 }
@@ -95,7 +95,7 @@ fn support_of_unlisted(
         Some(config) if is(config, 'y') => Support::Available,
         Some(config) if is(config, 'm') && in_container => Support::Available,
         Some(config) if is(config, 'm') => Support::NotInstalled,
-        Some(_) => Support::NotBuilt,
+        Some(_) => Support::NotConfigured,
         None if has_index => Support::NotInstalled,
         None => Support::Unknown,
     }
@@ -112,13 +112,14 @@ fn findings(release: &str, observed: &[(&Feature, Support)]) -> Vec<Finding> {
         true => Finding::error(subject, message, remedy),
         false => Finding::warning(subject, message, remedy),
     };
-    let (not_built, not_installed, unknown) =
-        (with(Support::NotBuilt), with(Support::NotInstalled), with(Support::Unknown));
+    let (not_configured, not_installed, unknown) =
+        (with(Support::NotConfigured), with(Support::NotInstalled), with(Support::Unknown));
     let mut findings = Vec::new();
-    if !not_built.is_empty() {
-        let options = Vec::from_iter(not_built.iter().map(|it| format!("CONFIG_{}", it.option))).join(", ");
-        let message = format!("{release} was built without {}", names(&not_built));
-        findings.push(problem("kernel", &not_built, message, format!("boot a kernel with {options}")));
+    if !not_configured.is_empty() {
+        let options =
+            Vec::from_iter(not_configured.iter().map(|it| format!("CONFIG_{}", it.option))).join(", ");
+        let message = format!("{release} was built without {}", names(&not_configured));
+        findings.push(problem("kernel", &not_configured, message, format!("boot a kernel with {options}")));
     }
     if !not_installed.is_empty() {
         let message = format!("/lib/modules/{release} lacks {}", names(&not_installed));
@@ -155,7 +156,7 @@ mod tests {
             (Some("#\nCONFIG_BRIDGE=y\n"), false, false, Support::Available),
             (Some("#\nCONFIG_BRIDGE=m\n"), false, false, Support::NotInstalled),
             (Some("#\nCONFIG_BRIDGE=m\n"), false, true, Support::Available),
-            (Some("# CONFIG_BRIDGE is not set\nCONFIG_BRIDGE_CFM=y\n"), true, true, Support::NotBuilt),
+            (Some("# CONFIG_BRIDGE is not set\nCONFIG_BRIDGE_CFM=y\n"), true, true, Support::NotConfigured),
             (None, true, false, Support::NotInstalled),
             (None, false, false, Support::Unknown),
         ] {
@@ -169,11 +170,11 @@ mod tests {
             (BRIDGE, Support::Available, "ok: kernel: 6.1"),
             (
                 BRIDGE,
-                Support::NotBuilt,
+                Support::NotConfigured,
                 "error: kernel: 6.1 was built without bridge\n  fix: boot a kernel with CONFIG_BRIDGE",
             ),
             (BRIDGE, Support::NotInstalled, "error: kernel modules: /lib/modules/6.1 lacks bridge"),
-            (OVERLAY, Support::NotBuilt, "warning: kernel: 6.1 was built without overlay"),
+            (OVERLAY, Support::NotConfigured, "warning: kernel: 6.1 was built without overlay"),
             (BRIDGE, Support::Unknown, "skipped: kernel"),
         ] {
             assert_findings(&findings("6.1", &[(feature, support)]), &[expect]);

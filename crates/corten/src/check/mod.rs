@@ -8,10 +8,10 @@ mod clock;
 mod disk;
 mod firewall;
 mod kernel;
+mod live_cluster;
 mod name_servers;
 mod network;
 mod programs;
-mod running;
 
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems, Severity};
@@ -123,7 +123,7 @@ pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Fin
     block_on(|| async move {
         // The host last: it blocks on files while the others wait for programs and sockets.
         let (firewall, cluster, host) =
-            tokio::join!(firewall::examine(target), running::examine(target), examine_host(target));
+            tokio::join!(firewall::examine(target), live_cluster::examine(target), examine_host(target));
         let mut findings = [host, firewall, cluster].concat();
         if target.state == ClusterState::Running {
             // Fresh findings supersede what the cluster has reported.

@@ -97,7 +97,7 @@ fn cidr_finding(ranges: Ranges, own: &Names, table: &Table) -> Finding {
 
 fn route_finding(table: &Table) -> Finding {
     let of_vpn = table.routes.iter().find(|route| route.range.is_part_of_default_route());
-    match of_vpn.map(|route| &route.interface).or(table.way_out.as_ref()) {
+    match of_vpn.map(|route| &route.interface).or(table.default_interface.as_ref()) {
         Some(interface) => Finding::ok("routes", format!("the default route is on {interface}")),
         None => Finding::warning(
             "routes",
@@ -147,7 +147,7 @@ mod tests {
             let range = Range { address: address.parse().unwrap(), prefix: prefix.parse().unwrap() };
             Route { range, interface: interface.to_string(), has_gateway: *has_gateway }
         };
-        Table { routes: routes.iter().map(route).collect(), way_out: None }
+        Table { routes: routes.iter().map(route).collect(), default_interface: None }
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         let tables = [
             table(&[]),
             table(&[("0.0.0.0/1", "tun0", true)]),
-            Table { way_out: Some("eth0".into()), ..table(&[]) },
+            Table { default_interface: Some("eth0".into()), ..table(&[]) },
         ];
         let expect = [
             "warning: routes",

@@ -147,7 +147,7 @@ fn plugins_finding(directory: &Path, observed: &Observation, manager: Option<Pac
 
 fn runtime_finding(endpoint: &str) -> Finding {
     const SUBJECT: &str = "container runtime";
-    match preflight::answers(endpoint) {
+    match preflight::check_runtime_endpoint(endpoint) {
         Ok(()) => Finding::ok(SUBJECT, format!("listens at {endpoint}")),
         Err(_) if !linux::is_root() => Finding::skipped(SUBJECT, NEEDS_ROOT),
         Err(error) => {

@@ -13,84 +13,95 @@ use super::ranges::Ranges;
 use super::{Directory, routing};
 
 /// How long an address may be absent, as during a DHCP renewal, before the node IP changes.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// The name prefixes of interfaces that lead to containers and virtual machines.
-const INNER: [&str; 8] = ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
+const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
+    ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
 
-struct Own {
+struct LocalAddress {
     interface: String,
     address: Ipv4Addr,
     is_up: bool,
 }
 
-fn all() -> Option<Vec<Own>> {
+fn all() -> Option<Vec<LocalAddress>> {
     let own = |it: nix::ifaddrs::InterfaceAddress| {
         let (address, is_up) =
             (it.address?.as_sockaddr_in()?.ip(), it.flags.contains(InterfaceFlags::IFF_UP));
-        Some(Own { interface: it.interface_name, address, is_up })
+        Some(LocalAddress { interface: it.interface_name, address, is_up })
     };
     Some(nix::ifaddrs::getifaddrs().ok()?.filter_map(own).collect())
 }
 
 /// Returns `kept` while the machine still has it, else the address of the default route, else the first one
 /// that other machines could reach.
-fn choose(kept: Option<IpAddr>, all: &[Own], way_out: Option<&str>) -> Option<IpAddr> {
+fn choose(kept: Option<IpAddr>, all: &[LocalAddress], default_interface: Option<&str>) -> Option<IpAddr> {
     let usable =
         || all.iter().filter(|own| own.is_up && !own.address.is_loopback() && !own.address.is_link_local());
     let chosen = (all.iter().find(|own| Some(own.address.into()) == kept))
-        .or_else(|| usable().find(|own| Some(own.interface.as_str()) == way_out))
-        .or_else(|| usable().find(|own| !INNER.iter().any(|start| own.interface.starts_with(start))));
+        .or_else(|| usable().find(|own| Some(own.interface.as_str()) == default_interface))
+        .or_else(|| {
+            usable()
+                .find(|own| !VIRTUAL_INTERFACE_PREFIXES.iter().any(|start| own.interface.starts_with(start)))
+        });
     chosen.map(|own| own.address.into())
 }
 
 /// The fallback for a machine without a network: the address of the pod bridge.
-fn makeshift(ranges: Ranges) -> IpAddr {
+fn fallback(ranges: Ranges) -> IpAddr {
     ranges.pods.nth(1).into()
 }
 
 /// The node IP for a new cluster.
 pub fn first(ranges: Ranges) -> IpAddr {
-    choose(None, &all().unwrap_or_default(), routing::table().way_out.as_deref()).unwrap_or(makeshift(ranges))
+    choose(None, &all().unwrap_or_default(), routing::table().default_interface.as_deref())
+        .unwrap_or(fallback(ranges))
 }
 
 #[derive(Clone, Copy)]
-struct Standing {
+struct AddressState {
     address: IpAddr,
-    makeshift: IpAddr,
+    fallback: IpAddr,
     is_given: bool,
     has_invited: bool,
     /// The process has restarted itself, rather than a user starting it. Then only the default route counts;
     /// otherwise a Wi-Fi outage could leave the node on a tunnel's address permanently.
-    unasked: bool,
+    is_automatic: bool,
 }
 
-fn plan(standing: Standing, mut all: Vec<Own>, way_out: Option<&str>) -> Option<IpAddr> {
-    let Standing { address: old, makeshift, is_given, has_invited, unasked } = standing;
+fn plan(
+    standing: AddressState,
+    mut all: Vec<LocalAddress>,
+    default_interface: Option<&str>,
+) -> Option<IpAddr> {
+    let AddressState { address: old, fallback, is_given, has_invited, is_automatic } = standing;
     // Joined nodes know only this address. An IPv6 address can only come from the flag.
-    if is_given || old.is_ipv6() || (old != makeshift && has_invited) {
+    if is_given || old.is_ipv6() || (old != fallback && has_invited) {
         return None;
     }
-    all.retain(|own| !unasked || own.address == old || Some(own.interface.as_str()) == way_out);
-    let new = choose((old != makeshift).then_some(old), &all, way_out);
-    Some(new.unwrap_or(makeshift)).filter(|new| *new != old)
+    all.retain(|own| {
+        !is_automatic || own.address == old || Some(own.interface.as_str()) == default_interface
+    });
+    let new = choose((old != fallback).then_some(old), &all, default_interface);
+    Some(new.unwrap_or(fallback)).filter(|new| *new != old)
 }
 
-/// The new node IP, if it must change. `unasked` means that no user has started the cluster just now.
-pub fn next(directory: &Directory, kept: &Settings, unasked: bool) -> Option<IpAddr> {
-    let standing = Standing {
+/// The new node IP, if it must change. `is_automatic` means that no user has started the cluster just now.
+pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Option<IpAddr> {
+    let standing = AddressState {
         address: kept.advertise_address,
-        makeshift: makeshift(kept.ranges),
+        fallback: fallback(kept.ranges),
         is_given: kept.address_given,
         has_invited: directory.has_invited(),
-        unasked,
+        is_automatic,
     };
-    plan(standing, all()?, routing::table().way_out.as_deref())
+    plan(standing, all()?, routing::table().default_interface.as_deref())
 }
 
 /// Whether the node IP is neither on an interface nor the future address of the pod bridge.
 pub fn is_missing(settings: &Settings) -> bool {
-    settings.advertise_address != makeshift(settings.ranges)
+    settings.advertise_address != fallback(settings.ranges)
         && linux::tcp::is_foreign(settings.advertise_address)
 }
 
@@ -109,7 +120,7 @@ pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
             watch.changed().await;
             continue;
         }
-        tokio::time::sleep(SETTLING).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         if let Some(new) = next() {
             return new;
         }
@@ -123,17 +134,21 @@ mod tests {
     #[test]
     fn which_address() {
         let bridge = network::cni::names(std::path::Path::new("/d")).bridge;
-        let own = |(name, n): (&str, u8)| Own {
+        let own = |(name, n): (&str, u8)| LocalAddress {
             interface: name.into(),
             address: [10, 0, 0, n].into(),
             is_up: name != "down",
         };
         let all = [(&*bridge, 1), ("down", 2), ("eth0", 3), ("br-lan", 4)].map(own);
         let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
-        for (kept, way_out, expect) in
+        for (kept, default_interface, expect) in
             [(None, None, 3), (None, Some("br-lan"), 4), (Some(2), Some("eth0"), 2), (Some(9), None, 3)]
         {
-            assert_eq!(choose(kept.map(ip), &all, way_out), Some(ip(expect)), "{kept:?} {way_out:?}");
+            assert_eq!(
+                choose(kept.map(ip), &all, default_interface),
+                Some(ip(expect)),
+                "{kept:?} {default_interface:?}"
+            );
         }
         assert_eq!(choose(Some(ip(9)), &all[..2], None), None);
     }
@@ -141,23 +156,24 @@ mod tests {
     #[test]
     fn when_a_cluster_moves() {
         let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
-        let gone = Standing {
+        let gone = AddressState {
             address: ip(9),
-            makeshift: ip(1),
+            fallback: ip(1),
             is_given: false,
             has_invited: false,
-            unasked: false,
+            is_automatic: false,
         };
-        let check = |standing, way_out, expect: Option<u8>| {
-            let all = vec![Own { interface: "tun0".into(), address: [10, 0, 0, 2].into(), is_up: true }];
-            assert_eq!(plan(standing, all, way_out), expect.map(ip));
+        let check = |standing, default_interface, expect: Option<u8>| {
+            let all =
+                vec![LocalAddress { interface: "tun0".into(), address: [10, 0, 0, 2].into(), is_up: true }];
+            assert_eq!(plan(standing, all, default_interface), expect.map(ip));
         };
         check(gone, None, Some(2));
-        check(Standing { unasked: true, ..gone }, None, Some(1));
-        check(Standing { unasked: true, ..gone }, Some("tun0"), Some(2));
-        check(Standing { unasked: true, address: ip(2), ..gone }, None, None);
-        check(Standing { is_given: true, ..gone }, None, None);
-        check(Standing { has_invited: true, ..gone }, None, None);
-        check(Standing { has_invited: true, address: ip(1), ..gone }, None, Some(2));
+        check(AddressState { is_automatic: true, ..gone }, None, Some(1));
+        check(AddressState { is_automatic: true, ..gone }, Some("tun0"), Some(2));
+        check(AddressState { is_automatic: true, address: ip(2), ..gone }, None, None);
+        check(AddressState { is_given: true, ..gone }, None, None);
+        check(AddressState { has_invited: true, ..gone }, None, None);
+        check(AddressState { has_invited: true, address: ip(1), ..gone }, None, Some(2));
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the configuration file and its drop-ins: keys, their values as text, and where each was written.
 //!
-//! Values stay as they were typed, so that `0644` is not read as a number. The flag of the same name parses them.
+//! Values stay as they were typed, so that `0644` is not read as a number. The flag of the same name parses
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -65,7 +66,8 @@ pub fn load(file: &Path) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// The data directory of a command that names none: the configuration file's `data-dir`, else `/var/lib/corten`.
+/// The data directory of a command that names none: the configuration file's `data-dir`, else
+/// `/var/lib/corten`.
 pub fn default_data_dir() -> Result<PathBuf> {
     // Read once, so that it cannot change under a running cluster.
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();

@@ -6,11 +6,11 @@ use std::io;
 use std::path::Path;
 
 /// May exist before the first start: supplied by the user, or created by an earlier command.
-const BROUGHT: [&str; 8] =
+const MAY_PREEXIST: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// All other entries. A `.new` file is left by a crash during a write.
-const MADE: [&str; 20] = [
+const CREATED_BY_CLUSTER: [&str; 20] = [
     "admin.conf",
     "admin.conf.new",
     "cluster.json",
@@ -36,10 +36,10 @@ const MADE: [&str; 20] = [
 const LOCK: &str = "corten.lock";
 
 /// Names unique to Corten that are created before the pid file: `corten join` writes the settings first.
-const EARLY: [&str; 2] = [LOCK, "cluster.json.new"];
+const CREATED_FIRST: [&str; 2] = [LOCK, "cluster.json.new"];
 
 /// Exists in a newly created file system.
-const LOST: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 fn among(names: &[&str], name: &OsStr) -> bool {
     names.iter().any(|known| name == OsStr::new(known))
@@ -47,25 +47,27 @@ fn among(names: &[&str], name: &OsStr) -> bool {
 
 /// Whether this name, at the top of a data directory, is the cluster's.
 pub fn is_own(name: &OsStr) -> bool {
-    among(&BROUGHT, name) || among(&MADE, name)
+    among(&MAY_PREEXIST, name) || among(&CREATED_BY_CLUSTER, name)
 }
 
 /// In a directory without a cluster, the first entry that has one of the cluster's names but may belong to
 /// something else. Entries with other names are safe: a purge leaves them, and they must not block the next
 /// start.
-pub fn doubtful(root: &Path) -> io::Result<Option<OsString>> {
+pub fn first_conflict(root: &Path) -> io::Result<Option<OsString>> {
     let all = match names(root) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         all => all?,
     };
     // If the directory holds unrelated files, an `images` folder may be unrelated too.
-    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST, "manifests"], name));
-    let is_brought = |name: &OsStr| !is_shared && among(&BROUGHT, name);
+    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST_AND_FOUND, "manifests"], name));
+    let is_brought = |name: &OsStr| !is_shared && among(&MAY_PREEXIST, name);
     // A disk may be mounted there in advance, and `--detach` opens the log before its child process checks.
     let unused = |name: &OsStr| {
-        names(&root.join(name)).is_ok_and(|all| all.iter().all(|name| among(&[LOST, "corten.log"], name)))
+        names(&root.join(name))
+            .is_ok_and(|all| all.iter().all(|name| among(&[LOST_AND_FOUND, "corten.log"], name)))
     };
-    let fits = |name: &OsStr| !is_own(name) || among(&EARLY, name) || is_brought(name) || unused(name);
+    let fits =
+        |name: &OsStr| !is_own(name) || among(&CREATED_FIRST, name) || is_brought(name) || unused(name);
     Ok(all.into_iter().filter(|name| !fits(name.as_os_str())).min())
 }
 

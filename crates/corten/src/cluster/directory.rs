@@ -9,7 +9,7 @@ use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::invitation::Told;
+use super::invitation::InvitedNode;
 use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
 use super::{config_file, contents};
@@ -22,7 +22,7 @@ pub const FORMAT: u32 = 1;
 /// The default port of the API server.
 pub const SECURE_PORT: u16 = 6443;
 /// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
-const LONGEST_PATH: usize = 70;
+const MAX_PATH_LENGTH: usize = 70;
 
 /// A cluster's settings, saved in `D/cluster.json` so that later starts need no flags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +118,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Whether this is the machine's default data directory, which may use machine-wide paths such as `/var/log/pods`.
+    /// Whether this is the machine's default data directory, which may use machine-wide paths such as
+    /// `/var/log/pods`.
     pub fn is_default(&self) -> bool {
         // A broken configuration file is reported by the commands that read it.
         let root = config_file::default_data_dir().unwrap_or_else(|_| config_file::DEFAULT_DATA_DIR.into());
@@ -139,10 +140,10 @@ impl Directory {
     pub fn new(root: &Path) -> Result<Directory> {
         let root = std::path::absolute(root)
             .with_context(|| format!("finding the data directory {}", root.display()))?;
-        if root.as_os_str().len() > LONGEST_PATH {
+        if root.as_os_str().len() > MAX_PATH_LENGTH {
             bail!(
                 "the path of the data directory is too long: {} has {} bytes, and the limit is \
-                 {LONGEST_PATH} because it holds sockets",
+                 {MAX_PATH_LENGTH} because it holds sockets",
                 root.display(),
                 root.as_os_str().len()
             );
@@ -178,7 +179,9 @@ impl Directory {
         // A restore or a failed first start leaves the pid file but no settings.
         if self.settings()?.is_none() && !self.pid_file().exists() {
             let root = self.root.display();
-            if let Some(name) = contents::doubtful(&self.root).with_context(|| format!("reading {root}"))? {
+            if let Some(name) =
+                contents::first_conflict(&self.root).with_context(|| format!("reading {root}"))?
+            {
                 bail!(
                     "{root} holds no cluster, and a new cluster would take over its {}: give a new or \
                      empty --data-dir; nothing was changed",
@@ -239,14 +242,14 @@ impl Directory {
     }
 
     /// Records an invitation, so that the node may renew its serving certificate for this name and address.
-    pub fn invite(&self, told: &Told) -> Result<()> {
+    pub fn invite(&self, told: &InvitedNode) -> Result<()> {
         let directory = self.invited_nodes();
         std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         write_file(&directory.join(&told.name), &serde_json::to_vec_pretty(told)?, 0o644)
     }
 
     /// The invitation of the named node, if there is one.
-    pub fn invited(&self, node: &str) -> Option<Told> {
+    pub fn invited(&self, node: &str) -> Option<InvitedNode> {
         // The name is untrusted input, and becomes a path.
         if !apimachinery::names::is_dns1123_subdomain(node).is_empty() {
             return None;

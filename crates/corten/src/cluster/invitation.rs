@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use pki::issue::Pair;
+use pki::issue::CertKeyPair;
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
@@ -21,18 +21,18 @@ const EXTENSION: &str = "corten.dev/node";
 /// The node's settings, which the invitation carries in addition to its credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Told {
+pub struct InvitedNode {
     pub name: String,
     pub address: IpAddr,
     pub ranges: Ranges,
     pub cluster_domain: String,
 }
 
-impl Told {
+impl InvitedNode {
     /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
     /// invited address.
     pub fn outdated(&self, now: IpAddr) -> Option<String> {
-        let Told { name, address, .. } = self;
+        let InvitedNode { name, address, .. } = self;
         (*address != now).then(|| {
             format!(
                 "node {name} was invited at {address} and is at {now}, for which it gets no certificate, so logs and \
@@ -46,14 +46,14 @@ impl Told {
 /// A parsed invitation.
 pub struct Invitation {
     pub server: String,
-    pub told: Told,
+    pub told: InvitedNode,
     /// The cluster CA and, below, the kubelet's certificate, in PEM.
     pub authority: String,
-    pub kubelet: Pair,
+    pub kubelet: CertKeyPair,
 }
 
 /// Renders the file. `kubelet` is both a client and a serving certificate.
-pub fn render(settings: &Settings, told: &Told, authority: &str, kubelet: &Pair) -> String {
+pub fn render(settings: &Settings, told: &InvitedNode, authority: &str, kubelet: &CertKeyPair) -> String {
     let server = std::net::SocketAddr::new(settings.advertise_address, settings.secure_port);
     let (certificate, key) = (STANDARD.encode(&kubelet.certificate), STANDARD.encode(&kubelet.key));
     let config = json!({
@@ -77,7 +77,7 @@ pub fn render(settings: &Settings, told: &Told, authority: &str, kubelet: &Pair)
 pub fn read(text: &str) -> Result<Invitation> {
     let config: Value = serde_json::from_str(text).context("not an invitation from corten invite")?;
     let cluster = &config["clusters"][0]["cluster"];
-    let told = Told::deserialize(&cluster["extensions"][0]["extension"])
+    let told = InvitedNode::deserialize(&cluster["extensions"][0]["extension"])
         .context("the invitation has no node settings")?;
     let pem = |data: &Value| -> Result<String> {
         let bytes = STANDARD.decode(data.as_str().unwrap_or_default()).context("decoding a certificate")?;
@@ -88,7 +88,7 @@ pub fn read(text: &str) -> Result<Invitation> {
         server: cluster["server"].as_str().context("the invitation names no server")?.to_owned(),
         told,
         authority: pem(&cluster["certificate-authority-data"])?,
-        kubelet: Pair {
+        kubelet: CertKeyPair {
             certificate: pem(&kubelet["client-certificate-data"])?,
             key: pem(&kubelet["client-key-data"])?,
         },
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn written_and_read() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
-        let told = Told {
+        let told = InvitedNode {
             name: "b".into(),
             address: "192.0.2.2".parse().unwrap(),
             ranges,
@@ -112,7 +112,7 @@ mod tests {
             "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250,
             "advertiseAddress": "192.0.2.1", "ranges": ranges, "id": "0",
         }));
-        let pair = Pair { certificate: "kubelet-crt".into(), key: "kubelet-key".into() };
+        let pair = CertKeyPair { certificate: "kubelet-crt".into(), key: "kubelet-key".into() };
         let text = render(&settings.unwrap(), &told, "ca", &pair);
         let read = read(&text).unwrap();
         assert_eq!((read.server.as_str(), read.authority.as_str()), ("https://192.0.2.1:6443", "ca"));
@@ -126,7 +126,7 @@ mod tests {
     fn a_node_at_another_address_is_told_what_to_do() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
         let address = IpAddr::from([192, 0, 2, 2]);
-        let told = Told { name: "b".into(), address, ranges, cluster_domain: "c.local".into() };
+        let told = InvitedNode { name: "b".into(), address, ranges, cluster_domain: "c.local".into() };
         assert_eq!(told.outdated(address), None);
         let advice = told.outdated(IpAddr::from([192, 0, 2, 3])).unwrap();
         assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");

@@ -3,10 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kinds::certificates::pem;
-use pki::issue::Pair;
+use pki::issue::CertKeyPair;
 
 /// A kubeconfig for one user of one cluster, everything inline.
-pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &Pair) -> String {
+pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &CertKeyPair) -> String {
     let context = format!("{user}@{cluster}");
     format!(
         "apiVersion: v1\nkind: Config\n\
@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn the_key_is_the_same_in_the_form_of_sec1() {
         let (key, _) = pki::issue::service_account_key().unwrap();
-        let text = render("c", "s", "", "u", &Pair { certificate: String::new(), key: key.clone() });
+        let text = render("c", "s", "", "u", &CertKeyPair { certificate: String::new(), key: key.clone() });
         let written = STANDARD.decode(text.rsplit_once(' ').unwrap().1.trim()).unwrap();
         assert!(written.starts_with(b"-----BEGIN EC PRIVATE KEY-----"));
         let public = |pem| kinds::private_key::PrivateKey::from_pem(pem).unwrap().public().to_vec();

@@ -12,9 +12,9 @@ pub mod pid_file;
 pub mod preflight;
 pub mod problems;
 pub mod ranges;
-pub mod remembered;
 pub mod reserve;
 pub mod routing;
 pub mod run_record;
+pub mod saved_settings;
 
 pub use directory::Directory;

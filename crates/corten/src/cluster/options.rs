@@ -1,5 +1,5 @@
-//! Settings of `up` and `join` that may change from start to start. Each field is a flag, a key of the configuration
-//! file and a key of `D/cluster.json`.
+//! Settings of `up` and `join` that may change from start to start. Each field is a flag, a key of the
+//! configuration file and a key of `D/cluster.json`.
 
 use std::cmp::Ordering;
 use std::path::PathBuf;
@@ -74,12 +74,13 @@ pub struct NodeOptions {
     #[arg(long, value_name = "IMAGE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_image: Option<String>,
-    /// Registry mirrors, credentials and CAs in k3s's format [default: /etc/corten/registries.yaml; only for the default
-    /// data directory]
+    /// Registry mirrors, credentials and CAs in k3s's format [default: /etc/corten/registries.yaml; only for
+    /// the default data directory]
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_registry: Option<PathBuf>,
-    /// The cgroup driver [default: the container runtime's; for the built-in containerd, systemd where it runs]
+    /// The cgroup driver [default: the container runtime's; for the built-in containerd, systemd where it
+    /// runs]
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup_driver: Option<CgroupDriver>,

@@ -73,12 +73,12 @@ pub fn claim(path: &Path) -> Result<Result<Claim, i32>> {
 pub const START_LOCK: &str = "/run/corten-start.lock";
 
 /// A lock whose file exists only while it is held.
-pub struct Turn {
+pub struct MachineLock {
     path: PathBuf,
     _lock: Flock<File>,
 }
 
-impl Drop for Turn {
+impl Drop for MachineLock {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.path);
     }
@@ -86,12 +86,12 @@ impl Drop for Turn {
 
 /// Acquires a machine-wide lock. Returns `None` after the timeout `within`, or if the lock file cannot be
 /// created.
-pub fn turn(path: impl AsRef<Path>, within: Duration) -> Option<Turn> {
+pub fn turn(path: impl AsRef<Path>, within: Duration) -> Option<MachineLock> {
     let (path, begin) = (path.as_ref(), Instant::now());
     loop {
         match Flock::lock(open(path).ok()?, FlockArg::LockExclusiveNonblock) {
             Ok(lock) if lock.metadata().ok()?.nlink() > 0 => {
-                return Some(Turn { path: path.to_owned(), _lock: lock });
+                return Some(MachineLock { path: path.to_owned(), _lock: lock });
             }
             // Its last holder has removed this file.
             Ok(_) => {}

@@ -107,7 +107,7 @@ pub fn check(root: bool, own_containerd: bool) -> Result<()> {
 ///
 /// # Errors
 /// If the connection fails, since the node could then never become Ready.
-pub fn answers(endpoint: &str) -> Result<()> {
+pub fn check_runtime_endpoint(endpoint: &str) -> Result<()> {
     let path = endpoint.strip_prefix("unix://").unwrap_or(endpoint);
     match std::os::unix::net::UnixStream::connect(path) {
         Ok(_) => Ok(()),

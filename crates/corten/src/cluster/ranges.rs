@@ -26,7 +26,8 @@ impl Range {
         self.network().contains(&other.address) || other.network().contains(&self.address)
     }
 
-    /// Whether a route is too broad to be that of a network. VPNs override the default route with `0.0.0.0/1` and `128.0.0.0/1`.
+    /// Whether a route is too broad to be that of a network. VPNs override the default route with `0.0.0.0/1`
+    /// and `128.0.0.0/1`.
     pub fn is_part_of_default_route(self) -> bool {
         self.prefix < 8
     }
@@ -103,7 +104,8 @@ impl Ranges {
 pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Result<Ranges> {
     let sixteen = |first: u8, second: u8| Range { address: Ipv4Addr::new(first, second, 0, 0), prefix: 16 };
     let choose = |within_ten: Vec<u8>, other: Option<Range>| {
-        // From the top, because Docker takes its networks from the bottom. 172.31.0.0/16 is the default VPC of AWS.
+        // From the top, because Docker takes its networks from the bottom. 172.31.0.0/16 is the default VPC
+        // of AWS.
         let outside_ten = (18..=30).rev().map(|second| sixteen(172, second));
         let all = within_ten.into_iter().map(|second| sixteen(10, second)).chain(outside_ten);
         let all = Vec::from_iter(all.filter(|range| !other.is_some_and(|other| other.overlaps(*range))));

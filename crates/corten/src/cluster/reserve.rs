@@ -15,7 +15,7 @@ fn has_less_than(directory: &Directory, bytes: u64) -> bool {
 }
 
 /// Allocates the file as soon as the disk has enough free space.
-pub async fn make(directory: Directory) {
+pub async fn allocate(directory: Directory) {
     while has_less_than(&directory, 4 * SIZE) {
         tokio::time::sleep(RETRY).await;
     }
@@ -26,7 +26,7 @@ pub async fn make(directory: Directory) {
 }
 
 /// Deletes the file if the disk is full.
-pub fn spend_if_needed(directory: &Directory) {
+pub fn release_if_disk_is_full(directory: &Directory) {
     if has_less_than(directory, SIZE) {
         // It may not exist. The next write reports a full disk.
         let _ = std::fs::remove_file(directory.reserve());

@@ -17,7 +17,7 @@ pub struct Table {
     /// All except default routes.
     pub routes: Vec<Route>,
     /// The interface of the default route.
-    pub way_out: Option<String>,
+    pub default_interface: Option<String>,
 }
 
 impl Table {
@@ -46,7 +46,7 @@ fn parse(table: &str) -> Table {
         })
         .partition(|route| route.range.prefix == 0);
     // The kernel lists the preferred default route first.
-    Table { routes, way_out: defaults.into_iter().next().map(|route| route.interface) }
+    Table { routes, default_interface: defaults.into_iter().next().map(|route| route.interface) }
 }
 
 /// The routes that overlap these CIDRs and are not the cluster's own.
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(got, ["cni0 10.244.0.0/16"]);
         let interface = |address: [u8; 4]| parse(table).interface_for(address.into()).map(str::to_owned);
         assert_eq!([[10, 244, 0, 9], [10, 96, 0, 1]].map(interface), [Some("cni0".to_owned()), None]);
-        assert_eq!(parse(table).way_out.as_deref(), Some("eth0"));
+        assert_eq!(parse(table).default_interface.as_deref(), Some("eth0"));
     }
 
     #[test]

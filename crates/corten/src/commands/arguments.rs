@@ -10,7 +10,7 @@ use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-use super::{Which, up};
+use super::{DataDirFlag, up};
 use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
 
 /// Flags that cannot be keys of the configuration file.
@@ -67,7 +67,7 @@ pub fn parse<F: FromArgMatches>(command: Command, words: &[OsString]) -> Result<
     let command = command.no_binary_name(true);
     let typed = without_requirements(&command).try_get_matches_from(words)?;
     let mut settings = typed_settings(&command, &typed)?;
-    let which = Which::from_arg_matches(&typed)?;
+    let which = DataDirFlag::from_arg_matches(&typed)?;
     let reset = settings.get("reset").is_some_and(|reset| reset.values.iter().any(|key| key == "config"));
     let config = match settings.get("config").and_then(|config| config.values.first()) {
         Some(file) => (!file.is_empty()).then(|| PathBuf::from(file)),

@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::config::NextStart;
-use super::{Output, Which};
+use super::{DataDirFlag, Output};
 use crate::check::{self, Finding};
 use crate::cluster::pid_file;
 use crate::cluster::problems::{Problem, Severity};
@@ -15,7 +15,7 @@ use crate::cluster::problems::{Problem, Severity};
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     #[command(flatten)]
     output: Output,
 }

@@ -8,9 +8,9 @@ use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 
 use super::arguments::{self, NOT_KEYS, Source, Sources};
-use super::{Output, Which, settings, up};
+use super::{DataDirFlag, Output, settings, up};
 use crate::cluster::directory::Settings;
-use crate::cluster::remembered;
+use crate::cluster::saved_settings;
 use crate::service::Service;
 
 #[derive(Subcommand)]
@@ -22,7 +22,7 @@ pub enum Command {
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     /// Use this configuration file, as `corten up --config` would
     #[arg(long, value_name = "FILE")]
     config: Option<String>,
@@ -53,7 +53,7 @@ impl NextStart {
     ///
     /// # Errors
     /// If that start would fail validation.
-    pub fn of(which: &Which, mut words: Vec<String>) -> Result<NextStart> {
+    pub fn of(which: &DataDirFlag, mut words: Vec<String>) -> Result<NextStart> {
         let service = Service::of(&which.directory()?).filter(|_| words.is_empty());
         match &service {
             Some(service) => words.clone_from(&service.arguments),
@@ -61,7 +61,7 @@ impl NextStart {
         }
         let flags = up::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
         let directory = flags.which.directory()?;
-        let settings = settings::wanted(&directory, directory.settings()?.as_ref(), &flags)?;
+        let settings = settings::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
         Ok(NextStart { flags, settings, service })
     }
 }
@@ -94,7 +94,7 @@ fn rows(sources: &Sources, exists: bool, wanted: &Settings, flag: &str) -> Vec<R
     let command = arguments::command::<up::Flags>("up");
     let row = |arg: &Arg| {
         let key = arg.get_long().filter(|key| *key == "config" || !NOT_KEYS.contains(key))?;
-        let (effective, default) = (remembered::values(wanted, key), default_of(arg));
+        let (effective, default) = (saved_settings::values(wanted, key), default_of(arg));
         let (values, source) = match (sources.settings.get(key), effective) {
             (Some(setting), effective) => {
                 let source = match &setting.source {

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::config::NextStart;
-use super::{Which, detach, require_root, up};
+use super::{DataDirFlag, detach, require_root, up};
 use crate::cluster::run_record::{Outcome, RunRecord};
 use crate::cluster::{Directory, pid_file};
 use crate::service::{Service, units};
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
 }
 
 pub fn stop(flags: Flags) -> Result<ExitCode> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{Which, control, require_root};
+use super::{DataDirFlag, control, require_root};
 use crate::cluster::{Directory, contents, pid_file};
 use crate::service::Service;
 use crate::wiring;
@@ -16,8 +16,9 @@ use crate::wiring;
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
-    /// Also delete the cluster's objects, images, volumes and service, and the data directory if nothing else is in it
+    which: DataDirFlag,
+    /// Also delete the cluster's objects, images, volumes and service, and the data directory if nothing else
+    /// is in it
     #[arg(long)]
     purge: bool,
     #[command(flatten)]
@@ -46,7 +47,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 }
 
 /// With `delete`, the service is removed too, or it would create an empty cluster at the next boot.
-pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Result<()> {
+pub fn take_down(which: &DataDirFlag, delete: bool, max_grace: Option<Duration>) -> Result<()> {
     let directory = which.directory()?;
     let (settings, service) = (directory.settings()?, Service::of(&directory));
     if settings.is_some() || service.is_some() {
@@ -58,7 +59,7 @@ pub fn take_down(which: &Which, delete: bool, max_grace: Option<Duration>) -> Re
         println!("no cluster in {}", directory.root.display());
         return remove_its_service();
     };
-    crate::cluster::reserve::spend_if_needed(&directory);
+    crate::cluster::reserve::release_if_disk_is_full(&directory);
     let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),

@@ -11,7 +11,7 @@ use clap::Args;
 use client::{Access, Client, HttpTransport, Key, SharedInformers};
 use scheduler::{Config, Scheduler};
 
-use super::Which;
+use super::DataDirFlag;
 use crate::world::World;
 
 /// The timeout for reading the cluster's state.
@@ -25,7 +25,7 @@ pub struct Flags {
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::down::{self, GracePeriod};
-use super::{Which, control, join, require_root, settings, up};
+use super::{DataDirFlag, control, join, require_root, settings, up};
 use crate::cluster::Directory;
 use crate::service::{Manager, Service, files};
 
@@ -21,7 +21,7 @@ pub struct Flags {
 #[derive(Args)]
 pub struct UninstallFlags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     /// Also delete the cluster's objects, images and volumes
     #[arg(long)]
     purge: bool,
@@ -44,7 +44,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     )?;
     let directory = flags.which.directory()?;
     let kept = directory.settings()?;
-    let wanted = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    let wanted = settings::resolve(&directory, kept.as_ref(), &flags)?;
     up::check_machine(&wanted)?;
     refuse_another_service(manager, &directory)?;
 
@@ -64,7 +64,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     match invitation {
         Some(invitation) => invitation.save(&directory)?,
         // The service's own command line has no `--reset`.
-        None => drop(settings::decide(&directory, &flags)?),
+        None => drop(settings::resolve_and_save(&directory, &flags)?),
     }
     service.install(&text, &proxies)?;
     println!("installed {}", manager.file().display());

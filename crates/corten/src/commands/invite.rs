@@ -7,14 +7,14 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use pki::issue::Subject;
 
-use super::Which;
-use crate::cluster::invitation::{self, Told};
+use super::DataDirFlag;
+use crate::cluster::invitation::{self, InvitedNode};
 use crate::world::World;
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     /// The new node's name
     name: String,
     /// The new node's IP address, as this machine reaches it
@@ -48,7 +48,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         ..Subject::server(&user, vec![flags.name.clone()], vec![flags.address])
     };
     let kubelet = authority.sign_for(&kubelet, now, pki.validity())?;
-    let told = Told {
+    let told = InvitedNode {
         name: flags.name,
         address: flags.address,
         ranges: settings.ranges,

@@ -10,8 +10,8 @@ use pki::file::write_file;
 use pki::store::signed_by;
 
 use super::arguments::{self, Sources};
-use super::up_flags::{REMEMBERED, RuntimeFlags, StartFlags};
-use super::{Which, settings, up};
+use super::up_flags::{RuntimeFlags, SETTINGS_HELP, StartFlags};
+use super::{DataDirFlag, settings, up};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::{Directory, invitation, pid_file};
@@ -22,7 +22,7 @@ pub const ABOUT: &str = "Join this machine to a cluster as a node, with an invit
 #[derive(Args, Default)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     /// The invitation file that `corten invite` wrote
     invitation: PathBuf,
     /// Return once the node is Ready, and leave it running
@@ -43,7 +43,7 @@ pub struct Flags {
 impl Flags {
     /// Parses the arguments after `join`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
-        let command = arguments::command::<Flags>("corten join").about(ABOUT).after_help(REMEMBERED);
+        let command = arguments::command::<Flags>("corten join").about(ABOUT).after_help(SETTINGS_HELP);
         let (flags, sources) = arguments::parse(command, words)?;
         Ok(Flags { sources, ..flags })
     }
@@ -73,7 +73,8 @@ pub struct Membership {
     settings: Settings,
 }
 
-/// Checks the invitation and the flags, and writes nothing: a refused invitation must not replace the node's own.
+/// Checks the invitation and the flags, and writes nothing: a refused invitation must not replace the node's
+/// own.
 pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let directory = flags.which.directory()?;
     let file = source(flags.invitation, &directory, crate::environment::is_detached());
@@ -116,15 +117,15 @@ pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
         server: Some(invited.server),
         ..up::Flags::default()
     };
-    let settings = settings::wanted(&directory, kept.as_ref(), &flags)?;
+    let settings = settings::resolve(&directory, kept.as_ref(), &flags)?;
     Ok((flags, Membership { invitation: text, authority: invited.authority, kept, settings }))
 }
 
 impl Membership {
     pub fn save(&self, directory: &Directory) -> Result<()> {
-        crate::cluster::reserve::spend_if_needed(directory);
+        crate::cluster::reserve::release_if_disk_is_full(directory);
         directory.create()?;
-        settings::keep(directory, self.kept.as_ref(), &self.settings)?;
+        settings::save_if_changed(directory, self.kept.as_ref(), &self.settings)?;
         std::fs::create_dir_all(directory.pki()).context("creating the certificate directory")?;
         write_file(&directory.node_conf(), self.invitation.as_bytes(), 0o600)?;
         write_file(&directory.authority(), self.authority.as_bytes(), 0o644)
@@ -133,12 +134,12 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
-    use pki::issue::{Authority, Subject};
+    use pki::issue::{CertificateAuthority, Subject};
 
     use super::*;
 
-    fn authority(key: Option<&str>) -> Authority {
-        Authority::new("kubernetes", key, now()).unwrap()
+    fn authority(key: Option<&str>) -> CertificateAuthority {
+        CertificateAuthority::new("kubernetes", key, now()).unwrap()
     }
 
     fn now() -> jiff::Timestamp {
@@ -147,9 +148,9 @@ mod tests {
 
     /// The error with which node `a` of the cluster `own` rejects an invitation for `name`. Asserts that
     /// nothing has changed.
-    fn refusal(own: &Authority, inviting: &Authority, name: &str) -> String {
+    fn refusal(own: &CertificateAuthority, inviting: &CertificateAuthority, name: &str) -> String {
         let temporary = tempfile::tempdir().unwrap();
-        let which = Which { data_dir: Some(temporary.path().to_owned()) };
+        let which = DataDirFlag { data_dir: Some(temporary.path().to_owned()) };
         let directory = which.directory().unwrap();
         let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
         let settings: Settings = tree::from_value(tree::json!({
@@ -163,7 +164,7 @@ mod tests {
         std::fs::write(directory.pki().join("ca.crt"), &own.pair.certificate).unwrap();
 
         let (address, cluster_domain) = (settings.advertise_address, settings.cluster_domain.clone());
-        let told = invitation::Told { name: name.into(), address, ranges, cluster_domain };
+        let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
         std::fs::write(&file, invitation::render(&settings, &told, &inviting.pair.certificate, &pair))

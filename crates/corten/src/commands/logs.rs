@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{Which, require_root};
+use super::{DataDirFlag, require_root};
 use crate::cluster::run_record::{Log, RunRecord};
 use crate::cluster::{Directory, pid_file};
 use crate::service::{self, Manager, Service, units};
@@ -14,7 +14,7 @@ use crate::service::{self, Manager, Service, units};
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     /// Keep printing new lines
     #[arg(short, long)]
     follow: bool,

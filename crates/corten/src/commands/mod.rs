@@ -32,14 +32,14 @@ use crate::service::Service;
 
 /// The flag that selects a cluster by its data directory.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Which {
+pub struct DataDirFlag {
     /// The cluster's data directory; each cluster on a machine has its own [default: /var/lib/corten; or the
     /// configuration file's data-dir]
     #[arg(long, value_name = "D", env = "CORTEN_DATA_DIR", hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
 }
 
-impl Which {
+impl DataDirFlag {
     /// The path as it was given, which may be a link.
     pub fn path(&self) -> Result<PathBuf> {
         self.data_dir.clone().map_or_else(config_file::default_data_dir, Ok)
@@ -50,10 +50,10 @@ impl Which {
     }
 
     /// Defaults to the installed service's data directory.
-    pub fn or_service(self) -> Result<Which> {
+    pub fn or_service(self) -> Result<DataDirFlag> {
         match Service::installed() {
             Some(service) if self.data_dir.is_none() => {
-                Ok(Which { data_dir: Some(service.directory()?.root) })
+                Ok(DataDirFlag { data_dir: Some(service.directory()?.root) })
             }
             _ => Ok(self),
         }

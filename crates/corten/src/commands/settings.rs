@@ -10,7 +10,7 @@ use super::arguments;
 use super::up::Flags;
 use crate::cluster::directory::{Directory, FORMAT, SECURE_PORT, Settings, default_domain};
 use crate::cluster::options::Feature;
-use crate::cluster::{address, ranges, remembered, routing};
+use crate::cluster::{address, ranges, routing, saved_settings};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
 
@@ -20,20 +20,20 @@ const KUBELET_PORT: u16 = 10250;
 ///
 /// # Errors
 /// If a flag contradicts a setting that cannot change, or a port is in use.
-pub fn decide(directory: &Directory, flags: &Flags) -> Result<Settings> {
+pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
-    let settings = wanted(directory, kept.as_ref(), flags)?;
+    let settings = resolve(directory, kept.as_ref(), flags)?;
     if let Some(file) = &flags.write_kubeconfig {
         // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
     }
     free(settings.secure_port, "the API server", "--secure-port")?;
-    keep(directory, kept.as_ref(), &settings)?;
+    save_if_changed(directory, kept.as_ref(), &settings)?;
     Ok(settings)
 }
 
 /// Saves `settings` if they differ from `kept`.
-pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
+pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
     // The start rewrites the mirrors that are still configured.
     if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
         crate::wiring::runtime::forget_mirrors(directory, &kept.registry_mirrors)?;
@@ -45,7 +45,7 @@ pub fn keep(directory: &Directory, kept: Option<&Settings>, settings: &Settings)
 }
 
 /// Applies the flags to the saved settings, and validates the result. Saves nothing.
-pub fn wanted(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
+pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let settings = match kept {
         Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
         None => first(directory, flags)?,
@@ -70,7 +70,10 @@ pub fn dropped_from_file(kept: &Settings, flags: &Flags) -> Vec<String> {
 
 fn without_forgotten(kept: &Settings, flags: &Flags) -> Result<Settings> {
     let dropped = dropped_from_file(kept, flags);
-    dropped.iter().chain(&flags.start.reset).try_fold(kept.clone(), |kept, key| remembered::forget(kept, key))
+    dropped
+        .iter()
+        .chain(&flags.start.reset)
+        .try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))
 }
 
 /// Overlays the options that may change at any start on the saved ones.
@@ -84,7 +87,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     settings.server = flags.server.clone().or(settings.server);
     // Enabling one feature must not disable another that was enabled before.
     let enabled = std::mem::take(&mut settings.node.enable);
-    settings.node = remembered::overlay(&settings.node, &flags.node)?;
+    settings.node = saved_settings::overlay(&settings.node, &flags.node)?;
     let earlier: Vec<Feature> =
         enabled.into_iter().filter(|feature| !flags.node.enable.contains(feature)).collect();
     if !flags.sources.is_from_file("enable") {
@@ -93,7 +96,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
             .enable
             .extend(earlier.into_iter().filter(|feature| !flags.node.disable.contains(feature)));
     }
-    settings.control_plane = remembered::overlay(&settings.control_plane, &flags.control_plane)?;
+    settings.control_plane = saved_settings::overlay(&settings.control_plane, &flags.control_plane)?;
     let node = &mut settings.node;
     for path in [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry] {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
@@ -114,7 +117,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     let keys = flags.sources.settings.keys().filter(|key| flags.sources.is_from_file(key));
     let is_stored = |key: &&String| !["data-dir", "detach", "v"].contains(&key.as_str());
     settings.keys_from_file =
-        keys.filter(is_stored).filter(|key| remembered::follows_the_file(key)).cloned().collect();
+        keys.filter(is_stored).filter(|key| saved_settings::follows_the_file(key)).cloned().collect();
     Ok(settings)
 }
 
@@ -194,7 +197,7 @@ fn try_writing(file: &Path) -> std::io::Result<()> {
 
 /// The external etcd, if any. An empty `--etcd-servers` returns to the built-in store.
 fn etcd(flags: &Flags, kept: Option<EtcdFlags>) -> Result<Option<EtcdFlags>> {
-    let given = flags.etcd.kept()?;
+    let given = flags.etcd.for_saving()?;
     Ok(given.or(kept).filter(|etcd| etcd.mirror().is_some()))
 }
 
@@ -308,7 +311,7 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Up {
+    struct UpCommand {
         #[command(flatten)]
         flags: Flags,
     }
@@ -323,7 +326,7 @@ mod tests {
         let words: Vec<_> = fixed[1..].iter().chain(more).map(Into::into).collect();
         let flags = Flags::parse(&words)?;
         std::fs::create_dir_all(root).unwrap();
-        decide(&flags.which.directory().unwrap(), &flags)
+        resolve_and_save(&flags.which.directory().unwrap(), &flags)
     }
 
     #[test]
@@ -367,9 +370,9 @@ mod tests {
             if ["detach", "reset", "v"].contains(&key) {
                 continue;
             }
-            assert!(remembered::values(&settings, key).is_some(), "{key} is not in the golden sample");
-            if remembered::follows_the_file(key) && key != "data-dir" {
-                assert_ne!(remembered::forget(settings.clone(), key).unwrap(), settings, "{key}");
+            assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");
+            if saved_settings::follows_the_file(key) && key != "data-dir" {
+                assert_ne!(saved_settings::forget(settings.clone(), key).unwrap(), settings, "{key}");
             }
         }
     }
@@ -467,8 +470,9 @@ mod tests {
         let [file, trial] = ["config", "config.new"].map(|name| temporary.path().join(name));
         std::fs::write(&trial, "mine").unwrap();
         let flags =
-            Up::parse_from(["up", "--node-name=a", "--write-kubeconfig", file.to_str().unwrap()]).flags;
-        wanted(&Directory::new(temporary.path()).unwrap(), None, &flags).unwrap();
+            UpCommand::parse_from(["up", "--node-name=a", "--write-kubeconfig", file.to_str().unwrap()])
+                .flags;
+        resolve(&Directory::new(temporary.path()).unwrap(), None, &flags).unwrap();
         assert_eq!(std::fs::read_to_string(&trial).unwrap(), "mine");
     }
 

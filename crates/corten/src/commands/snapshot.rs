@@ -10,7 +10,7 @@ use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::client::Client;
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 
-use super::Which;
+use super::DataDirFlag;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, pid_file};
 use crate::world::World;
@@ -26,19 +26,19 @@ pub enum Command {
     /// Save the cluster's state to a file; `corten up` also does so on a schedule
     Save {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         /// The file to write [default: a timestamped name in the snapshot directory]
         file: Option<PathBuf>,
     },
     /// List the cluster's snapshots
     Ls {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
     },
     /// Restore a stopped cluster from a snapshot of Corten or of etcd
     Restore {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         /// The snapshot file
         file: PathBuf,
     },
@@ -89,7 +89,7 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
 fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let saved = runtime.block_on(async {
-        let client = match snapshots::elsewhere(settings)? {
+        let client = match snapshots::external_etcd(settings)? {
             Some(etcd) => etcd,
             None => Client::at(format!("unix://{}", directory.etcd_socket().display()))?,
         };

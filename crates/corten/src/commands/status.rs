@@ -10,7 +10,7 @@ use clap::Args;
 use client::{Access, Client, HttpTransport, ListParams};
 use serde::Serialize;
 
-use super::{Output, Which, logs, require_root};
+use super::{DataDirFlag, Output, logs, require_root};
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::run_record::{Log, RunRecord};
@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    which: Which,
+    which: DataDirFlag,
     #[command(flatten)]
     output: Output,
 }

@@ -34,7 +34,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let remembered = directory.settings().ok().flatten().and_then(|kept| kept.container_runtime_endpoint);
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
     preflight::check(nix::unistd::geteuid().is_root(), endpoint.or(remembered.as_ref()).is_none())?;
-    endpoint.map_or(Ok(()), |endpoint| preflight::answers(endpoint))?;
+    endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
             "the cluster in {} is already running, as process {pid}; corten restart{} restarts it",
@@ -42,7 +42,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             directory.as_flag()
         );
     }
-    reserve::spend_if_needed(&directory);
+    reserve::release_if_disk_is_full(&directory);
     // `detach` may come from the configuration file, which the background process and the service also read.
     if flags.detach && !is_detached() && Manager::of_this_process().is_none() {
         detach::run(&directory, std::env::args_os().skip(1))?;
@@ -55,7 +55,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 /// Fails if this machine lacks a prerequisite of these settings.
 pub fn check_machine(settings: &Settings) -> Result<()> {
     preflight::check(nix::unistd::geteuid().is_root(), settings.container_runtime_endpoint.is_none())?;
-    settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::answers)
+    settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::check_runtime_endpoint)
 }
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
@@ -80,7 +80,7 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
 fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()> {
     let turn = pid_file::turn(pid_file::START_LOCK, START_LOCK_TIMEOUT);
     let dropped = directory.settings()?.map(|kept| settings::dropped_from_file(&kept, flags));
-    let settings = settings::decide(directory, flags)?;
+    let settings = settings::resolve_and_save(directory, flags)?;
     for key in dropped.into_iter().flatten() {
         progress.say(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }

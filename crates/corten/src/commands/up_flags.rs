@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 
-use super::Which;
+use super::DataDirFlag;
 use super::arguments::{self, Sources};
 use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
 use crate::cluster::ranges::Range;
@@ -21,14 +21,14 @@ pub const MOVED: &str = "CORTEN_MOVED";
 pub const ABOUT: &str = "Start a cluster on this machine, or restart it with its saved settings";
 
 /// Shown below the flags of `up` and `join`.
-pub const REMEMBERED: &str = "Settings are saved in the data directory between starts; --reset KEY resets one. Every flag is also \
+pub const SETTINGS_HELP: &str = "Settings are saved in the data directory between starts; --reset KEY resets one. Every flag is also \
  a key of the configuration file. `corten config show` prints the result.";
 
 /// The configuration and logging flags of `up` and `join`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct StartFlags {
-    /// Read settings from this file and from FILE.d/*.yaml [default: /etc/corten/config.yaml; only for the default data
-    /// directory]
+    /// Read settings from this file and from FILE.d/*.yaml [default: /etc/corten/config.yaml; only for the
+    /// default data directory]
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<String>,
     /// Reset a setting saved in the data directory to its default
@@ -56,7 +56,7 @@ pub struct RuntimeFlags {
 #[derive(Args, Clone, Debug, Default)]
 pub struct Flags {
     #[command(flatten)]
-    pub which: Which,
+    pub which: DataDirFlag,
     /// Return once the node is Ready, and leave the cluster running
     #[arg(long)]
     pub detach: bool,
@@ -92,7 +92,8 @@ pub struct Flags {
     /// Treat requests without credentials as system:anonymous [default: true]
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set)]
     pub anonymous_auth: Option<bool>,
-    /// How long the cluster's certificates are valid; each is renewed when a third of that is left [default: 8760h]
+    /// How long the cluster's certificates are valid; each is renewed when a third of that is left [default:
+    /// 8760h]
     #[arg(long, value_name = "DURATION", value_parser = validity)]
     pub certificate_validity_period: Option<Duration>,
     #[command(flatten, next_help_heading = "Datastore")]
@@ -125,7 +126,7 @@ pub struct Flags {
 impl Flags {
     /// Parses the arguments after `up`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
-        let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(REMEMBERED);
+        let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(SETTINGS_HELP);
         let (flags, sources) = arguments::parse(command, words)?;
         Ok(Flags { sources, ..flags })
     }
@@ -134,7 +135,7 @@ impl Flags {
 /// The minimum is what a renewal takes on a busy machine; the maximum is a third of the CA's lifetime.
 fn validity(text: &str) -> Result<Duration, String> {
     let given = crate::flags::duration(text)?;
-    let longest = Duration::from_secs(pki::issue::AUTHORITY_DAYS.unsigned_abs() * 86_400 / 3);
+    let longest = Duration::from_secs(pki::issue::CA_DAYS.unsigned_abs() * 86_400 / 3);
     if given < Duration::from_secs(15) || given > longest {
         return Err(format!("must be between 15s and {}h", longest.as_secs() / 3600));
     }

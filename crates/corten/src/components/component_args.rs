@@ -13,8 +13,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, Args, Command, FromArgMatches as _};
 
 use crate::cluster::problems::Problem;
-use crate::flags::go_compat::{as_in_go, without_empty};
-use crate::flags::parsed::WithGiven;
+use crate::flags::go_compat::{with_go_booleans, without_empty_flags};
+use crate::flags::parsed::WithParsedFlags;
 use crate::flags::warnings::{self, warn};
 
 /// Flag names, each with at most one `*` wildcard, and the reason why they are rejected.
@@ -83,7 +83,7 @@ pub fn last_value<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
 
 impl Component {
     /// Parses the user's `arguments` on top of `presets`.
-    pub fn parse<F: Args>(&self, presets: &[Preset], arguments: &[String]) -> Result<WithGiven<F>> {
+    pub fn parse<F: Args>(&self, presets: &[Preset], arguments: &[String]) -> Result<WithParsedFlags<F>> {
         let command = self.command::<F>();
         let mut given: Vec<(&str, &str)> = Vec::new();
         for argument in arguments.iter().filter(|argument| !argument.trim().is_empty()) {
@@ -103,9 +103,9 @@ impl Component {
         }
         let kept = presets.iter().filter(|preset| given.iter().all(|(flag, _)| *flag != preset.flag));
         let all = kept.map(|preset| (preset.flag, preset.value.as_str())).chain(given.iter().copied());
-        let words = without_empty(&command, all.map(|(flag, value)| format!("--{flag}={value}")));
+        let words = without_empty_flags(&command, all.map(|(flag, value)| format!("--{flag}={value}")));
         let parsed = command.try_get_matches_from(words);
-        parsed.and_then(|matches| WithGiven::from_arg_matches(&matches)).map_err(|error| {
+        parsed.and_then(|matches| WithParsedFlags::from_arg_matches(&matches)).map_err(|error| {
             // Only the first paragraph: the rest is the standalone program's usage.
             let text = error.to_string();
             anyhow!(
@@ -115,7 +115,8 @@ impl Component {
         })
     }
 
-    /// Runs `work`, which configures this component. An error names the setting, and warnings are added to `problems`.
+    /// Runs `work`, which configures this component. An error names the setting, and warnings are added to
+    /// `problems`.
     pub fn configure<T>(&self, problems: &mut Vec<Problem>, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let setting = format!("--{}-arg", self.name);
         let (result, warnings) = warnings::collect(work);
@@ -128,7 +129,7 @@ impl Component {
 
     fn command<F: Args>(&self) -> Command {
         let command = Command::new(self.name).no_binary_name(true).disable_help_flag(true);
-        F::augment_args(command).args_override_self(true).mut_args(as_in_go)
+        F::augment_args(command).args_override_self(true).mut_args(with_go_booleans)
     }
 
     fn find<'a>(&self, command: &'a Command, name: &str) -> Result<&'a Arg> {

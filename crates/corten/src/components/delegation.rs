@@ -1,6 +1,7 @@
 //! The flags for delegated authentication and authorization, from which a component's [`Guard`] is built.
 //!
-//! Client certificates are verified here, because that uses the API server's code, which `component-base` may not depend on.
+//! Client certificates are verified here, because that uses the API server's code, which `component-base` may
+//! not depend on.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ use apiserver::authentication::{request_header, x509};
 use clap::Args;
 use client::Client;
 use component_base::guard::{self, Guard};
-use component_base::reviews::{Answers, Lifetimes};
+use component_base::reviews::{Lifetimes, TtlCache};
 use http::{HeaderMap, StatusCode};
 
 use super::client_of;
@@ -25,10 +26,10 @@ use crate::text::read;
 use crate::world::World;
 
 /// How long the CAs read from the cluster are cached.
-const HOLDS: Duration = Duration::from_secs(10);
+const CA_CACHE_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug)]
-pub struct Delegation {
+pub struct DelegationFlags {
     /// The CA of client certificates
     #[arg(long, value_name = "FILE")]
     client_ca_file: Option<PathBuf>,
@@ -67,7 +68,7 @@ fn open_path(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-impl Delegation {
+impl DelegationFlags {
     /// Creates the guard of the component `name`, after the startup lookup that the flags may require.
     pub async fn guard(&self, name: &str, world: &World) -> Result<Guard> {
         let connect = |file: &Option<PathBuf>| file.as_deref().map(|file| client_of(file, name)).transpose();
@@ -86,7 +87,7 @@ impl Delegation {
             flags: self.clone(),
             clock: world.clock.clone(),
             client: authentication.clone(),
-            published: Answers::default(),
+            published: TtlCache::default(),
         });
         certificates.look_up().await?;
         Ok(Guard::new(guard::Config {
@@ -98,8 +99,8 @@ impl Delegation {
             authentication,
             authorization,
             lifetimes: Lifetimes {
-                somebody: self.authentication_token_webhook_cache_ttl,
-                nobody: self.authentication_token_webhook_cache_ttl,
+                authenticated: self.authentication_token_webhook_cache_ttl,
+                unauthenticated: self.authentication_token_webhook_cache_ttl,
                 allowed: self.authorization_webhook_cache_authorized_ttl,
                 denied: self.authorization_webhook_cache_unauthorized_ttl,
             },
@@ -112,7 +113,7 @@ impl Delegation {
         let certificates = pem.map(|pem| x509::Verifier::new(pem.as_bytes())).transpose();
         Ok(Authorities {
             certificates: certificates.context("reading the client CA")?,
-            proxies: self.proxies.or_usual().verifier()?,
+            proxies: self.proxies.with_default_headers().verifier()?,
         })
     }
 }
@@ -126,13 +127,13 @@ struct Authorities {
 
 impl Authorities {
     /// The CAs that the API server trusts, from the ConfigMap that it publishes.
-    async fn of_cluster(client: &Client, known: &Answers<BTreeMap<String, String>>) -> Result<Authorities> {
+    async fn of_cluster(client: &Client, known: &TtlCache<BTreeMap<String, String>>) -> Result<Authorities> {
         let name = "extension-apiserver-authentication";
         let data = match known.get(name.as_bytes()) {
             Some(data) => data,
             None => {
                 let published: ConfigMap = client.get("kube-system", name).await?;
-                known.keep(name.as_bytes(), published.data.unwrap_or_default(), HOLDS)
+                known.insert(name.as_bytes(), published.data.unwrap_or_default(), CA_CACHE_TTL)
             }
         };
         let list = |name: &str| {
@@ -166,12 +167,12 @@ fn named(user: &apiserver::request::UserInfo) -> UserInfo {
 
 /// Authenticates client certificates and front proxies, with the API server's own verifiers.
 struct ClientCertificates {
-    flags: Delegation,
+    flags: DelegationFlags,
     clock: Arc<dyn Clock>,
     /// Reads the cluster's CAs.
     client: Option<Client>,
     /// The cached ConfigMap with the cluster's CAs.
-    published: Answers<BTreeMap<String, String>>,
+    published: TtlCache<BTreeMap<String, String>>,
 }
 
 impl ClientCertificates {
@@ -212,7 +213,8 @@ impl ClientCertificates {
         })
     }
 
-    /// Implements [`guard::CertificateAuthenticator`]. A front proxy's headers come before its own certificate.
+    /// Implements [`guard::CertificateAuthenticator`]. A front proxy's headers come before its own
+    /// certificate.
     async fn authenticate(
         &self,
         chain: &Arc<[Vec<u8>]>,
@@ -249,14 +251,14 @@ mod tests {
     #[derive(Parser)]
     struct Program {
         #[command(flatten)]
-        flags: Delegation,
+        flags: DelegationFlags,
     }
 
     /// An API server that counts requests. Any token except `wrong` belongs to `u`, who may get `/metrics`.
     #[derive(Default)]
-    struct Counting(AtomicUsize);
+    struct CountingServer(AtomicUsize);
 
-    impl client::Transport for Counting {
+    impl client::Transport for CountingServer {
         fn send(
             &self,
             request: Request<bytes::Bytes>,
@@ -274,7 +276,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reviews_hold_for_a_while() {
-        let server = Arc::new(Counting::default());
+        let server = Arc::new(CountingServer::default());
         let client = Client::new(server.clone(), "test");
         let flags = Program::parse_from(["", "--authorization-webhook-cache-unauthorized-ttl=1m"]).flags;
         let guard = flags.guard_with(Some(client.clone()), Some(client), &World::real()).await.unwrap();
@@ -345,9 +347,9 @@ mod tests {
     }
 
     /// An API server that responds to every request with this code and reason.
-    struct Refusing(u16, &'static str);
+    struct FailingServer(u16, &'static str);
 
-    impl client::Transport for Refusing {
+    impl client::Transport for FailingServer {
         fn send(
             &self,
             _: Request<bytes::Bytes>,
@@ -360,9 +362,9 @@ mod tests {
 
     #[tokio::test]
     async fn credentials_on_an_open_page() {
-        let server = Arc::new(Counting::default());
+        let server = Arc::new(CountingServer::default());
         let there = Client::new(server.clone(), "test");
-        let away = Client::new(Arc::new(Refusing(503, "ServiceUnavailable")), "test");
+        let away = Client::new(Arc::new(FailingServer(503, "ServiceUnavailable")), "test");
         for (asked, header, path, expect, requests) in [
             (Some(&there), "", "/healthz", Ok(()), 0),
             (Some(&there), "Bearer good", "/healthz", Ok(()), 1),
@@ -383,9 +385,9 @@ mod tests {
     #[tokio::test]
     async fn a_lookup_that_must_succeed() {
         for (tolerated, server, expect) in [
-            (true, Refusing(403, "Forbidden"), true),
-            (false, Refusing(403, "Forbidden"), false),
-            (false, Refusing(404, "NotFound"), true),
+            (true, FailingServer(403, "Forbidden"), true),
+            (false, FailingServer(403, "Forbidden"), false),
+            (false, FailingServer(404, "NotFound"), true),
         ] {
             let flag = format!("--authentication-tolerate-lookup-failure={tolerated}");
             let flags = Program::parse_from(["", flag.as_str()]).flags;

@@ -27,19 +27,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::executor::cancel_on_signal;
 use crate::flags::duration;
-use crate::flags::unsupported::{Absent, OfAll};
+use crate::flags::unsupported::{CommonTable, UnsupportedFlags};
 use crate::logging;
 use crate::text::read;
 use crate::world::World;
 
 /// Flags of every component.
 #[derive(Args, Clone, Debug)]
-pub struct Common {
+pub struct CommonFlags {
     /// Log verbosity, from 0 to 5
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
     #[command(flatten)]
-    absent: Absent<OfAll>,
+    absent: UnsupportedFlags<CommonTable>,
 }
 
 /// The flag with which a component connects to the API server.
@@ -90,7 +90,7 @@ fn measured(client: Client, kubeconfig: &Path) -> Result<(Client, Registry)> {
 
 /// Leader election among several instances of one component.
 #[derive(Args, Clone, Debug)]
-pub struct Leadership {
+pub struct LeaderElectionFlags {
     /// Run only while holding the leader election Lease
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub leader_elect: bool,
@@ -114,7 +114,7 @@ pub struct Leadership {
     pub leader_elect_resource_lock: String,
 }
 
-impl Leadership {
+impl LeaderElectionFlags {
     /// Runs `work` once this instance is the leader, or at once without leader election. `leads` is true
     /// meanwhile, and `author` is the source of events. As upstream, losing the Lease is an error.
     async fn run<F>(
@@ -167,12 +167,12 @@ impl Leadership {
 
 /// Starts logging and the tokio runtime, and runs a component until it returns. SIGINT and SIGTERM cancel its
 /// token.
-fn execute<F>(common: &Common, work: impl FnOnce(World, CancellationToken) -> F) -> Result<ExitCode>
+fn execute<F>(common: &CommonFlags, work: impl FnOnce(World, CancellationToken) -> F) -> Result<ExitCode>
 where
     F: Future<Output = Result<()>>,
 {
     logging::start(logging::level(common.v), None)?;
-    common.absent.note();
+    common.absent.warn_of_ignored();
     let runtime = crate::executor::runtime()?;
     let ended = runtime.block_on(async {
         let shutdown = CancellationToken::new();

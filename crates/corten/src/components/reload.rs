@@ -8,28 +8,28 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::BoxFuture;
 use pki::identity::Identity;
-use pki::issue::Pair;
+use pki::issue::CertKeyPair;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// How often files are polled; shorter in tests.
-const LOOK: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
+const POLL_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
 
 /// The retry interval for content that is valid but could not be applied.
-const AGAIN: Duration = if cfg!(test) { LOOK } else { Duration::from_secs(60) };
+const RETRY_INTERVAL: Duration = if cfg!(test) { POLL_INTERVAL } else { Duration::from_secs(60) };
 
 /// Applies the contents of the files.
-type Apply = Box<dyn Fn(&[String]) -> Result<()> + Send>;
+type ApplyFn = Box<dyn Fn(&[String]) -> Result<()> + Send>;
 
 /// A set of files, and the callback that gets their contents when any of them changes.
-pub struct Watched {
+pub struct FileReloader {
     files: Vec<PathBuf>,
     texts: Vec<Option<String>>,
     read: fn(&Path) -> Result<String>,
-    apply: Apply,
+    apply: ApplyFn,
 }
 
-impl Watched {
+impl FileReloader {
     /// Applies the files at once: they may have changed since the caller read them.
     pub fn new(files: Vec<PathBuf>, apply: impl Fn(&[String]) -> Result<()> + Send + 'static) -> Self {
         Self::read_by(crate::text::read, files, apply)
@@ -49,13 +49,15 @@ impl Watched {
     /// Reloads a certificate and its key into `identity`.
     pub fn pair(files: [PathBuf; 2], identity: Arc<Identity>) -> Self {
         Self::new(files.into(), move |texts| match texts {
-            [certificate, key] => identity.set(&Pair { certificate: certificate.clone(), key: key.clone() }),
+            [certificate, key] => {
+                identity.set(&CertKeyPair { certificate: certificate.clone(), key: key.clone() })
+            }
             _ => Ok(()),
         })
     }
 
     /// Polls the files once, and returns whether a change was applied.
-    pub fn look(&mut self) -> bool {
+    pub fn poll(&mut self) -> bool {
         let applied = self.take_over();
         if applied {
             tracing::info!(files = self.names(), "reloaded");
@@ -89,15 +91,15 @@ impl Watched {
 }
 
 /// Polls the files until `shutdown`.
-pub async fn follow(mut watched: Vec<Watched>, shutdown: CancellationToken) {
+pub async fn follow(mut watched: Vec<FileReloader>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         for one in &mut watched {
-            one.look();
+            one.poll();
         }
     }
 }
@@ -105,7 +107,7 @@ pub async fn follow(mut watched: Vec<Watched>, shutdown: CancellationToken) {
 /// Polls, forever, a file whose content can be applied only after remote calls have succeeded. `seen` is the
 /// content in use. `check` rejects content for good, or returns a future that applies it, which is retried if
 /// it fails. `tried` is called after each attempt, with the content if it was applied.
-pub async fn follow_patiently(
+pub async fn follow_with_retry(
     file: PathBuf,
     mut seen: Option<String>,
     check: impl Fn(&str) -> Result<BoxFuture<'static, Result<()>>>,
@@ -114,7 +116,7 @@ pub async fn follow_patiently(
     let files = file.display().to_string();
     let mut again: Option<Instant> = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let text = crate::text::read(&file).ok();
         if text == seen && again.is_none_or(|at| Instant::now() < at) {
             continue;
@@ -127,7 +129,7 @@ pub async fn follow_patiently(
         let taken = match check(text) {
             Ok(take) => {
                 let taken = take.await;
-                again = taken.is_err().then(|| Instant::now() + AGAIN);
+                again = taken.is_err().then(|| Instant::now() + RETRY_INTERVAL);
                 taken
             }
             Err(error) => Err(error),
@@ -154,7 +156,7 @@ mod tests {
         std::fs::write(&file, "new").unwrap();
         let answers = Mutex::new(vec![Ok(()), Err(anyhow::anyhow!("down"))]);
         let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
-        tokio::spawn(follow_patiently(
+        tokio::spawn(follow_with_retry(
             file,
             Some("old".to_owned()),
             move |_| Ok(std::future::ready(answers.lock().unwrap().pop().unwrap()).boxed()),
@@ -172,21 +174,21 @@ mod tests {
         std::fs::write(&b, "2").unwrap();
         let seen = Arc::new(Mutex::new(Vec::new()));
         let note = seen.clone();
-        let mut watched = Watched::new(vec![a.clone(), b.clone()], move |texts| {
+        let mut watched = FileReloader::new(vec![a.clone(), b.clone()], move |texts| {
             note.lock().unwrap().push(texts.concat());
             if texts[0] == "bad" { anyhow::bail!("bad") } else { Ok(()) }
         });
-        assert!(!watched.look());
+        assert!(!watched.poll());
         std::fs::write(&b, "3").unwrap();
-        assert!(watched.look());
-        assert!(!watched.look());
+        assert!(watched.poll());
+        assert!(!watched.poll());
         std::fs::write(&a, "bad").unwrap();
-        assert!(!watched.look());
-        assert!(!watched.look(), "what is bad is tried once");
+        assert!(!watched.poll());
+        assert!(!watched.poll(), "what is bad is tried once");
         std::fs::remove_file(&a).unwrap();
-        assert!(!watched.look(), "half of it says nothing");
+        assert!(!watched.poll(), "half of it says nothing");
         std::fs::write(&a, "4").unwrap();
-        assert!(watched.look());
+        assert!(watched.poll());
         assert_eq!(*seen.lock().unwrap(), ["12", "13", "bad3", "43"]);
     }
 }

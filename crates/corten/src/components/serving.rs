@@ -1,4 +1,5 @@
-//! The flags of the HTTPS port on which the controller manager and the scheduler serve health checks and metrics.
+//! The flags of the HTTPS port on which the controller manager and the scheduler serve health checks and
+//! metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -7,20 +8,20 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use apiserver::server::tls;
 use clap::Args;
-use component_base::endpoints::{Pages, SecureConfig, start_secure};
+use component_base::endpoints::{Handler, SecureConfig, start_secure};
 use pki::identity::Identity;
-use pki::issue::{Authority, Pair, Subject};
+use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
 use tokio_util::sync::CancellationToken;
 
-use super::delegation::Delegation;
-use super::reload::{Watched, follow};
+use super::delegation::DelegationFlags;
+use super::reload::{FileReloader, follow};
 use crate::flags::tls_names::HandshakeFlags;
 use crate::text::read;
 use crate::world::World;
 
 /// The flags of a component's HTTPS endpoints.
 #[derive(Args, Clone, Debug)]
-pub struct Serving {
+pub struct ServingFlags {
     /// The IP address that the HTTPS port listens on
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind_address: IpAddr,
@@ -40,16 +41,17 @@ pub struct Serving {
     #[command(flatten)]
     handshake: HandshakeFlags,
     #[command(flatten)]
-    delegation: Delegation,
+    delegation: DelegationFlags,
 }
 
-impl Serving {
+impl ServingFlags {
     /// The serving certificate. Its files are reloaded on change until `shutdown`.
     fn identity(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<Identity>> {
         match (&self.tls_cert_file, &self.tls_private_key_file) {
             (Some(certificate), Some(key)) => {
-                let identity = Identity::new(&Pair { certificate: read(certificate)?, key: read(key)? })?;
-                let files = Watched::pair([certificate.clone(), key.clone()], identity.clone());
+                let identity =
+                    Identity::new(&CertKeyPair { certificate: read(certificate)?, key: read(key)? })?;
+                let files = FileReloader::pair([certificate.clone(), key.clone()], identity.clone());
                 tokio::spawn(follow(vec![files], shutdown.clone()));
                 Ok(identity)
             }
@@ -68,7 +70,7 @@ impl Serving {
         &self,
         name: &str,
         port: u16,
-        pages: Pages,
+        handler: Handler,
         world: &World,
         shutdown: &CancellationToken,
     ) -> Result<()> {
@@ -82,19 +84,19 @@ impl Serving {
             tls: self.tls(world, shutdown)?,
             guard: self.delegation.guard(name, world).await?,
         };
-        Ok(start_secure(config, pages, shutdown).await?)
+        Ok(start_secure(config, handler, shutdown).await?)
     }
 }
 
 /// A self-signed certificate, as upstream generates for a component without one.
-fn self_signed(address: IpAddr, world: &World) -> Result<Pair> {
+fn self_signed(address: IpAddr, world: &World) -> Result<CertKeyPair> {
     let now = world.clock.now();
     let addresses = if address.is_unspecified() {
         vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(std::net::Ipv6Addr::LOCALHOST)]
     } else {
         vec![address]
     };
-    Authority::new("localhost-ca", None, now)?
+    CertificateAuthority::new("localhost-ca", None, now)?
         .sign(&Subject::server("localhost", vec!["localhost".to_owned()], addresses), now)
 }
 
@@ -106,13 +108,13 @@ mod tests {
 
     use super::*;
 
-    fn ok() -> Pages {
-        Arc::new(|_: &str| Some(component_base::endpoints::Page::text("ok")))
+    fn ok() -> Handler {
+        Arc::new(|_: &str| Some(component_base::endpoints::Reply::text("ok")))
     }
 
-    fn serving(flags: &[&str]) -> Serving {
-        let command = Serving::augment_args(clap::Command::new("x")).no_binary_name(true);
-        Serving::from_arg_matches(&command.get_matches_from(flags)).unwrap()
+    fn serving(flags: &[&str]) -> ServingFlags {
+        let command = ServingFlags::augment_args(clap::Command::new("x")).no_binary_name(true);
+        ServingFlags::from_arg_matches(&command.get_matches_from(flags)).unwrap()
     }
 
     #[tokio::test]

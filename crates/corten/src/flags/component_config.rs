@@ -6,25 +6,30 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
-use super::unsupported::RATES;
+use super::unsupported::NO_RATE_LIMIT;
 use super::warnings::warn;
 
-/// Decodes a file with this `apiVersion` and `kind`. `unbuilt` lists upstream's unsupported fields. Tools
+/// Decodes a file with this `apiVersion` and `kind`. `unsupported` lists upstream's unsupported fields. Tools
 /// write them with zero values (`null`, `""`, `0s`, or objects of only those), which are accepted. Any other
 /// value is an error, and so is a field that neither `T` nor upstream knows.
-pub fn decode<T: DeserializeOwned>(text: &str, api_version: &str, kind: &str, unbuilt: &[&str]) -> Result<T> {
-    decode_with(text, api_version, kind, unbuilt, &[], &[])
+pub fn decode<T: DeserializeOwned>(
+    text: &str,
+    api_version: &str,
+    kind: &str,
+    unsupported: &[&str],
+) -> Result<T> {
+    decode_with(text, api_version, kind, unsupported, &[], &[])
 }
 
-/// Like [`decode`]. `anyway` gives, for some of the `unbuilt` fields, the one JSON value that matches
-/// Corten's behaviour and is accepted. `idle` fields are ignored, with a warning that gives the reason.
+/// Like [`decode`]. `accepted` gives, for some of the `unsupported` fields, the one JSON value that matches
+/// Corten's behaviour and is accepted. `ignored` fields are ignored, with a warning that gives the reason.
 pub fn decode_with<T: DeserializeOwned>(
     text: &str,
     api_version: &str,
     kind: &str,
-    unbuilt: &[&str],
-    anyway: &[(&str, &str)],
-    idle: &[(&str, &str)],
+    unsupported: &[&str],
+    accepted: &[(&str, &str)],
+    ignored: &[(&str, &str)],
 ) -> Result<T> {
     let mut value = apimachinery::codec::yaml::settings(text).context("decoding it")?;
     let object = value.as_object_mut().context("the file is not a YAML or JSON object")?;
@@ -38,19 +43,19 @@ pub fn decode_with<T: DeserializeOwned>(
     {
         bail!("featureGates is not supported: {name} cannot be set");
     }
-    for field in unbuilt {
+    for field in unsupported {
         if let Some(given) = object.remove(*field)
-            && asks(&given)
+            && is_set(&given)
         {
-            match anyway.iter().find(|(name, _)| name == field) {
+            match accepted.iter().find(|(name, _)| name == field) {
                 Some((_, only)) if serde_json::to_string(&given)? == *only => {}
                 Some((_, only)) => bail!("{field} is not supported: it can only be {only}"),
                 None => bail!("{field} is not supported"),
             }
         }
     }
-    for (field, why) in idle {
-        if object.remove(*field).as_ref().is_some_and(asks) {
+    for (field, why) in ignored {
+        if object.remove(*field).as_ref().is_some_and(is_set) {
             warn(format!("{field} has no effect: {why}"));
         }
     }
@@ -58,7 +63,7 @@ pub fn decode_with<T: DeserializeOwned>(
 }
 
 /// Whether a field has a non-zero value. Tools write zero values for fields that the user has not set.
-pub fn asks(value: &Value) -> bool {
+pub fn is_set(value: &Value) -> bool {
     !unset(value, false)
 }
 
@@ -97,7 +102,7 @@ impl ClientConnection {
             bail!("clientConnection.burst: Invalid value: {}: must be non-negative", self.burst);
         }
         if self.qps != 0.0 || self.burst != 0 {
-            warn(format!("clientConnection: qps and burst have no effect: {RATES}"));
+            warn(format!("clientConnection: qps and burst have no effect: {NO_RATE_LIMIT}"));
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ pub struct EtcdFlags {
 impl EtcdFlags {
     /// The flags in a form that can be saved: absolute paths, and no empty server URLs. `None` if
     /// `--etcd-servers` was not set.
-    pub fn kept(&self) -> Result<Option<EtcdFlags>> {
+    pub fn for_saving(&self) -> Result<Option<EtcdFlags>> {
         if self.etcd_servers.is_empty() {
             return Ok(None);
         }
@@ -76,7 +76,7 @@ mod tests {
             let etcd_servers = servers.iter().map(|server| (*server).to_owned()).collect();
             let flags =
                 EtcdFlags { etcd_servers, etcd_cafile: Some("ca.crt".into()), ..EtcdFlags::default() };
-            let found = flags.kept().unwrap();
+            let found = flags.for_saving().unwrap();
             assert_eq!(found.is_some(), kept, "{servers:?}");
             assert_eq!(found.as_ref().is_some_and(|etcd| etcd.mirror().is_some()), used, "{servers:?}");
             assert!(found.is_none_or(|etcd| etcd.etcd_cafile.unwrap().is_absolute()));

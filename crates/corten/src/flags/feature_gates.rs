@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use apiserver::server::features::Gates;
 use clap::Args;
 
-use super::unsupported::note_gates;
+use super::unsupported::warn_of_ignored_gates;
 use super::warnings::warn;
 
 /// The gates that the controllers support both on and off.
@@ -15,7 +15,7 @@ pub const MAX_UNAVAILABLE: &str = "MaxUnavailableStatefulSet";
 pub const STORAGE_VERSIONS: &str = "StorageVersionAPI";
 
 #[derive(Args, Clone, Debug)]
-pub struct Features {
+pub struct FeatureGateFlags {
     /// Feature gates to turn on or off, as NAME=true or NAME=false
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     feature_gates: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Features {
 
 const CHANGEABLE: [&str; 4] = [SCALE_TO_ZERO, TOLERANCE, MAX_UNAVAILABLE, STORAGE_VERSIONS];
 
-impl Features {
+impl FeatureGateFlags {
     /// Validates the gates for a component that none of the changeable gates affects.
     pub fn check_unused(&self, component: &str) -> Result<()> {
         let (gates, defaults) = (self.gates()?, Gates::default());
@@ -36,7 +36,7 @@ impl Features {
     /// Parses the gates. Only those that the controllers support both on and off can be changed.
     pub fn gates(&self) -> Result<Gates> {
         Gates::parse_among(&self.feature_gates.join(","), &CHANGEABLE)
-            .inspect(note_gates)
+            .inspect(warn_of_ignored_gates)
             .context("--feature-gates")
     }
 }

@@ -10,7 +10,7 @@ use apiserver::server::features::boolean;
 use clap::{Arg, ArgAction, Command};
 
 /// Flags for which an empty value differs from omitting the flag, although clap knows no default for them.
-const MEANT_EMPTY: &[&str] = &[
+const EMPTY_IS_SIGNIFICANT: &[&str] = &[
     // Rejected: falling back to the built-in store would start the cluster without its data.
     "etcd-servers",
     // Empty means no headers, not the default ones.
@@ -33,7 +33,7 @@ const MEANT_EMPTY: &[&str] = &[
 ];
 
 /// Lets a boolean flag accept every spelling that Go's `strconv.ParseBool` does.
-pub fn as_in_go(flag: Arg) -> Arg {
+pub fn with_go_booleans(flag: Arg) -> Arg {
     if flag.get_value_parser().type_id() == TypeId::of::<bool>() { flag.value_parser(truth) } else { flag }
 }
 
@@ -42,33 +42,33 @@ fn truth(text: &str) -> Result<bool, &'static str> {
 }
 
 /// What an empty value does in Go.
-enum Empty {
+enum EmptyValue {
     /// It is ignored: for an address, and for a list that repeated flags append to.
-    Idle,
+    Ignored,
     /// The last value wins, so the flag is unset.
     Unsets,
 }
 
 /// `None` if the flag's own parser must see the empty value: it overrides a default, or is an invalid number.
-fn empty(flag: &Arg) -> Option<Empty> {
+fn empty(flag: &Arg) -> Option<EmptyValue> {
     let is = |types: [TypeId; 2]| types.iter().any(|one| flag.get_value_parser().type_id() == *one);
     let is_list = flag.get_value_delimiter().is_some();
     // Hidden flags are the unsupported ones, which have their own rules.
-    if flag.is_hide_set() || MEANT_EMPTY.contains(&flag.get_long()?) {
+    if flag.is_hide_set() || EMPTY_IS_SIGNIFICANT.contains(&flag.get_long()?) {
         None
     } else if !is_list && is([TypeId::of::<IpAddr>(), TypeId::of::<SocketAddr>()]) {
-        Some(Empty::Idle)
+        Some(EmptyValue::Ignored)
     } else if !flag.get_default_values().is_empty() {
         None
     } else if matches!(flag.get_action(), ArgAction::Append) {
-        Some(Empty::Idle)
+        Some(EmptyValue::Ignored)
     } else {
-        (is_list || is([TypeId::of::<String>(), TypeId::of::<PathBuf>()])).then_some(Empty::Unsets)
+        (is_list || is([TypeId::of::<String>(), TypeId::of::<PathBuf>()])).then_some(EmptyValue::Unsets)
     }
 }
 
 /// Removes from the arguments those flags of `program` whose empty value means "not set".
-pub fn without_empty(
+pub fn without_empty_flags(
     program: &Command,
     words: impl IntoIterator<Item = impl Into<OsString>>,
 ) -> Vec<OsString> {
@@ -93,7 +93,7 @@ pub fn without_empty(
         let bare = format!("--{name}=");
         if word != bare.as_str() {
             kept.push(word);
-        } else if matches!(effect, Empty::Unsets) {
+        } else if matches!(effect, EmptyValue::Unsets) {
             kept.retain(|earlier| !begins(earlier.as_os_str(), &bare));
         }
     }

@@ -1,5 +1,5 @@
-//! Flag handling that several components, or a component and `up`, share: Go's flag syntax, upstream's unsupported
-//! flags, configuration files, and common groups of flags.
+//! Flag handling that several components, or a component and `up`, share: Go's flag syntax, upstream's
+//! unsupported flags, configuration files, and common groups of flags.
 
 pub mod component_config;
 pub mod etcd;

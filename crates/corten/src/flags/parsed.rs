@@ -6,20 +6,20 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 /// A component's flags, and the matches that they were built from.
-pub struct WithGiven<F>(pub F, pub Given);
+pub struct WithParsedFlags<F>(pub F, pub ParsedFlags);
 
 /// A copy of clap's matches, which also tells which flags were set explicitly.
 #[derive(Default)]
-pub struct Given(ArgMatches);
+pub struct ParsedFlags(ArgMatches);
 
-impl Given {
+impl ParsedFlags {
     /// Whether the flag of this field is absent from the command line, even if it has a default.
     pub fn lacks(&self, field: &str) -> bool {
         let mut ids = self.0.ids().map(|id| id.as_str());
         !ids.any(|id| id == field && self.0.value_source(id) == Some(ValueSource::CommandLine))
     }
 
-    /// Like [`Given::by_name`], but only the flags on the command line.
+    /// Like [`ParsedFlags::by_name`], but only the flags on the command line.
     pub fn on_command_line<F: Args>(&self) -> BTreeMap<String, String> {
         self.shown::<F>(|flag| !self.lacks(flag.get_id().as_str()))
     }
@@ -49,18 +49,18 @@ impl Given {
     }
 }
 
-impl<F: FromArgMatches> FromArgMatches for WithGiven<F> {
+impl<F: FromArgMatches> FromArgMatches for WithParsedFlags<F> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self(F::from_arg_matches(matches)?, Given(matches.clone())))
+        Ok(Self(F::from_arg_matches(matches)?, ParsedFlags(matches.clone())))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.1 = Given(matches.clone());
+        self.1 = ParsedFlags(matches.clone());
         self.0.update_from_arg_matches(matches)
     }
 }
 
-impl<F: Args> Args for WithGiven<F> {
+impl<F: Args> Args for WithParsedFlags<F> {
     fn augment_args(command: Command) -> Command {
         F::augment_args(command)
     }
@@ -86,7 +86,7 @@ mod tests {
     fn values_and_defaults() {
         let matches =
             Flags::augment_args(Command::new("x")).get_matches_from(["x", "--names=a", "--names=b"]);
-        let WithGiven(flags, given) = WithGiven::<Flags>::from_arg_matches(&matches).unwrap();
+        let WithParsedFlags(flags, given) = WithParsedFlags::<Flags>::from_arg_matches(&matches).unwrap();
         assert!(given.lacks("secure_port") && !given.lacks("names"));
         assert_eq!((flags.secure_port, flags.names.len()), (1, 2));
         assert_eq!(format!("{:?}", given.by_name::<Flags>()), r#"{"names": "[a,b]", "secure-port": "1"}"#);

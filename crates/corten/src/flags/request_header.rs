@@ -35,7 +35,7 @@ impl RequestHeaderFlags {
     /// Fills in the default header names where none are set. The API server has no such defaults: it trusts
     /// only headers that the administrator has named, and that the proxy therefore strips from its clients'
     /// requests.
-    pub fn or_usual(&self) -> Self {
+    pub fn with_default_headers(&self) -> Self {
         let or = |given: &[String], usual: &str| {
             if given.is_empty() { vec![usual.to_owned()] } else { given.to_vec() }
         };
@@ -73,7 +73,7 @@ mod tests {
     use clap::{Command, FromArgMatches as _};
 
     use super::*;
-    use crate::flags::go_compat::without_empty;
+    use crate::flags::go_compat::without_empty_flags;
 
     #[test]
     fn an_empty_list_of_headers_is_not_the_usual_one() {
@@ -81,9 +81,10 @@ mod tests {
         std::fs::write(&file, rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
         let authority = format!("--requestheader-client-ca-file={}", file.path().display());
         let command = RequestHeaderFlags::augment_args(Command::new("x"));
-        let words = without_empty(&command, ["x", authority.as_str(), "--requestheader-group-headers="]);
+        let words =
+            without_empty_flags(&command, ["x", authority.as_str(), "--requestheader-group-headers="]);
         let flags = RequestHeaderFlags::from_arg_matches(&command.get_matches_from(words)).unwrap();
-        let verifier = flags.or_usual().verifier().unwrap().unwrap();
+        let verifier = flags.with_default_headers().verifier().unwrap().unwrap();
         assert!(verifier.names().group.is_empty());
         assert_eq!(verifier.names().username, ["x-remote-user"]);
     }

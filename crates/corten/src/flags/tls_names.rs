@@ -8,7 +8,7 @@ use super::warnings::warn;
 
 /// Suites that Go has and rustls lacks. Hardening guides list some of them. They are skipped, since offering
 /// fewer suites still satisfies an allow list.
-const UNBUILT: [&str; 16] = [
+const UNSUPPORTED: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
@@ -72,7 +72,7 @@ pub fn suites(what: &str, names: &[String]) -> Result<Vec<CipherSuite>> {
     };
     let found: Vec<CipherSuite> = names.iter().filter_map(|name| find(name.as_str())).collect();
     for name in names.iter().map(String::as_str).filter(|name| find(name).is_none()) {
-        if found.is_empty() || !UNBUILT.contains(&name) {
+        if found.is_empty() || !UNSUPPORTED.contains(&name) {
             let there: Vec<&str> = built.iter().map(|(name, ..)| name.as_str()).collect();
             bail!("{what}: {name} is not supported: choose from {}", there.join(", "));
         }

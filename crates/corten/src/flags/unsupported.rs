@@ -10,15 +10,15 @@ use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 use super::warnings::warn;
 
-pub enum Rule {
+pub enum UnsupportedFlag {
     /// Rejected with this reason, unless the value is empty.
-    Refused(&'static str),
+    Rejected(&'static str),
     /// These values match Corten's behaviour and are accepted. Any other is rejected with this reason.
     Only(&'static [&'static str], &'static str),
     /// Accepted and ignored, with a warning that gives this reason.
-    Idle(Form, &'static str),
+    Ignored(ValueType, &'static str),
     /// Also ignored, but these values match Corten's behaviour and cause no warning.
-    IdleUnless(Form, &'static [&'static str], &'static str),
+    IgnoredUnless(ValueType, &'static [&'static str], &'static str),
     /// A comma-separated list. For each entry the function returns why it is ignored (`Ok`) or rejected
     /// (`Err`).
     Entries(fn(&str) -> Result<&'static str, &'static str>),
@@ -28,7 +28,7 @@ pub enum Rule {
 
 /// The type of a flag's value upstream. A malformed value is rejected even if the flag is ignored.
 #[derive(Clone, Copy)]
-pub enum Form {
+pub enum ValueType {
     Bool,
     Integer,
     Number,
@@ -36,7 +36,7 @@ pub enum Form {
     Text,
 }
 
-impl Form {
+impl ValueType {
     fn check(self, text: &str) -> Result<String, &'static str> {
         match self {
             Bool if boolean(text).is_none() => Err("expected true or false"),
@@ -48,133 +48,135 @@ impl Form {
     }
 }
 
-use Form::{Bool, Duration, Integer, Number, Text};
-use Rule::{Entries, Idle, IdleUnless, Only, Refused, Version};
+use UnsupportedFlag::{Entries, Ignored, IgnoredUnless, Only, Rejected, Version};
+use ValueType::{Bool, Duration, Integer, Number, Text};
 
 /// Flag names and their treatment. A flag that needs no value upstream needs none here.
-pub type Rules = &'static [(&'static str, Rule)];
+pub type FlagRules = &'static [(&'static str, UnsupportedFlag)];
 
 /// The unsupported flags of one component.
 pub trait Table {
-    const PARTS: &'static [Rules];
+    const PARTS: &'static [FlagRules];
 }
 
 pub const EMULATION: &str = "no older version is emulated";
-pub const RATES: &str = "there is no client-side rate limit: the API server applies priority and fairness";
+pub const NO_RATE_LIMIT: &str =
+    "there is no client-side rate limit: the API server applies priority and fairness";
 pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not supported";
 const PROFILING: &str = "profiling is not supported";
 const PULL_RATE: &str = "image pulls are not rate-limited";
 const CLOUD: &str = "cloud providers run their own controller manager";
 
-const OF_BOTH: Rules = &[
-    ("contention-profiling", IdleUnless(Bool, &["false"], PROFILING)),
-    ("kube-api-burst", Idle(Integer, RATES)),
-    ("kube-api-content-type", Idle(Text, "the content type depends on the request")),
-    ("kube-api-qps", Idle(Number, RATES)),
-    ("profiling", IdleUnless(Bool, &["false"], PROFILING)),
+const OF_BOTH: FlagRules = &[
+    ("contention-profiling", IgnoredUnless(Bool, &["false"], PROFILING)),
+    ("kube-api-burst", Ignored(Integer, NO_RATE_LIMIT)),
+    ("kube-api-content-type", Ignored(Text, "the content type depends on the request")),
+    ("kube-api-qps", Ignored(Number, NO_RATE_LIMIT)),
+    ("profiling", IgnoredUnless(Bool, &["false"], PROFILING)),
 ];
 
-const OF_CONTROLLERS: Rules = &[
-    ("attach-detach-reconcile-sync-period", Idle(Duration, "attachments are watched, not polled")),
-    ("cloud-config", Idle(Text, CLOUD)),
+const OF_CONTROLLERS: FlagRules = &[
+    ("attach-detach-reconcile-sync-period", Ignored(Duration, "attachments are watched, not polled")),
+    ("cloud-config", Ignored(Text, CLOUD)),
     ("cloud-provider", Only(&["", "external"], CLOUD)),
-    ("cluster-name", IdleUnless(Text, &["kubernetes"], CLOUD)),
-    ("configure-cloud-routes", IdleUnless(Bool, &["false"], CLOUD)),
-    ("controller-start-interval", IdleUnless(Duration, &["0s", "0"], "all controllers start at once")),
+    ("cluster-name", IgnoredUnless(Text, &["kubernetes"], CLOUD)),
+    ("configure-cloud-routes", IgnoredUnless(Bool, &["false"], CLOUD)),
+    ("controller-start-interval", IgnoredUnless(Duration, &["0s", "0"], "all controllers start at once")),
     (
         "enable-hostpath-provisioner",
-        IdleUnless(Bool, &["false"], "the provisioner kubernetes.io/host-path is not supported"),
+        IgnoredUnless(Bool, &["false"], "the provisioner kubernetes.io/host-path is not supported"),
     ),
-    ("flex-volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
-    ("min-resync-period", Idle(Duration, "changes are watched, so no resync is needed")),
+    ("flex-volume-plugin-dir", Ignored(Text, FLEX_VOLUMES)),
+    ("min-resync-period", Ignored(Duration, "changes are watched, so no resync is needed")),
 ];
 
-const OF_KUBELET: Rules = &[
+const OF_KUBELET: FlagRules = &[
     ("authentication-token-webhook", Only(&["true"], "tokens are always checked with the API server")),
     ("cloud-provider", Only(&[""], "cloud providers are not supported")),
     ("cpu-manager-policy", Only(&["none"], "the CPU manager is not supported")),
     ("enforce-node-allocatable", Only(&["pods"], "only the cgroup of all pods gets limits")),
-    ("event-burst", Idle(Integer, RATES)),
-    ("event-qps", IdleUnless(Integer, &["0"], RATES)),
-    ("kube-api-burst", Idle(Integer, RATES)),
-    ("kube-api-qps", Idle(Integer, RATES)),
-    ("make-iptables-util-chains", IdleUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
-    ("registry-burst", Idle(Integer, PULL_RATE)),
-    ("registry-qps", IdleUnless(Integer, &["0"], PULL_RATE)),
-    ("runtime-cgroups", Idle(Text, "the runtime's own resource usage is not measured")),
+    ("event-burst", Ignored(Integer, NO_RATE_LIMIT)),
+    ("event-qps", IgnoredUnless(Integer, &["0"], NO_RATE_LIMIT)),
+    ("kube-api-burst", Ignored(Integer, NO_RATE_LIMIT)),
+    ("kube-api-qps", Ignored(Integer, NO_RATE_LIMIT)),
+    ("make-iptables-util-chains", IgnoredUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
+    ("registry-burst", Ignored(Integer, PULL_RATE)),
+    ("registry-qps", IgnoredUnless(Integer, &["0"], PULL_RATE)),
+    ("runtime-cgroups", Ignored(Text, "the runtime's own resource usage is not measured")),
     (
         "streaming-connection-idle-timeout",
-        Idle(Duration, "the kubelet does not close idle streams, as upstream"),
+        Ignored(Duration, "the kubelet does not close idle streams, as upstream"),
     ),
-    ("volume-plugin-dir", Idle(Text, FLEX_VOLUMES)),
+    ("volume-plugin-dir", Ignored(Text, FLEX_VOLUMES)),
 ];
 
 #[derive(Clone, Debug)]
-pub enum OfAll {}
+pub enum CommonTable {}
 
-impl Table for OfAll {
-    const PARTS: &'static [Rules] = &[&[("vmodule", Idle(Text, "-v sets the verbosity of all modules"))]];
+impl Table for CommonTable {
+    const PARTS: &'static [FlagRules] =
+        &[&[("vmodule", Ignored(Text, "-v sets the verbosity of all modules"))]];
 }
 
-pub enum OfKubelet {}
+pub enum KubeletTable {}
 
-impl Table for OfKubelet {
-    const PARTS: &'static [Rules] = &[OF_KUBELET];
+impl Table for KubeletTable {
+    const PARTS: &'static [FlagRules] = &[OF_KUBELET];
 }
 
-pub enum OfScheduler {}
+pub enum SchedulerTable {}
 
-impl Table for OfScheduler {
-    const PARTS: &'static [Rules] = &[OF_BOTH];
+impl Table for SchedulerTable {
+    const PARTS: &'static [FlagRules] = &[OF_BOTH];
 }
 
-pub enum OfControllers {}
+pub enum ControllerManagerTable {}
 
-impl Table for OfControllers {
-    const PARTS: &'static [Rules] = &[OF_BOTH, OF_CONTROLLERS];
+impl Table for ControllerManagerTable {
+    const PARTS: &'static [FlagRules] = &[OF_BOTH, OF_CONTROLLERS];
 }
 
 /// The command-line flags generated from a [`Table`]. They are hidden from `--help`.
 #[derive(Clone, Debug)]
-pub struct Absent<T> {
+pub struct UnsupportedFlags<T> {
     /// The flags that were set and are ignored, each with the reason.
-    pub idle: Vec<(&'static str, &'static str)>,
+    pub ignored: Vec<(&'static str, &'static str)>,
     table: PhantomData<T>,
 }
 
-impl<T> Absent<T> {
+impl<T> UnsupportedFlags<T> {
     /// Warns about each ignored flag.
-    pub fn note(&self) {
-        for (flag, why) in &self.idle {
+    pub fn warn_of_ignored(&self) {
+        for (flag, why) in &self.ignored {
             warn(format!("--{flag} has no effect: {why}"));
         }
     }
 }
 
 /// Warns about feature gates that have no effect.
-pub fn note_gates(gates: &Gates) {
+pub fn warn_of_ignored_gates(gates: &Gates) {
     for name in gates.idle() {
         warn(format!("the feature gate {name} has no effect: the store itself is the watch cache"));
     }
 }
 
-impl<T: Table> clap::FromArgMatches for Absent<T> {
+impl<T: Table> clap::FromArgMatches for UnsupportedFlags<T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut idle = Vec::new();
+        let mut ignored = Vec::new();
         for (flag, rule) in T::PARTS.iter().copied().flatten() {
             let given: Vec<&String> = matches.get_many(flag).into_iter().flatten().collect();
             let Some(last) = given.last() else { continue };
             let why = match rule {
-                Refused(_) if last.is_empty() => continue,
-                Refused(why) => *why,
-                Only(values, _) | IdleUnless(_, values, _) if is_among(values, last) => continue,
+                Rejected(_) if last.is_empty() => continue,
+                Rejected(why) => *why,
+                Only(values, _) | IgnoredUnless(_, values, _) if is_among(values, last) => continue,
                 Only(_, why) => why,
                 Entries(judge) => {
                     let entries =
                         given.iter().flat_map(|list| list.split(',')).filter(|entry| !entry.is_empty());
                     match entries.map(*judge).collect::<Result<Vec<_>, _>>() {
                         Ok(whys) => {
-                            idle.extend(whys.first().map(|why| (*flag, *why)));
+                            ignored.extend(whys.first().map(|why| (*flag, *why)));
                             continue;
                         }
                         Err(why) => why,
@@ -182,14 +184,14 @@ impl<T: Table> clap::FromArgMatches for Absent<T> {
                 }
                 Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
                 Version(own) => &format!("{EMULATION}; it can only be {own}"),
-                Idle(_, why) | IdleUnless(_, _, why) => {
-                    idle.push((*flag, *why));
+                Ignored(_, why) | IgnoredUnless(_, _, why) => {
+                    ignored.push((*flag, *why));
                     continue;
                 }
             };
             return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--{flag}: {why}\n")));
         }
-        Ok(Self { idle, table: PhantomData })
+        Ok(Self { ignored, table: PhantomData })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -212,13 +214,13 @@ fn names_only(list: &str, own: &str) -> bool {
     })
 }
 
-impl<T: Table> clap::Args for Absent<T> {
+impl<T: Table> clap::Args for UnsupportedFlags<T> {
     fn augment_args(command: Command) -> Command {
         T::PARTS.iter().copied().flatten().fold(command, |command, (flag, rule)| {
             let flag = Arg::new(*flag).long(*flag).hide(true).action(ArgAction::Append);
             let bare = flag.clone().num_args(0..=1).default_missing_value("true");
             command.arg(match rule {
-                Idle(form, _) | IdleUnless(form, ..) => {
+                Ignored(form, _) | IgnoredUnless(form, ..) => {
                     let flag = if matches!(form, Bool) { bare } else { flag };
                     flag.value_parser(move |text: &str| form.check(text))
                 }

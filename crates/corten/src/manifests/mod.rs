@@ -267,12 +267,14 @@ impl Controller {
             Some(Attempt { failure: None, .. }) => return None,
             attempt => attempt.is_some(),
         };
-        // Each retry may wait for a webhook's timeout, and a change to another file must not wait for them all.
+        // Each retry may wait for a webhook's timeout, and a change to another file must not wait for them
+        // all.
         if is_retry && self.has_changed() {
             return self.last_failure(&item.id);
         }
         let applied = requests::apply(&self.client, resource, &item.id, &item.object.body).await;
-        // An object that the user has deleted and created again keeps its old UID here, and so is never deleted.
+        // An object that the user has deleted and created again keeps its old UID here, and so is never
+        // deleted.
         if let Some(result) =
             applied.as_ref().ok().filter(|r| r.is_new || !self.record.contains_key(&item.id))
         {

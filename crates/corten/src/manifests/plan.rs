@@ -116,7 +116,8 @@ pub enum Removal<'a> {
     WaitFor(&'a str),
 }
 
-/// `failed` are the items that are not applied. A typo in a kind or a namespace must not delete the working object.
+/// `failed` are the items that are not applied. A typo in a kind or a namespace must not delete the working
+/// object.
 pub fn removals<'a>(
     record: &Record,
     entries: &'a Entries,

@@ -1,5 +1,5 @@
-//! Waits for changes in a tree of folders. Unlike [`linux::inotify`] it also sees new folders and links, and knows which
-//! files are still being written.
+//! Waits for changes in a tree of folders. Unlike [`linux::inotify`] it also sees new folders and links, and
+//! knows which files are still being written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,7 +20,8 @@ use super::folder::{self, Entries};
 const SETTLE: Duration = Duration::from_millis(500);
 /// A folder that is never quiet is read after this long.
 const MAX_SETTLE: Duration = Duration::from_secs(10);
-/// A file that was written to and not closed counts as complete after this long. `truncate(2)` closes nothing.
+/// A file that was written to and not closed counts as complete after this long. `truncate(2)` closes
+/// nothing.
 const MAX_WRITE_PAUSE: Duration = Duration::from_secs(60);
 
 pub struct FolderWatch {

@@ -121,7 +121,8 @@ stop_post() {{
     ))
 }
 
-/// The proxy variables among `environment`, in a form that both systemd and a shell read. Empty if there are none.
+/// The proxy variables among `environment`, in a form that both systemd and a shell read. Empty if there are
+/// none.
 pub fn proxy_file(environment: impl Iterator<Item = (String, String)>) -> Result<String> {
     let mut text = String::new();
     for (name, value) in environment {

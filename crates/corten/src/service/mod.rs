@@ -82,7 +82,8 @@ impl Service {
         }
     }
 
-    /// Writes the unit or script, and has it started at boot. `proxies` replaces the saved ones unless it is empty.
+    /// Writes the unit or script, and has it started at boot. `proxies` replaces the saved ones unless it is
+    /// empty.
     pub fn install(&self, text: &str, proxies: &str) -> Result<()> {
         if !proxies.is_empty() {
             let file = Path::new(files::PROXY_FILE);

@@ -17,7 +17,8 @@ fn service_of(process: &str) -> Option<String> {
     service_in(&std::fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?).map(str::to_owned)
 }
 
-/// The unit whose main process this is. Such a process must be stopped through systemd, which would restart it.
+/// The unit whose main process this is. Such a process must be stopped through systemd, which would restart
+/// it.
 pub fn supervising(pid: i32) -> Option<String> {
     let pid = pid.to_string();
     let unit = service_of(&pid).filter(|_| Manager::detect() == Some(Manager::Systemd))?;

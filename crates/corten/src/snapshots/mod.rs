@@ -28,7 +28,7 @@ const SCHEDULE: &str = "0 */12 * * *";
 const RETENTION: usize = 5;
 
 /// The longest sleep, since the wall clock may be set meanwhile.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const MAX_SLEEP: Duration = Duration::from_secs(600);
 
 /// Where the cluster's state is stored.
 pub enum State {
@@ -37,7 +37,7 @@ pub enum State {
 }
 
 /// A client for the external etcd, if the cluster uses one.
-pub fn elsewhere(settings: &Settings) -> Result<Option<Client>> {
+pub fn external_etcd(settings: &Settings) -> Result<Option<Client>> {
     let config = settings.etcd.as_ref().and_then(EtcdFlags::mirror);
     config.map(|config| Client::new(config.client)).transpose().context("connecting to etcd")
 }
@@ -87,9 +87,9 @@ impl Snapshots {
             begin = begin.min(now);
             let names = list(&self.directory).unwrap_or_default();
             let Some(due) = plan::due(&self.schedule, &names, &self.mark, begin, now, &zone) else { return };
-            pause = LOOK_AGAIN;
+            pause = MAX_SLEEP;
             if due > now {
-                let wait = Duration::try_from(due.duration_since(now)).unwrap_or(LOOK_AGAIN);
+                let wait = Duration::try_from(due.duration_since(now)).unwrap_or(MAX_SLEEP);
                 pause = pause.min(wait);
                 continue;
             }

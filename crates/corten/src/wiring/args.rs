@@ -114,8 +114,8 @@ pub fn subject_alternative_names(values: &[String]) -> Result<(Vec<String>, Vec<
     Ok((dns_names, addresses))
 }
 
-/// The cgroup driver that the user asks for: by `--cgroup-driver`, by `--kubelet-arg cgroup-driver=`, or in the
-/// kubelet's configuration file.
+/// The cgroup driver that the user asks for: by `--cgroup-driver`, by `--kubelet-arg cgroup-driver=`, or in
+/// the kubelet's configuration file.
 pub fn cgroup_driver(settings: &Settings) -> Option<CgroupDriver> {
     // A start reports the error; `down` must work although the file is gone.
     kubelet_args::cgroup_driver(settings).unwrap_or(settings.node.cgroup_driver)
@@ -128,8 +128,8 @@ pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::C
     Ok(setup)
 }
 
-/// Serves the proxy's health endpoints and metrics, by default on the loopback address. A default port may be another
-/// cluster's; one that the user has asked for and that cannot be used is a problem.
+/// Serves the proxy's health endpoints and metrics, by default on the loopback address. A default port may be
+/// another cluster's; one that the user has asked for and that cannot be used is a problem.
 pub async fn serve_proxy_endpoints(
     directory: &Directory,
     setup: &ProxySetup,

@@ -1,6 +1,7 @@
 //! The cgroups of a cluster's pods, the driver that creates them, and the pods' graceful stop at a shutdown.
 //!
-//! **Invariant.** A cluster keeps its driver while its pods run. Their containers cannot move to other cgroups.
+//! **Invariant.** A cluster keeps its driver while its pods run. Their containers cannot move to other
+//! cgroups.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -102,7 +103,8 @@ pub fn prepare(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Tells the kubelet where the pods' cgroups are and how to stop pods at a shutdown, and reports what will not work.
+/// Tells the kubelet where the pods' cgroups are and how to stop pods at a shutdown, and reports what will
+/// not work.
 pub async fn configure(config: &mut kubelet::Config, settings: &Settings) -> Result<()> {
     config.cgroup_root = cgroup_root(settings);
     config.cgroup_driver = driver(settings);
@@ -221,8 +223,8 @@ pub fn has_cgroups(settings: &Settings) -> bool {
         .is_ok_and(|cgroups| DRIVERS.iter().any(|driver| cgroups.exists(&root_group(settings, *driver))))
 }
 
-/// Removes the cluster's cgroups and its drop-in for logind. The groups are empty by now, unless containerd has lost
-/// track of a process.
+/// Removes the cluster's cgroups and its drop-in for logind. The groups are empty by now, unless containerd
+/// has lost track of a process.
 pub fn remove_cgroups(settings: &Settings) -> Result<()> {
     let cgroups = Cgroups::discover()?;
     for driver in DRIVERS {

@@ -16,10 +16,11 @@ use tokio_util::task::TaskTracker;
 use super::kubeconfigs::Kubeconfigs;
 use super::progress::Progress;
 use super::{
-    args, joined, manifests, network, node, node_metadata, node_ready, pod_logs, runtime, transport, volumes,
+    args, joined_nodes, manifests, network, node, node_metadata, node_ready, pod_logs, runtime, transport,
+    volumes,
 };
 use crate::certificates;
-use crate::certificates::rotate::{self, Bundle, Identities, Wanted};
+use crate::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -33,7 +34,7 @@ use crate::{api_server, datastore};
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster {
     /// `None` on a joined node.
-    server: Option<(api_server::Serving, datastore::Opened)>,
+    server: Option<(api_server::ServerHandle, datastore::Datastore)>,
     /// All tasks that use the API server. The shutdown token ends them.
     parts: TaskTracker,
     failed: tokio::sync::mpsc::Receiver<anyhow::Error>,
@@ -84,7 +85,7 @@ async fn begin(
     let wanted = wanted(settings)?;
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
-    let of_kubelets = pki::identity::Authorities::new(&bundle.authority.certificate)?;
+    let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
     let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
@@ -138,7 +139,7 @@ async fn begin(
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
 
-    let state = match snapshots::elsewhere(settings)? {
+    let state = match snapshots::external_etcd(settings)? {
         Some(etcd) => State::Elsewhere(etcd),
         None => {
             parts.spawn(datastore::serve(&opened.store, &directory.etcd_socket(), shutdown.clone())?);
@@ -157,7 +158,7 @@ async fn begin(
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
     volumes::prepare(directory, settings, &admin).await?;
     manifests::start(directory, settings, &admin, &world, &node_parts).await?;
-    parts.spawn(joined::run(directory.clone(), admin.clone(), world.clone(), shutdown.clone()));
+    parts.spawn(joined_nodes::run(directory.clone(), admin.clone(), world.clone(), shutdown.clone()));
     let clients = node::Clients {
         kubelet: transport::client(&server, &node_user, &["system:nodes"], "kubelet"),
         proxy: transport::client(&server, "system:kube-proxy", &[], "kube-proxy"),
@@ -210,7 +211,7 @@ async fn start_node(
         // Before the kubelet, which may start pods at once. The runtime comes up meanwhile.
         let lock = || "another program may hold its lock".to_owned();
         progress
-            .patiently("iptables", lock, None, network::open_firewall(directory, settings, parts))
+            .wait_with_notices("iptables", lock, None, network::open_firewall(directory, settings, parts))
             .await?;
         pod_logs::prepare(directory, parts);
         let node = node::start(directory, settings, clients, runtime, world, parts);
@@ -218,7 +219,7 @@ async fn start_node(
             Some(endpoint) => format!("see the log of the runtime at {endpoint}"),
             None => format!("its log is {}", directory.containerd().join("containerd.log").display()),
         };
-        progress.patiently("the container runtime and its images", log, None, node).await?
+        progress.wait_with_notices("the container runtime and its images", log, None, node).await?
     };
     tokio::select! {
         biased;
@@ -313,7 +314,7 @@ fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
     verifier.context("reading the front proxy CA")
 }
 
-fn wanted(settings: &Settings) -> Result<Wanted> {
+fn wanted(settings: &Settings) -> Result<CertificateSpec> {
     let (more_names, more_addresses) = args::subject_alternative_names(&settings.control_plane.tls_san)?;
     let mut addresses = vec![
         IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -336,7 +337,7 @@ fn wanted(settings: &Settings) -> Result<Wanted> {
     names.extend(more_names);
     names.sort();
     names.dedup();
-    Ok(Wanted {
+    Ok(CertificateSpec {
         api_server_names: names,
         api_server_addresses: addresses,
         node_name: settings.node_name.clone(),

@@ -1,4 +1,5 @@
-//! The API objects of the cluster DNS: the Service `kube-dns` with its EndpointSlice, and the ConfigMap `coredns-custom`.
+//! The API objects of the cluster DNS: the Service `kube-dns` with its EndpointSlice, and the ConfigMap
+//! `coredns-custom`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -40,8 +41,8 @@ pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -
     write_slice.await.context("writing the EndpointSlice of kube-system/kube-dns")
 }
 
-/// Deletes what [`publish`] has created, so that another DNS can take the address. A Service that has been given a selector
-/// belongs to that DNS already.
+/// Deletes what [`publish`] has created, so that another DNS can take the address. A Service that has been
+/// given a selector belongs to that DNS already.
 pub async fn withdraw(admin: &Client, address: IpAddr) -> Result<()> {
     let (service, slice) = dns::service_objects(address, SocketAddr::new(address, 0));
     // The slice goes last: it shows that the Service is ours.

@@ -12,10 +12,11 @@ use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::manifests::{self, Controller};
-use crate::unsupported;
+use crate::unsupported_features;
 use crate::world::World;
 
-/// How long the start waits for the first pass, so that `up` can print its problems. containerd starts meanwhile.
+/// How long the start waits for the first pass, so that `up` can print its problems. containerd starts
+/// meanwhile.
 const FIRST_PASS: Duration = Duration::from_millis(300);
 
 /// The client is an administrator's.
@@ -28,7 +29,13 @@ pub async fn start(
 ) -> Result<()> {
     let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
     let sent = directory.state().join("warnings");
-    parts.tracker.spawn(unsupported::run(client.clone(), sent, clock, entropy, parts.shutdown.clone()));
+    parts.tracker.spawn(unsupported_features::run(
+        client.clone(),
+        sent,
+        clock,
+        entropy,
+        parts.shutdown.clone(),
+    ));
 
     let (folder, problems) = (directory.manifests(), Problems::of(directory));
     if settings.is_enabled(Feature::Manifests) {

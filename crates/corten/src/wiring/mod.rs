@@ -4,7 +4,7 @@ pub mod args;
 pub mod cgroups;
 pub mod cluster;
 mod dns_objects;
-pub mod joined;
+pub mod joined_nodes;
 mod kubeconfigs;
 pub mod kubelet;
 mod manifests;

@@ -167,8 +167,8 @@ pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
     }
 }
 
-/// Removes the rules, the bridge, the host ports and the routes. The pods are gone by now. A step that fails does not keep
-/// the others from being tried.
+/// Removes the rules, the bridge, the host ports and the routes. The pods are gone by now. A step that fails
+/// does not keep the others from being tried.
 pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
     let pod_network = cni::cleanup(&cni_config(directory, settings)).await;

@@ -12,8 +12,8 @@ use tokio_util::task::TaskTracker;
 use super::progress::Progress;
 use super::runtime::{self, Runtime};
 use super::volumes;
-use crate::certificates::requested::{Purpose, Requested};
-use crate::certificates::trusted;
+use crate::certificates::ca_refresh;
+use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, invitation, reserve};
 use crate::world::World;
@@ -74,7 +74,7 @@ impl Clients {
             parts.tracker.spawn(certificate.rotate(client("kubelet"), parts.shutdown.clone()));
         }
         let (clock, shutdown) = (world.clock.clone(), parts.shutdown.clone());
-        parts.tracker.spawn(trusted::follow(directory.authority(), client("kubelet"), clock, shutdown));
+        parts.tracker.spawn(ca_refresh::follow(directory.authority(), client("kubelet"), clock, shutdown));
         Ok(Clients {
             kubelet: client("kubelet"),
             proxy: client("kube-proxy"),
@@ -92,10 +92,10 @@ pub fn access(directory: &Directory, settings: &Settings, world: &World) -> Resu
 }
 
 /// A joined node's client certificate and serving certificate.
-fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [Requested; 2] {
+fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [NodeCertificate; 2] {
     let name = &settings.node_name;
     [Purpose::Client, Purpose::Serving(name.clone(), settings.advertise_address)]
-        .map(|purpose| Requested::new(directory.pki(), name, purpose, world.clone()))
+        .map(|purpose| NodeCertificate::new(directory.pki(), name, purpose, world.clone()))
 }
 
 /// Starts everything on the node that uses the API server.
@@ -123,7 +123,7 @@ pub async fn start(
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
     volumes::provision(directory, settings, clients.volumes, world, parts);
 
-    let reserve = reserve::make(directory.clone());
+    let reserve = reserve::allocate(directory.clone());
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
     super::network::start(directory, settings, clients.proxy, clients.admin, sandboxes, world, parts).await
 }

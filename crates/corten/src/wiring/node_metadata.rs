@@ -1,7 +1,7 @@
 //! Keeps the labels and taints of the settings on the Node, also on one that is already registered.
 //!
-//! **Invariant.** Only what an earlier start has set is removed, and only while it still has that value. An annotation
-//! of the Node records it, so that the record changes in the same write.
+//! **Invariant.** Only what an earlier start has set is removed, and only while it still has that value. An
+//! annotation of the Node records it, so that the record changes in the same write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -236,8 +236,8 @@ impl Reconciler {
     }
 }
 
-/// Brings the registered Node in line with the settings, and keeps trying in the background if that fails. `client` is
-/// an administrator's on the server, and the kubelet's on a joined node.
+/// Brings the registered Node in line with the settings, and keeps trying in the background if that fails.
+/// `client` is an administrator's on the server, and the kubelet's on a joined node.
 pub async fn reconcile(
     directory: &Directory,
     settings: &Settings,

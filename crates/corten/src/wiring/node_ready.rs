@@ -62,7 +62,8 @@ pub async fn wait(
         _ => "the kubelet has not reported yet".to_owned(),
     };
     let what = format!("node {name} to be Ready");
-    let is_ready = progress.patiently(&what, why, progress.ready_within, outcome(state.clone())).await??;
+    let is_ready =
+        progress.wait_with_notices(&what, why, progress.ready_within, outcome(state.clone())).await??;
     for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {
         progress.say(&format!("but node {name} has {pressure}"));
     }
@@ -95,8 +96,8 @@ async fn outcome(mut state: watch::Receiver<State>) -> Result<bool> {
     until(|state| *state == State::Ready).await.map(|()| true)
 }
 
-/// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut. Heartbeats have
-/// whole seconds, and the clock may be set back during a boot.
+/// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut.
+/// Heartbeats have whole seconds, and the clock may be set back during a boot.
 fn is_of_this_start(condition: &NodeCondition, started: Timestamp, now: Timestamp) -> bool {
     let since = if now < started { now.as_second() - 10 } else { started.as_second() };
     condition.last_heartbeat_time.as_ref().is_some_and(|time| time.0.as_second() >= since)

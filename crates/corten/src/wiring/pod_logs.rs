@@ -1,7 +1,8 @@
-//! Where the logs of containers are stored: under `/var/log` for the default data directory, where log collectors look,
-//! and under `D/logs/pods` otherwise.
+//! Where the logs of containers are stored: under `/var/log` for the default data directory, where log
+//! collectors look, and under `D/logs/pods` otherwise.
 //!
-//! **Invariant.** In `/var/log`, only the logs of this node's pods are touched: those with a directory in `D/kubelet/pods`.
+//! **Invariant.** In `/var/log`, only the logs of this node's pods are touched: those with a directory in
+//! `D/kubelet/pods`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -125,8 +126,8 @@ fn leads_into(link: &Path, folder: &Path) -> bool {
     fs::read_link(link).is_ok_and(|target| target.starts_with(folder))
 }
 
-/// Makes a pod's log directory appear in `folder`. The old path stays valid, because the container runtime keeps it for
-/// each container that exists.
+/// Makes a pod's log directory appear in `folder`. The old path stays valid, because the container runtime
+/// keeps it for each container that exists.
 fn relocate(log: &Path, folder: &Path) -> io::Result<()> {
     let new = folder.join(log.file_name().unwrap_or_default());
     if log.is_symlink() {

@@ -55,7 +55,7 @@ impl Progress {
     ///
     /// # Errors
     /// If the step takes longer than `within`.
-    pub async fn patiently<T>(
+    pub async fn wait_with_notices<T>(
         &self,
         what: &str,
         why: impl Fn() -> String,

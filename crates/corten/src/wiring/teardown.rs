@@ -24,8 +24,8 @@ const CNI_RESULTS: &str = "/var/lib/cni/results";
 /// How many sandboxes are removed at a time.
 const PARALLEL_REMOVALS: usize = 8;
 
-/// Stops and removes everything of the cluster that still runs; its data stays. Pods get their grace periods, or
-/// `max_grace` at most.
+/// Stops and removes everything of the cluster that still runs; its data stays. Pods get their grace periods,
+/// or `max_grace` at most.
 pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<Duration>) -> Result<()> {
     network::cni::sweep(&super::network::cni_config(directory, settings));
     if uses_own_containerd(directory, settings) {
@@ -56,7 +56,8 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     Ok(())
 }
 
-/// Stops the cluster's pods gracefully and removes nothing, for a machine that shuts down. Its kubelet must not be running.
+/// Stops the cluster's pods gracefully and removes nothing, for a machine that shuts down. Its kubelet must
+/// not be running.
 pub async fn stop_pods(
     directory: &Directory,
     settings: &Settings,
@@ -119,8 +120,8 @@ async fn external_runtime(settings: &Settings) -> Option<cri::Client> {
     connected.inspect_err(warn).ok()
 }
 
-/// Whether this cluster's kubelet has created a sandbox. A copy of the data directory has the same pods, so they count only
-/// when the directory that created them is gone: it has been moved.
+/// Whether this cluster's kubelet has created a sandbox. A copy of the data directory has the same pods, so
+/// they count only when the directory that created them is gone: it has been moved.
 fn is_of_cluster(sandbox: &PodSandbox, directory: &Directory) -> bool {
     let Some(owner) = sandbox.annotations.get(kubelet::pod::labels::OWNER).map(Path::new) else {
         return false;
@@ -148,7 +149,8 @@ async fn remove_pods(
     removals.buffer_unordered(PARALLEL_REMOVALS).collect::<Vec<_>>().await.into_iter().collect()
 }
 
-/// Removes what containerd leaves in the machine's directories when a sandbox's shim was killed, or lost in a reboot.
+/// Removes what containerd leaves in the machine's directories when a sandbox's shim was killed, or lost in a
+/// reboot.
 fn remove_sandbox_files<'a>(socket: &Path, sandboxes: impl Iterator<Item = &'a String>) {
     let results: Vec<PathBuf> = entries(Path::new(CNI_RESULTS)).collect();
     for id in sandboxes {

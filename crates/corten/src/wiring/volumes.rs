@@ -68,8 +68,8 @@ fn prepare_storage_path(path: &Path) -> Option<Problem> {
     })
 }
 
-/// Deletes this cluster's volumes outside `D/volumes`. Call it after the pods have stopped, and before the rest of the data
-/// directory is deleted.
+/// Deletes this cluster's volumes outside `D/volumes`. Call it after the pods have stopped, and before the
+/// rest of the data directory is deleted.
 pub fn purge(directory: &Directory) -> Result<()> {
     for path in Locations::new(&directory.root).purge().context("deleting the cluster's volumes")? {
         println!("{} stays: it was last used from another data directory", path.display());
@@ -218,9 +218,9 @@ mod tests {
     use super::*;
 
     /// A server that has no class, and responds to a create with this code.
-    struct Empty(u16);
+    struct ServerWithoutClass(u16);
 
-    impl Transport for Empty {
+    impl Transport for ServerWithoutClass {
         fn send(
             &self,
             request: http::Request<Bytes>,
@@ -241,7 +241,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::new(root.path()).unwrap();
         for (code, made) in [(403, false), (201, true)] {
-            ensure_class(&directory, &Client::new(Arc::new(Empty(code)), "test")).await.unwrap();
+            ensure_class(&directory, &Client::new(Arc::new(ServerWithoutClass(code)), "test")).await.unwrap();
             assert_eq!(directory.storage_class().exists(), made, "{code}");
         }
     }

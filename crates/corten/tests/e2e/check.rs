@@ -7,7 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use super::cluster::{
-    CORTEN, Cluster, IMAGE, Said, able, etcd_servers, eventually, find, ip, run, step, stop,
+    CORTEN, Cluster, CommandOutput, IMAGE, can_run_cluster, etcd_servers, eventually, find, ip, run, step,
+    stop,
 };
 
 const HOST: &str = "10.203.82.2";
@@ -78,14 +79,14 @@ fn nft(script: &str) -> String {
 }
 
 /// For [`eventually`].
-fn saying(said: Said, words: &str) -> Result<Said, Said> {
+fn saying(said: CommandOutput, words: &str) -> Result<CommandOutput, CommandOutput> {
     if said.out.contains(words) { Ok(said) } else { Err(said) }
 }
 
 #[test]
 fn a_cluster_fits_its_host_and_says_what_does_not_work() {
     // An external etcd is unreachable from a private network namespace.
-    if !able() || etcd_servers().is_some() {
+    if !can_run_cluster() || etcd_servers().is_some() {
         return;
     }
     linux::netns::Namespace::new().unwrap().run(in_a_network_of_its_own).unwrap();

@@ -46,7 +46,7 @@ pub fn eventually<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, 
 
 /// A program's output and exit code.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     command: String,
     /// -1 when a signal or this suite's time limit ended it.
     pub code: i32,
@@ -54,30 +54,30 @@ pub struct Said {
     pub err: String,
 }
 
-impl Display for Said {
+impl Display for CommandOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ended with {}\n{}{}", self.command, self.code, self.out, self.err)
     }
 }
 
-impl Said {
+impl CommandOutput {
     /// Asserts success.
     #[track_caller]
-    pub fn ok(self) -> Said {
+    pub fn ok(self) -> CommandOutput {
         assert_eq!(self.code, 0, "{self}");
         self
     }
 
     /// Asserts a non-zero exit code, rather than a signal or timeout.
     #[track_caller]
-    pub fn fails(self) -> Said {
+    pub fn fails(self) -> CommandOutput {
         assert!(self.code > 0, "{self}");
         self
     }
 
     /// Asserts that the output contains each of these strings.
     #[track_caller]
-    pub fn has(self, words: &[&str]) -> Said {
+    pub fn has(self, words: &[&str]) -> CommandOutput {
         for word in words {
             assert!(self.out.contains(word) || self.err.contains(word), "lacks {word:?}: {self}");
         }
@@ -90,12 +90,12 @@ impl Said {
     }
 
     /// For [`eventually`]: `Ok` on success.
-    pub fn done(self) -> Result<Said, Said> {
+    pub fn done(self) -> Result<CommandOutput, CommandOutput> {
         if self.code == 0 { Ok(self) } else { Err(self) }
     }
 
     /// For [`eventually`]: `Ok` on success with exactly this output.
-    pub fn is(self, expect: &str) -> Result<Said, Said> {
+    pub fn is(self, expect: &str) -> Result<CommandOutput, CommandOutput> {
         if self.code == 0 && self.out.trim() == expect { Ok(self) } else { Err(self) }
     }
 }
@@ -117,7 +117,7 @@ fn text(bytes: &Mutex<Vec<u8>>) -> String {
 }
 
 /// Runs a program to completion, and kills it if it hangs.
-pub fn run(command: &mut Command, input: &str) -> Said {
+pub fn run(command: &mut Command, input: &str) -> CommandOutput {
     let name =
         Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy().into_owned();
     let name = command.get_args().fold(name, |name, arg| format!("{name} {}", arg.to_string_lossy()));
@@ -155,7 +155,12 @@ pub fn run(command: &mut Command, input: &str) -> Said {
     if status.is_none() {
         err.push_str("\n(killed: it did not end)");
     }
-    Said { command: name, code: status.and_then(|status| status.code()).unwrap_or(-1), out: text(&out), err }
+    CommandOutput {
+        command: name,
+        code: status.and_then(|status| status.code()).unwrap_or(-1),
+        out: text(&out),
+        err,
+    }
 }
 
 #[track_caller]
@@ -172,14 +177,14 @@ pub fn stop(dir: &Path) {
 }
 
 /// A program that runs until this is dropped.
-pub struct Background {
+pub struct BackgroundProcess {
     child: Mutex<Child>,
     out: Arc<Mutex<Vec<u8>>>,
     err: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Background {
-    pub fn start(command: &mut Command) -> Background {
+impl BackgroundProcess {
+    pub fn start(command: &mut Command) -> BackgroundProcess {
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -188,7 +193,7 @@ impl Background {
             .unwrap_or_else(|error| panic!("starting {command:?}: {error}"));
         let (out, _) = collect(child.stdout.take().unwrap());
         let (err, _) = collect(child.stderr.take().unwrap());
-        Background { child: Mutex::new(child), out, err }
+        BackgroundProcess { child: Mutex::new(child), out, err }
     }
 
     pub fn out(&self) -> String {
@@ -221,7 +226,7 @@ impl Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.child().kill();
         let _ = self.child().wait();
@@ -250,7 +255,7 @@ pub fn kubectls() -> Vec<PathBuf> {
 }
 
 /// Whether this machine can run a cluster. If `CI` is set, a missing prerequisite is a failure.
-pub fn able() -> bool {
+pub fn can_run_cluster() -> bool {
     let mut missing: Vec<&str> = ["kubectl", "containerd", "runc", "nft", "busybox", "curl"]
         .into_iter()
         .filter(|program| find(program).is_none())
@@ -327,7 +332,7 @@ impl Cluster {
 
     /// The data directory with images, nothing started.
     pub fn prepare(flags: &[&str]) -> Option<Cluster> {
-        if !able() {
+        if !can_run_cluster() {
             return None;
         }
         let temporary = tempfile::Builder::new().prefix("e2e").rand_bytes(5).tempdir_in("/tmp").unwrap();
@@ -344,19 +349,19 @@ impl Cluster {
         Some(Cluster { _temporary: temporary, dir, home, port: free_port(), flags })
     }
 
-    /// `corten COMMAND --data-dir D ARGS`. `down` kills the pods, most of which ignore SIGTERM, unless it is given a
-    /// grace period.
-    pub fn corten(&self, command: &[&str], args: &[&str]) -> Said {
+    /// `corten COMMAND --data-dir D ARGS`. `down` kills the pods, most of which ignore SIGTERM, unless it is
+    /// given a grace period.
+    pub fn corten(&self, command: &[&str], args: &[&str]) -> CommandOutput {
         let at_once = command == ["down"] && !args.iter().any(|arg| arg.starts_with("--grace-period"));
         let at_once = at_once.then_some("--grace-period=0");
         run(Command::new(CORTEN).args(command).arg("--data-dir").arg(&self.dir).args(args).args(at_once), "")
     }
 
-    pub fn up(&self) -> Said {
+    pub fn up(&self) -> CommandOutput {
         self.up_with(&[])
     }
 
-    pub fn up_with(&self, flags: &[&str]) -> Said {
+    pub fn up_with(&self, flags: &[&str]) -> CommandOutput {
         let port = self.port.to_string();
         let mut args = vec!["--secure-port", &port, "--detach"];
         args.extend(self.flags.iter().map(String::as_str));
@@ -388,41 +393,52 @@ impl Cluster {
     }
 
     /// Runs the kubectl on `PATH` as the administrator.
-    pub fn kubectl(&self, args: &[&str]) -> Said {
+    pub fn kubectl(&self, args: &[&str]) -> CommandOutput {
         self.kubectl_with(args, "")
     }
 
-    pub fn kubectl_with(&self, args: &[&str], input: &str) -> Said {
+    pub fn kubectl_with(&self, args: &[&str], input: &str) -> CommandOutput {
         run(&mut self.command(Path::new("kubectl"), args), input)
     }
 
     /// Another kubectl.
-    pub fn other_kubectl(&self, program: &Path, args: &[&str], input: &str) -> Said {
+    pub fn other_kubectl(&self, program: &Path, args: &[&str], input: &str) -> CommandOutput {
         run(&mut self.command(program, args), input)
     }
 
     /// Another kubectl, with variables in its environment.
-    pub fn kubectl_in(&self, program: &Path, variables: &[(&str, &str)], args: &[&str], input: &str) -> Said {
+    pub fn kubectl_in(
+        &self,
+        program: &Path,
+        variables: &[(&str, &str)],
+        args: &[&str],
+        input: &str,
+    ) -> CommandOutput {
         run(self.command(program, args).envs(variables.iter().copied()), input)
     }
 
     /// The same, left running.
-    pub fn background_in(&self, program: &Path, variables: &[(&str, &str)], args: &[&str]) -> Background {
-        Background::start(self.command(program, args).envs(variables.iter().copied()))
+    pub fn background_in(
+        &self,
+        program: &Path,
+        variables: &[(&str, &str)],
+        args: &[&str],
+    ) -> BackgroundProcess {
+        BackgroundProcess::start(self.command(program, args).envs(variables.iter().copied()))
     }
 
     /// kubectl, left running.
-    pub fn background(&self, args: &[&str]) -> Background {
-        Background::start(&mut self.command(Path::new("kubectl"), args))
+    pub fn background(&self, args: &[&str]) -> BackgroundProcess {
+        BackgroundProcess::start(&mut self.command(Path::new("kubectl"), args))
     }
 
     #[track_caller]
-    pub fn apply(&self, manifest: &str) -> Said {
+    pub fn apply(&self, manifest: &str) -> CommandOutput {
         self.kubectl_with(&["apply", "-f", "-"], manifest).ok()
     }
 
     /// One field of one object.
-    pub fn field(&self, namespace: &str, object: &str, path: &str) -> Said {
+    pub fn field(&self, namespace: &str, object: &str, path: &str) -> CommandOutput {
         self.kubectl(&["get", "-n", namespace, object, "-o", &format!("jsonpath={path}")])
     }
 
@@ -446,7 +462,7 @@ impl Cluster {
     }
 
     /// Executes a shell command in a pod.
-    pub fn sh(&self, namespace: &str, pod: &str, script: &str) -> Said {
+    pub fn sh(&self, namespace: &str, pod: &str, script: &str) -> CommandOutput {
         self.kubectl(&["exec", "-n", namespace, pod, "--", "sh", "-c", script])
     }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::cluster::{Cluster, IMAGE, able, eventually, free_port, run, step, stop};
+use super::cluster::{Cluster, IMAGE, can_run_cluster, eventually, free_port, run, step, stop};
 
 const FILES: [(&str, &str); 5] = [
     (
@@ -60,7 +60,7 @@ fn use_private_var(home: &Path) {
 
 #[test]
 fn settings_take_effect_and_change_at_the_next_start() {
-    if able() {
+    if can_run_cluster() {
         std::thread::spawn(walk_through).join().unwrap();
     }
 }

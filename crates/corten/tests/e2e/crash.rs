@@ -21,7 +21,7 @@ const WRITERS: usize = 4;
 
 /// What one writer knows of its objects.
 #[derive(Clone, Default)]
-struct Known {
+struct WriterState {
     /// The number in the changing object that was acknowledged last; `None` when its deletion was.
     value: Option<u64>,
     /// A write without a response, which may or may not have been applied.
@@ -31,9 +31,10 @@ struct Known {
 }
 
 struct Writers {
-    known: Vec<Arc<Mutex<Known>>>,
+    known: Vec<Arc<Mutex<WriterState>>>,
     acknowledged: Arc<AtomicU64>,
-    /// The writers pause at this count, so that a slow start does not grow the store that the next start reads.
+    /// The writers pause at this count, so that a slow start does not grow the store that the next start
+    /// reads.
     limit: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
@@ -59,7 +60,7 @@ fn number(map: &ConfigMap) -> u64 {
 async fn write(
     client: Client,
     writer: usize,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<WriterState>>,
     count: Arc<AtomicU64>,
     limit: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -142,7 +143,7 @@ impl Writers {
     /// Every acknowledged write must be present, whatever is written concurrently.
     fn check(&self, c: &Cluster, runtime: &tokio::runtime::Runtime, round: usize) {
         // What is acknowledged while the list is read may be in it or not.
-        let before: Vec<Known> = self.known.iter().map(|known| known.lock().unwrap().clone()).collect();
+        let before: Vec<WriterState> = self.known.iter().map(|known| known.lock().unwrap().clone()).collect();
         let params = ListParams { label_selector: "e2e=crash".into(), ..ListParams::default() };
         let list = eventually("listing works", || {
             runtime

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use super::application::{deploy, pods};
-use super::cluster::{Cluster, Said, eventually, run, step};
+use super::cluster::{Cluster, CommandOutput, eventually, run, step};
 
 /// A client pod in another namespace.
 const CLIENT: &str = r#"
@@ -35,7 +35,7 @@ spec:
   ports: [{port: 80}]
 "#;
 
-fn ask(url: &str) -> Said {
+fn ask(url: &str) -> CommandOutput {
     run(Command::new("curl").args(["-sS", "-f", "--noproxy", "*", "--max-time", "10", url]), "")
 }
 
@@ -153,7 +153,7 @@ fn network() {
     );
     let others: BTreeSet<String> = everyone.iter().filter(|pod| *pod != first).cloned().collect();
     eventually("only the others answer", || {
-        let got: Vec<Said> = (0..30).map(|_| ask(&format!("http://{ip}/"))).collect();
+        let got: Vec<CommandOutput> = (0..30).map(|_| ask(&format!("http://{ip}/"))).collect();
         match got.iter().find(|said| said.code != 0 || !others.contains(said.out.trim())) {
             None => Ok(()),
             Some(wrong) => Err(wrong.to_string()),

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use super::cluster::{Background, CORTEN, Cluster, IMAGE, eventually, free_port, run, step};
+use super::cluster::{BackgroundProcess, CORTEN, Cluster, IMAGE, eventually, free_port, run, step};
 
 /// The certificate that the API server presents to a new connection. It must be valid now.
 fn served(c: &Cluster) -> Vec<u8> {
@@ -106,7 +106,7 @@ fn waits() {
     up.args(["--container-runtime-endpoint", &endpoint]);
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         step(&format!("up says what it waits for, and {signal} ends it"));
-        let up = Background::start(&mut up);
+        let up = BackgroundProcess::start(&mut up);
         up.until("it says what it waits for", |out| {
             out.contains("still waiting for node") && out.contains("to be Ready: container runtime")
         });
@@ -117,7 +117,7 @@ fn waits() {
     }
     step("so does one that waits for a process of its own");
     up.arg("--detach");
-    let up = Background::start(&mut up);
+    let up = BackgroundProcess::start(&mut up);
     up.until("it says what it waits for", |out| out.contains("still waiting for node"));
     up.signal(Signal::SIGINT);
     eventually("it ends", || up.ended());

@@ -41,7 +41,8 @@ impl Registry {
         Registry::listen(user, None)
     }
 
-    /// The same over TLS, for clients with a certificate. Writes `ca.pem`, `client.pem` and `client.key` into `folder`.
+    /// The same over TLS, for clients with a certificate. Writes `ca.pem`, `client.pem` and `client.key` into
+    /// `folder`.
     pub fn start_with_tls(user: Option<(&str, &str)>, folder: &Path) -> Registry {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

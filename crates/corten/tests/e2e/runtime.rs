@@ -1,6 +1,8 @@
-//! The container runtime: the built-in containerd with its registries, drop-ins and snapshotters, and an external one.
+//! The container runtime: the built-in containerd with its registries, drop-ins and snapshotters, and an
+//! external one.
 //!
-//! Each test has a network namespace of its own, so that a pull which falls back to the real registry goes nowhere.
+//! Each test has a network namespace of its own, so that a pull which falls back to the real registry goes
+//! nowhere.
 
 use std::fs;
 use std::io::Write as _;
@@ -12,14 +14,14 @@ use cri::containerd::{Config, DropIn};
 use cri::v1;
 
 use super::cluster::{
-    Background, CORTEN, Cluster, IMAGE, able, busybox_archive, container_processes, etcd_servers, eventually,
-    find, ip, run, step, stop,
+    BackgroundProcess, CORTEN, Cluster, IMAGE, busybox_archive, can_run_cluster, container_processes,
+    etcd_servers, eventually, find, ip, run, step, stop,
 };
 use super::registry::Registry;
 
 fn isolated(test: impl FnOnce() + Send) {
     // An external etcd is unreachable from a private network namespace.
-    if able() && etcd_servers().is_none() {
+    if can_run_cluster() && etcd_servers().is_none() {
         let test = || {
             ip("link set lo up");
             test();
@@ -251,24 +253,29 @@ fn a_cluster_on_an_overlay_with_its_own_pause_image() {
 }
 
 /// A containerd that the cluster does not own, until it is dropped.
-struct External {
+struct ExternalContainerd {
     config: Config,
     runtime: tokio::runtime::Runtime,
-    process: Option<Background>,
+    process: Option<BackgroundProcess>,
     _temporary: tempfile::TempDir,
 }
 
-impl External {
-    fn start(sandbox_image: &str, drop_in: &str) -> External {
+impl ExternalContainerd {
+    fn start(sandbox_image: &str, drop_in: &str) -> ExternalContainerd {
         let temporary = tempfile::tempdir_in("/tmp").unwrap();
         let mut config = Config::below(temporary.path());
         config.sandbox_image = sandbox_image.to_owned();
         config.cni_bin_dir = temporary.path().join("bin");
         config.drop_ins.push(DropIn::parse(Path::new("test"), drop_in.to_owned()).unwrap());
         let file = write(config.path(), config.toml());
-        let process = Some(Background::start(Command::new("containerd").args(["--config", &file])));
+        let process = Some(BackgroundProcess::start(Command::new("containerd").args(["--config", &file])));
         eventually("containerd listens", || std::os::unix::net::UnixStream::connect(&config.socket));
-        External { config, runtime: tokio::runtime::Runtime::new().unwrap(), process, _temporary: temporary }
+        ExternalContainerd {
+            config,
+            runtime: tokio::runtime::Runtime::new().unwrap(),
+            process,
+            _temporary: temporary,
+        }
     }
 
     fn call<T>(&self, call: impl AsyncFnOnce(cri::Client) -> Result<T, cri::Error>) -> T {
@@ -278,7 +285,7 @@ impl External {
     }
 }
 
-impl Drop for External {
+impl Drop for ExternalContainerd {
     fn drop(&mut self) {
         drop(self.process.take());
         self.config.drop_ins.clear();
@@ -292,13 +299,14 @@ fn an_external_containerd() {
     isolated(|| {
         let registry = Registry::start(None);
         let pause = format!("{}/pause:1", registry.address);
-        let external = External::start(&pause, "");
+        let external = ExternalContainerd::start(&pause, "");
         let c = Cluster::prepare(&[]).unwrap();
-        let flag =
-            |external: &External| format!("--container-runtime-endpoint={}", external.config.endpoint());
+        let flag = |external: &ExternalContainerd| {
+            format!("--container-runtime-endpoint={}", external.config.endpoint())
+        };
 
         step("one without the CRI, as Docker installs it");
-        let of_docker = External::start(&pause, "disabled_plugins = ['io.containerd.grpc.v1.cri']");
+        let of_docker = ExternalContainerd::start(&pause, "disabled_plugins = ['io.containerd.grpc.v1.cri']");
         c.up_with(&[&flag(&of_docker)]).fails().has(&["disabled_plugins", "systemctl restart containerd"]);
         drop(of_docker);
 

@@ -8,7 +8,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::cluster::{Background, CORTEN, Cluster, IMAGE, Said, etcd_servers, eventually, run, step};
+use super::cluster::{
+    BackgroundProcess, CORTEN, Cluster, CommandOutput, IMAGE, etcd_servers, eventually, run, step,
+};
 
 const UNIT: &str = "/etc/systemd/system/corten.service";
 
@@ -36,7 +38,7 @@ ip link set lo up
 echo "pid $$"; exec sleep 100000"#;
 
 struct Machine {
-    _namespaces: Background,
+    _namespaces: BackgroundProcess,
     pid: String,
     home: PathBuf,
 }
@@ -47,19 +49,19 @@ impl Machine {
         fs::write(&systemctl, SYSTEMCTL).unwrap();
         fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)).unwrap();
         let namespaces =
-            Background::start(Command::new("unshare").args(["-mn", "sh", "-c", SET_UP]).arg(&home));
+            BackgroundProcess::start(Command::new("unshare").args(["-mn", "sh", "-c", SET_UP]).arg(&home));
         let said = namespaces.until("the machine is set up", |out| out.ends_with('\n'));
         Machine { _namespaces: namespaces, pid: said.trim().replace("pid ", ""), home }
     }
 
-    fn run(&self, program: &str, line: &str) -> Said {
+    fn run(&self, program: &str, line: &str) -> CommandOutput {
         let path = format!("{}:{}", self.home.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("nsenter");
         command.env_clear().env("PATH", path).env("HOME", &self.home);
         run(command.args(["-t", &self.pid, "-m", "-n", program]).args(line.split_whitespace()), "")
     }
 
-    fn corten(&self, line: &str) -> Said {
+    fn corten(&self, line: &str) -> CommandOutput {
         self.run(CORTEN, line)
     }
 

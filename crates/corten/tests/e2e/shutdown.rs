@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use futures::StreamExt as _;
 
 use super::cluster::{
-    Background, CORTEN, Cluster, IMAGE, container_processes, eventually, find, free_port, run, step,
+    BackgroundProcess, CORTEN, Cluster, IMAGE, container_processes, eventually, find, free_port, run, step,
 };
 
 const SERVICE: &str = "org.freedesktop.login1";
@@ -21,7 +21,7 @@ struct FakeLogind {
     /// The other ends of the inhibitor locks.
     locks: Arc<Mutex<Vec<UnixStream>>>,
     runtime: tokio::runtime::Runtime,
-    _bus: Background,
+    _bus: BackgroundProcess,
 }
 
 impl FakeLogind {
@@ -32,7 +32,7 @@ impl FakeLogind {
             r#"<busconfig><listen>{address}</listen><policy context="default">{policy}</policy></busconfig>"#
         );
         std::fs::write(&config, text).unwrap();
-        let bus = Background::start(
+        let bus = BackgroundProcess::start(
             Command::new("dbus-daemon").arg("--print-address").arg("--config-file").arg(config),
         );
         bus.until("the bus listens", |out| !out.is_empty());
@@ -114,7 +114,7 @@ spec:
 }
 
 /// `corten kubelet` as the node `second`, beside the cluster's own and on its containerd.
-fn second_kubelet(c: &Cluster, logind: &FakeLogind) -> Background {
+fn second_kubelet(c: &Cluster, logind: &FakeLogind) -> BackgroundProcess {
     let (home, dir) = (c.home.display(), c.dir.display());
     let settings: serde_json::Value =
         serde_json::from_slice(&std::fs::read(c.dir.join("cluster.json")).unwrap()).unwrap();
@@ -136,7 +136,7 @@ shutdownGracePeriod: 30s
     );
     std::fs::write(c.home.join("kubelet.yaml"), config).unwrap();
     // Its links in /var/log/containers stay in a mount namespace.
-    Background::start(
+    BackgroundProcess::start(
         Command::new("unshare")
             .args(["-m", "sh", "-c", "mount -t tmpfs none /var/log && exec \"$@\"", "sh", CORTEN, "kubelet"])
             // Of the other family, so that the first node adds no route to it.

@@ -15,7 +15,7 @@ use cri::v1;
 use serde::Serialize;
 
 use self::progress::Bytes;
-use super::{Output, Which};
+use super::{DataDirFlag, Output};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::wiring;
@@ -25,7 +25,7 @@ pub enum Command {
     /// Import archives from `docker save` or in the OCI layout: tar, plain or with gzip or zstd
     Import {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         /// The archives; - is standard input
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
@@ -33,7 +33,7 @@ pub enum Command {
     /// Pull images, with the node's mirrors and credentials
     Pull {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         /// The names of the images
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
@@ -42,7 +42,7 @@ pub enum Command {
     #[command(alias = "list")]
     Ls {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         #[command(flatten)]
         output: Output,
     },
@@ -50,7 +50,7 @@ pub enum Command {
     #[command(alias = "remove")]
     Rm {
         #[command(flatten)]
-        which: Which,
+        which: DataDirFlag,
         /// Also remove an image that a container or the pod sandboxes use
         #[arg(short, long)]
         force: bool,
@@ -114,7 +114,7 @@ struct Node {
 }
 
 impl Node {
-    async fn connect(which: &Which) -> Result<Node> {
+    async fn connect(which: &DataDirFlag) -> Result<Node> {
         let directory = which.directory()?;
         let settings = directory
             .settings()?

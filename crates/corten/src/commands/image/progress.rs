@@ -17,7 +17,8 @@ pub struct Bytes {
     pub total: u64,
 }
 
-/// Runs `work`, and shows `what` with the count that `measure` gives. Outside a terminal the first line comes at once.
+/// Runs `work`, and shows `what` with the count that `measure` gives. Outside a terminal the first line comes
+/// at once.
 pub async fn show<T>(what: &str, measure: impl AsyncFnMut() -> Bytes, work: impl Future<Output = T>) -> T {
     if !is_terminal() {
         eprintln!("{what}");

@@ -231,7 +231,7 @@ impl AccessFlags {
     }
 
     /// The authorizers, in order.
-    pub fn asked(&self, way: &Way) -> Result<Vec<Asked>> {
+    pub fn authorizers(&self, way: &Way) -> Result<Vec<Asked>> {
         let webhooks = &self.webhooks;
         let file = &webhooks.authorization_webhook_config_file;
         if let Some(path) = &self.authorization_config {
@@ -245,7 +245,7 @@ impl AccessFlags {
                      --authorization-webhook-* flags are defined"
                 );
             }
-            return asked(&read(path)?, &[], way).context("--authorization-config");
+            return parse_authorizers(&read(path)?, &[], way).context("--authorization-config");
         }
         let default = ["Node".to_owned(), "RBAC".to_owned()];
         let modes = match self.authorization_mode.as_slice() {
@@ -318,7 +318,7 @@ fn issuers(
 }
 
 /// Parses the content of `--authorization-config`. It must include the modes in `required`.
-pub fn asked(text: &str, required: &[Mode], way: &Way) -> Result<Vec<Asked>> {
+pub fn parse_authorizers(text: &str, required: &[Mode], way: &Way) -> Result<Vec<Asked>> {
     let is_file = |path: &Path| match std::fs::metadata(path) {
         Err(error) => Err(format!("error loading file: {error}")),
         Ok(about) if !about.is_file() => Err("must be a regular file".into()),
@@ -371,7 +371,7 @@ mod tests {
         {
             return format!("{error:#}");
         }
-        let asked = match flags.asked(&Way::Direct) {
+        let asked = match flags.authorizers(&Way::Direct) {
             Ok(asked) => asked,
             Err(error) => return format!("{error:#}"),
         };

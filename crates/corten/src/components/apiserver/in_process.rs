@@ -17,8 +17,8 @@ use super::{Credentials, Flags, egress_of, follow_authentication, options_with, 
 use crate::api_server;
 use crate::cluster::directory::Settings;
 use crate::components::component_args::{Component, Preset, last_value, require_absolute};
-use crate::components::reload::{Watched, follow};
-use crate::flags::parsed::WithGiven;
+use crate::components::reload::{FileReloader, follow};
+use crate::flags::parsed::WithParsedFlags;
 use crate::flags::warnings::warn;
 use crate::text::read;
 use crate::world::World;
@@ -109,9 +109,9 @@ impl Arguments {
             presets.push(Preset::from_setting("--service-node-port-range", "service-node-port-range", range));
         }
         let arguments = &settings.control_plane.kube_apiserver_arg;
-        let WithGiven(mut flags, given) = COMPONENT.parse::<Flags>(&presets, arguments)?;
-        flags.common.absent.note();
-        flags.other.note();
+        let WithParsedFlags(mut flags, given) = COMPONENT.parse::<Flags>(&presets, arguments)?;
+        flags.common.absent.warn_of_ignored();
+        flags.other.warn_of_ignored();
         flags.tls.sni_files().try_for_each(|file| require_absolute("tls-sni-cert-key", file))?;
         if last_value(arguments, "audit-log-path") == Some("-") && crate::environment::is_detached() {
             warn("--audit-log-path=- loses the events: with --detach there is no standard output");
@@ -165,8 +165,8 @@ impl Arguments {
         })?;
         let certificates = flags.tls.certificates(identity)?;
         let named =
-            certificates.named().map(|(files, identity)| Watched::pair(files.clone(), identity.clone()));
-        let watched: Vec<Watched> = named.chain(super::watched_authorization(flags, &server)).collect();
+            certificates.named().map(|(files, identity)| FileReloader::pair(files.clone(), identity.clone()));
+        let watched: Vec<FileReloader> = named.chain(super::watched_authorization(flags, &server)).collect();
         if !watched.is_empty() {
             tokio::spawn(follow(watched, shutdown.clone()));
         }

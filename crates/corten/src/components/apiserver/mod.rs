@@ -25,13 +25,13 @@ use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
-use pki::identity::{Authorities, Identity};
-use pki::issue::{Pair, Subject};
+use pki::identity::{CaBundle, Identity};
+use pki::issue::{CertKeyPair, Subject};
 
-use super::reload::{Watched, follow, follow_patiently};
-use super::{Common, execute};
+use super::reload::{FileReloader, follow, follow_with_retry};
+use super::{CommonFlags, execute};
 use crate::flags::etcd::EtcdFlags;
-use crate::flags::parsed::{Given, WithGiven};
+use crate::flags::parsed::{ParsedFlags, WithParsedFlags};
 use crate::flags::request_header::RequestHeaderFlags;
 use crate::flags::{duration, positive_duration};
 use crate::text::read;
@@ -42,13 +42,13 @@ use admission::AdmissionFlags;
 use audit::AuditFlags;
 use keys::KeyFlags;
 use peers::PeerFlags;
-use tls::{ByName, TlsFlags};
-use unsupported_flags::Other;
+use tls::{SniResolver, TlsFlags};
+use unsupported_flags::UnsupportedApiServerFlags;
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
     /// The directory of the built-in store
     #[arg(long, value_name = "D", default_value = "/var/lib/corten/store")]
     data_dir: PathBuf,
@@ -133,7 +133,7 @@ pub struct Flags {
     #[command(flatten)]
     audit: AuditFlags,
     #[command(flatten)]
-    other: Other,
+    other: UnsupportedApiServerFlags,
 }
 
 /// The flags for authentication and authorization.
@@ -279,16 +279,16 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
     if first == 0 || last < first { Err(wrong()) } else { Ok((first, last)) }
 }
 
-pub fn run(WithGiven(flags, given): WithGiven<Flags>) -> Result<ExitCode> {
+pub fn run(WithParsedFlags(flags, given): WithParsedFlags<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.other.note();
-        let shown = Shown::read(&flags)?;
+        flags.other.warn_of_ignored();
+        let shown = ClientCredentials::read(&flags)?;
         let advertised = advertise_address(&flags).await?;
         let options = shutdown.run_until_cancelled(options(&flags, advertised, &shown, &world)).await;
         let Some(options) = options.transpose()? else { return Ok(()) };
         flags.tls.provide(&subject(&flags, advertised), world.clock.now())?;
         let [certificate, key] = flags.tls.files();
-        let pair = Pair { certificate: read(&certificate)?, key: read(&key)? };
+        let pair = CertKeyPair { certificate: read(&certificate)?, key: read(&key)? };
         let identity = Identity::new(&pair).with_context(|| certificate.display().to_string())?;
         let opened = match flags.etcd.mirror() {
             Some(config) => datastore::connect(config).await?,
@@ -319,10 +319,10 @@ fn subject(flags: &Flags, advertised: Option<IpAddr>) -> Subject {
 
 async fn serve(
     flags: &Flags,
-    given: &Given,
+    given: &ParsedFlags,
     options: api_server::Options,
-    opened: &datastore::Opened,
-    (identity, shown): (Arc<Identity>, Shown),
+    opened: &datastore::Datastore,
+    (identity, shown): (Arc<Identity>, ClientCredentials),
     world: &World,
     shutdown: &tokio_util::sync::CancellationToken,
 ) -> Result<()> {
@@ -360,28 +360,30 @@ fn watched(
     flags: &Flags,
     server: &Arc<ApiServer>,
     identity: &Arc<Identity>,
-    shown: &Shown,
-    certificates: &ByName,
-) -> Vec<Watched> {
-    let mut all = vec![Watched::pair(flags.tls.files(), identity.clone())];
-    all.extend(certificates.named().map(|(files, identity)| Watched::pair(files.clone(), identity.clone())));
-    all.extend(shown.all().map(|(files, identity)| Watched::pair(files.clone(), identity.clone())));
+    shown: &ClientCredentials,
+    certificates: &SniResolver,
+) -> Vec<FileReloader> {
+    let mut all = vec![FileReloader::pair(flags.tls.files(), identity.clone())];
+    all.extend(
+        certificates.named().map(|(files, identity)| FileReloader::pair(files.clone(), identity.clone())),
+    );
+    all.extend(shown.all().map(|(files, identity)| FileReloader::pair(files.clone(), identity.clone())));
     if let Some((file, authorities)) =
         flags.kubelet.kubelet_certificate_authority.clone().zip(shown.of_kubelets.clone())
     {
-        all.push(Watched::new(vec![file], move |texts| authorities.set(&texts.concat())));
+        all.push(FileReloader::new(vec![file], move |texts| authorities.set(&texts.concat())));
     }
     all.extend(flags.peers.watched(server));
     let who = &flags.authentication;
     if let Some(file) = &who.client_ca_file {
         let server = server.clone();
-        all.push(Watched::new(vec![file.clone()], move |texts| {
+        all.push(FileReloader::new(vec![file.clone()], move |texts| {
             Ok(server.authenticator.trust_clients_of(texts.concat().as_bytes())?)
         }));
     }
     if let Some(file) = &who.proxies.requestheader_client_ca_file {
         let server = server.clone();
-        all.push(Watched::new(vec![file.clone()], move |texts| {
+        all.push(FileReloader::new(vec![file.clone()], move |texts| {
             Ok(server.authenticator.trust_proxies_of(texts.concat().as_bytes())?)
         }));
     }
@@ -390,7 +392,7 @@ fn watched(
 }
 
 /// Reloads `--authorization-config`.
-fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<Watched> {
+fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<FileReloader> {
     let file = flags.authentication.access.files().1?;
     // The modes that watch the store must stay configured.
     let modes: Vec<Mode> = server.authorizer.modes();
@@ -399,7 +401,7 @@ fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<Watch
         server,
         |metrics| &metrics.authorization_config,
         move |server, text| {
-            let asked = access::asked(text, &modes, &server.settings.egress.control_plane)?;
+            let asked = access::parse_authorizers(text, &modes, &server.settings.egress.control_plane)?;
             let added = asked.iter().find_map(|one| match one {
                 Asked::Mode(mode) if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) => {
                     Some(mode)
@@ -432,7 +434,7 @@ fn follow_authentication(
     server.metrics.authentication_config.begin(text.as_deref().unwrap_or_default());
     let (access, own) = (who.access.clone(), who.service_account_issuer.clone());
     let (server, counting) = (server.clone(), server.clone());
-    let following = follow_patiently(
+    let following = follow_with_retry(
         file.into(),
         text,
         move |text| {
@@ -458,10 +460,10 @@ fn configuration(
     server: &Arc<ApiServer>,
     reloads: fn(&Metrics) -> &Reloads,
     apply: impl Fn(&ApiServer, &str) -> Result<()> + Send + 'static,
-) -> Watched {
+) -> FileReloader {
     reloads(&server.metrics).begin(&read(file).unwrap_or_default());
     let server = server.clone();
-    Watched::new(vec![file.into()], move |texts| {
+    FileReloader::new(vec![file.into()], move |texts| {
         let text = texts.concat();
         let taken = apply(&server, &text);
         let counted = reloads(&server.metrics);
@@ -483,7 +485,7 @@ fn egress_of(flags: &Flags) -> Result<Egress> {
 fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
     config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
-    crate::flags::unsupported::note_gates(&gates);
+    crate::flags::unsupported::warn_of_ignored_gates(&gates);
     config.peers = flags.peers.config(&gates)?;
     config.gates = gates;
     config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;
@@ -495,7 +497,7 @@ fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     config.admission = flags.admission.chain()?;
     config.aggregator.to_endpoints = flags.enable_aggregator_routing;
     config.aggregator.forwards_redirects = !flags.aggregator_reject_forwarding_redirect;
-    config.authorization = flags.authentication.access.asked(&config.egress.control_plane)?;
+    config.authorization = flags.authentication.access.authorizers(&config.egress.control_plane)?;
     config.allow_privileged = flags.allow_privileged;
     config.headers =
         headers::Extra::new(&flags.cors_allowed_origins, &flags.strict_transport_security_directives)
@@ -566,7 +568,7 @@ async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
 async fn options(
     flags: &Flags,
     advertise: Option<IpAddr>,
-    shown: &Shown,
+    shown: &ClientCredentials,
     world: &World,
 ) -> Result<api_server::Options> {
     let who = &flags.authentication;
@@ -620,20 +622,20 @@ fn options_with(
 }
 
 /// The paths of a certificate and its key, and the identity loaded from them.
-type Read = ([PathBuf; 2], Arc<Identity>);
+type IdentityFiles = ([PathBuf; 2], Arc<Identity>);
 
 /// This server's client certificates, and the CA that verifies kubelets.
-struct Shown {
-    of_kubelets: Option<Arc<Authorities>>,
-    kubelets: Option<Read>,
-    extensions: Option<Read>,
+struct ClientCredentials {
+    of_kubelets: Option<Arc<CaBundle>>,
+    kubelets: Option<IdentityFiles>,
+    extensions: Option<IdentityFiles>,
 }
 
-impl Shown {
+impl ClientCredentials {
     fn read(flags: &Flags) -> Result<Self> {
         let pair = |certificate: &Option<PathBuf>, key: &Option<PathBuf>| match (certificate, key) {
             (Some(certificate), Some(key)) => {
-                let pair = Pair { certificate: read(certificate)?, key: read(key)? };
+                let pair = CertKeyPair { certificate: read(certificate)?, key: read(key)? };
                 let identity = Identity::new(&pair).with_context(|| certificate.display().to_string())?;
                 Ok::<_, anyhow::Error>(Some(([certificate.clone(), key.clone()], identity)))
             }
@@ -644,7 +646,7 @@ impl Shown {
         Ok(Self {
             of_kubelets: authority
                 .as_deref()
-                .map(Authorities::new)
+                .map(CaBundle::new)
                 .transpose()
                 .context("--kubelet-certificate-authority")?,
             kubelets: pair(&kubelet.kubelet_client_certificate, &kubelet.kubelet_client_key)?,
@@ -652,12 +654,12 @@ impl Shown {
         })
     }
 
-    fn all(&self) -> impl Iterator<Item = &Read> {
+    fn all(&self) -> impl Iterator<Item = &IdentityFiles> {
         self.kubelets.iter().chain(&self.extensions)
     }
 }
 
-fn kubelets(shown: &Shown) -> api_server::Kubelets {
+fn kubelets(shown: &ClientCredentials) -> api_server::Kubelets {
     if shown.of_kubelets.is_none() {
         tracing::warn!("without --kubelet-certificate-authority, kubelet certificates are not verified");
     }
@@ -670,7 +672,7 @@ mod tests {
     use clap::{CommandFactory as _, Parser};
 
     use super::*;
-    use crate::flags::go_compat::without_empty;
+    use crate::flags::go_compat::without_empty_flags;
 
     #[derive(Parser)]
     struct Program {
@@ -700,7 +702,7 @@ mod tests {
     fn the_flags_of_kubeadm() {
         let flags =
             Program::try_parse_from(["x"].into_iter().chain(KUBEADM.split_whitespace())).unwrap().flags;
-        assert_eq!(flags.authentication.access.asked(&Default::default()).unwrap().len(), 2);
+        assert_eq!(flags.authentication.access.authorizers(&Default::default()).unwrap().len(), 2);
         assert_eq!(flags.authentication.proxies.requestheader_username_headers, ["X-Remote-User"]);
         let etcd = flags.etcd.mirror().unwrap();
         assert_eq!(etcd.client.endpoints, ["https://127.0.0.1:2379"]);
@@ -718,7 +720,7 @@ mod tests {
             |word: &&str| word.starts_with("--kubelet-client-") || word.starts_with("--proxy-client-");
         let others = KUBEADM.split_whitespace().filter(|word| !shows(word));
         let flags = Program::try_parse_from(["x", &flag].into_iter().chain(others)).unwrap().flags;
-        let way = kubelets(&Shown::read(&flags).unwrap());
+        let way = kubelets(&ClientCredentials::read(&flags).unwrap());
         assert!(way.authority.is_some() && way.identity.is_none());
     }
 
@@ -741,7 +743,7 @@ mod tests {
     fn an_empty_value_is_none() {
         let parse = |more: &str| {
             let words = ["x"].into_iter().chain(KUBEADM.split_whitespace()).chain(more.split_whitespace());
-            Program::try_parse_from(without_empty(&Program::command(), words)).unwrap().flags
+            Program::try_parse_from(without_empty_flags(&Program::command(), words)).unwrap().flags
         };
         let empty = parse("--api-audiences= --external-hostname= --service-account-jwks-uri=");
         assert_eq!(empty.authentication.audiences(), ["https://kubernetes.default.svc.cluster.local"]);

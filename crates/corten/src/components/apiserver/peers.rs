@@ -8,14 +8,15 @@ use apiserver::aggregator::peers::{Config, GATE};
 use apiserver::connection::Address;
 use apiserver::server::{ApiServer, features::Gates};
 use clap::Args;
-use pki::identity::Authorities;
+use pki::identity::CaBundle;
 
-use crate::components::reload::Watched;
+use crate::components::reload::FileReloader;
 use crate::text::read;
 
 #[derive(Args)]
 pub struct PeerFlags {
-    /// The CA of the other API servers. With it, requests for resources that only they serve are proxied to them
+    /// The CA of the other API servers. With it, requests for resources that only they serve are proxied to
+    /// them
     #[arg(long, value_name = "FILE", requires = "proxy_client_cert_file")]
     peer_ca_file: Option<PathBuf>,
     /// The IP address at which peers reach this server; needs --peer-advertise-port [default: the advertised
@@ -41,16 +42,16 @@ impl PeerFlags {
             );
         }
         let authority = self.peer_ca_file.as_deref().map(read).transpose()?;
-        authority.as_deref().map(Authorities::new).transpose().context("--peer-ca-file")?;
+        authority.as_deref().map(CaBundle::new).transpose().context("--peer-ca-file")?;
         Ok(Config { authority, advertise: host.zip(port).map(|(host, port)| Address { host, port }) })
     }
 
-    pub(super) fn watched(&self, server: &Arc<ApiServer>) -> Option<Watched> {
+    pub(super) fn watched(&self, server: &Arc<ApiServer>) -> Option<FileReloader> {
         let server = server.clone();
-        Some(Watched::new(vec![self.peer_ca_file.clone()?], move |texts| {
+        Some(FileReloader::new(vec![self.peer_ca_file.clone()?], move |texts| {
             let authority = texts.concat();
             // Rejects an empty file, which would mean the system's CAs.
-            Authorities::new(&authority)?;
+            CaBundle::new(&authority)?;
             if let Some(peers) = &server.peers {
                 peers.trust(&authority);
             }

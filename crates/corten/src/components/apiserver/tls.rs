@@ -8,7 +8,7 @@ use apiserver::server::tls::Agreement;
 use jiff::Timestamp;
 use pki::file::write_file;
 use pki::identity::Identity;
-use pki::issue::{AUTHORITY_DAYS, Authority, Pair, Subject};
+use pki::issue::{CA_DAYS, CertKeyPair, CertificateAuthority, Subject};
 use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -50,8 +50,8 @@ impl TlsFlags {
         if self.tls_cert_file.is_some() || certificate.exists() || key.exists() {
             return Ok(());
         }
-        let authority = Authority::new("kube-apiserver-ca", None, now)?;
-        let pair = authority.sign_for(subject, now, AUTHORITY_DAYS * 86_400)?;
+        let authority = CertificateAuthority::new("kube-apiserver-ca", None, now)?;
+        let pair = authority.sign_for(subject, now, CA_DAYS * 86_400)?;
         std::fs::create_dir_all(&self.cert_dir)
             .with_context(|| format!("--cert-dir {}", self.cert_dir.display()))?;
         write_file(&key, pair.key.as_bytes(), 0o600)?;
@@ -78,27 +78,27 @@ impl TlsFlags {
     }
 
     /// The resolver that picks a certificate by SNI name.
-    pub fn certificates(&self, default: Arc<Identity>) -> Result<Arc<ByName>> {
-        Ok(Arc::new(ByName { named: self.named()?, default }))
+    pub fn certificates(&self, default: Arc<Identity>) -> Result<Arc<SniResolver>> {
+        Ok(Arc::new(SniResolver { named: self.named()?, default }))
     }
 
-    fn named(&self) -> Result<Vec<Named>> {
+    fn named(&self) -> Result<Vec<SniCertificate>> {
         let named = self.tls_sni_cert_key.iter().map(|text| {
             let wrong = || format!("--tls-sni-cert-key {text:?}: expected certificate,key:names");
             let (files, names) = text.split_once(':').unwrap_or((text, ""));
             let (certificate, key) = files.split_once(',').with_context(wrong)?;
             let files = [PathBuf::from(certificate), PathBuf::from(key)];
-            let pair = Pair { certificate: read(&files[0])?, key: read(&files[1])? };
+            let pair = CertKeyPair { certificate: read(&files[0])?, key: read(&files[1])? };
             let names = names.split(',').filter(|name| !name.is_empty()).map(str::to_lowercase).collect();
             let identity = Identity::new(&pair).with_context(|| format!("--tls-sni-cert-key {text:?}"))?;
-            Ok(Named { names, files, identity })
+            Ok(SniCertificate { names, files, identity })
         });
         named.collect()
     }
 }
 
 #[derive(Debug)]
-struct Named {
+struct SniCertificate {
     /// If empty, the names in the certificate apply.
     names: Vec<String>,
     /// Certificate and key.
@@ -108,19 +108,19 @@ struct Named {
 
 /// Picks the serving certificate by the client's SNI name.
 #[derive(Debug)]
-pub struct ByName {
-    named: Vec<Named>,
+pub struct SniResolver {
+    named: Vec<SniCertificate>,
     default: Arc<Identity>,
 }
 
-impl ByName {
+impl SniResolver {
     /// The SNI certificates, each with the paths of its certificate and key.
     pub fn named(&self) -> impl Iterator<Item = (&[PathBuf; 2], &Arc<Identity>)> {
         self.named.iter().map(|named| (&named.files, &named.identity))
     }
 }
 
-impl Named {
+impl SniCertificate {
     fn is_for(&self, host: &str) -> bool {
         let fits = |pattern: &String| match pattern.strip_prefix("*.") {
             Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
@@ -139,7 +139,7 @@ impl Named {
     }
 }
 
-impl ResolvesServerCert for ByName {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default().to_lowercase();
         // Names from the flag take precedence over names in certificates.
@@ -157,11 +157,11 @@ mod tests {
     use super::*;
 
     /// A certificate for these names, its key, and both as files.
-    fn pair(directory: &std::path::Path, file: &str, names: &[&str]) -> (Pair, Vec<u8>, String) {
+    fn pair(directory: &std::path::Path, file: &str, names: &[&str]) -> (CertKeyPair, Vec<u8>, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).into()).collect();
         let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
-        let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
+        let pair = CertKeyPair { certificate: certificate.pem(), key: key.serialize_pem() };
         let at = |end: &str| directory.join(format!("{file}.{end}"));
         std::fs::write(at("crt"), &pair.certificate).unwrap();
         std::fs::write(at("key"), &pair.key).unwrap();

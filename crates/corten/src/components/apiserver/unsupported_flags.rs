@@ -2,16 +2,16 @@
 
 use apimachinery::version;
 
-use crate::flags::unsupported::Form::{Bool, Duration, Integer, Number, Text};
-use crate::flags::unsupported::Rule::{Entries, Idle, Only, Refused, Version};
-use crate::flags::unsupported::{Absent, EMULATION, Rules, Table};
+use crate::flags::unsupported::UnsupportedFlag::{Entries, Ignored, Only, Rejected, Version};
+use crate::flags::unsupported::ValueType::{Bool, Duration, Integer, Number, Text};
+use crate::flags::unsupported::{EMULATION, FlagRules, Table, UnsupportedFlags};
 
-pub type Other = Absent<OfServer>;
+pub type UnsupportedApiServerFlags = UnsupportedFlags<ApiServerTable>;
 
-pub enum OfServer {}
+pub enum ApiServerTable {}
 
-impl Table for OfServer {
-    const PARTS: &'static [Rules] = &[TABLE];
+impl Table for ApiServerTable {
+    const PARTS: &'static [FlagRules] = &[TABLE];
 }
 
 const BATCHES: &str = "audit events are delivered without throttling or delay";
@@ -19,50 +19,56 @@ const TRUNCATION: &str = "audit events are not truncated";
 const CACHE: &str = "the store itself is the watch cache, and holds every object once";
 
 /// Sorted by name.
-const TABLE: Rules = &[
-    ("admission-control", Refused("use --enable-admission-plugins and --disable-admission-plugins")),
-    ("allow-metric-labels", Refused("metric labels cannot be restricted")),
-    ("allow-metric-labels-manifest", Refused("metric labels cannot be restricted")),
-    ("apiserver-count", Idle(Integer, "API servers are counted by their leases")),
-    ("audit-log-batch-max-size", Idle(Integer, BATCHES)),
-    ("audit-log-batch-max-wait", Idle(Duration, BATCHES)),
-    ("audit-log-batch-throttle-burst", Idle(Integer, BATCHES)),
-    ("audit-log-batch-throttle-enable", Idle(Bool, BATCHES)),
-    ("audit-log-batch-throttle-qps", Idle(Number, BATCHES)),
+const TABLE: FlagRules = &[
+    ("admission-control", Rejected("use --enable-admission-plugins and --disable-admission-plugins")),
+    ("allow-metric-labels", Rejected("metric labels cannot be restricted")),
+    ("allow-metric-labels-manifest", Rejected("metric labels cannot be restricted")),
+    ("apiserver-count", Ignored(Integer, "API servers are counted by their leases")),
+    ("audit-log-batch-max-size", Ignored(Integer, BATCHES)),
+    ("audit-log-batch-max-wait", Ignored(Duration, BATCHES)),
+    ("audit-log-batch-throttle-burst", Ignored(Integer, BATCHES)),
+    ("audit-log-batch-throttle-enable", Ignored(Bool, BATCHES)),
+    ("audit-log-batch-throttle-qps", Ignored(Number, BATCHES)),
     ("audit-log-truncate-enabled", Only(&["false"], TRUNCATION)),
-    ("audit-log-truncate-max-batch-size", Idle(Integer, TRUNCATION)),
-    ("audit-log-truncate-max-event-size", Idle(Integer, TRUNCATION)),
-    ("audit-webhook-batch-throttle-burst", Idle(Integer, BATCHES)),
-    ("audit-webhook-batch-throttle-enable", Idle(Bool, BATCHES)),
-    ("audit-webhook-batch-throttle-qps", Idle(Number, BATCHES)),
+    ("audit-log-truncate-max-batch-size", Ignored(Integer, TRUNCATION)),
+    ("audit-log-truncate-max-event-size", Ignored(Integer, TRUNCATION)),
+    ("audit-webhook-batch-throttle-burst", Ignored(Integer, BATCHES)),
+    ("audit-webhook-batch-throttle-enable", Ignored(Bool, BATCHES)),
+    ("audit-webhook-batch-throttle-qps", Ignored(Number, BATCHES)),
     ("audit-webhook-truncate-enabled", Only(&["false"], TRUNCATION)),
-    ("audit-webhook-truncate-max-batch-size", Idle(Integer, TRUNCATION)),
-    ("audit-webhook-truncate-max-event-size", Idle(Integer, TRUNCATION)),
+    ("audit-webhook-truncate-max-batch-size", Ignored(Integer, TRUNCATION)),
+    ("audit-webhook-truncate-max-event-size", Ignored(Integer, TRUNCATION)),
     ("contention-profiling", Only(&["false"], "profiling is not supported")),
     ("debug-socket-path", Only(&[""], "profiling is not supported")),
-    ("default-watch-cache-size", Idle(Integer, CACHE)),
-    ("delete-collection-workers", Idle(Integer, "the store commits the deletions of a collection together")),
+    ("default-watch-cache-size", Ignored(Integer, CACHE)),
+    (
+        "delete-collection-workers",
+        Ignored(Integer, "the store commits the deletions of a collection together"),
+    ),
     ("disable-http2-serving", Only(&["false"], "HTTP/2 is always offered")),
-    ("disabled-metrics", Refused("metrics cannot be turned off one by one")),
+    ("disabled-metrics", Rejected("metrics cannot be turned off one by one")),
     ("emulated-version", Version(version::RELEASE)),
     ("emulation-forward-compatible", Only(&["false"], EMULATION)),
     ("enable-garbage-collector", Only(&["true"], "garbage collection is always on")),
     ("enable-logs-handler", Only(&["false"], "the host's logs are not served")),
-    ("etcd-count-metric-poll-period", Idle(Duration, "objects are counted when metrics are scraped")),
-    ("etcd-db-metric-poll-interval", Idle(Duration, "the store's size is measured when metrics are scraped")),
-    ("etcd-healthcheck-timeout", Idle(Duration, "the timeout for an external etcd is always two seconds")),
-    ("etcd-readycheck-timeout", Idle(Duration, "the timeout for an external etcd is always two seconds")),
+    ("etcd-count-metric-poll-period", Ignored(Duration, "objects are counted when metrics are scraped")),
+    (
+        "etcd-db-metric-poll-interval",
+        Ignored(Duration, "the store's size is measured when metrics are scraped"),
+    ),
+    ("etcd-healthcheck-timeout", Ignored(Duration, "the timeout for an external etcd is always two seconds")),
+    ("etcd-readycheck-timeout", Ignored(Duration, "the timeout for an external etcd is always two seconds")),
     ("etcd-servers-overrides", Entries(other_store)),
-    ("http2-max-streams-per-connection", Idle(Integer, "the limit of streams per connection is fixed")),
+    ("http2-max-streams-per-connection", Ignored(Integer, "the limit of streams per connection is fixed")),
     ("kubelet-read-only-port", Only(&["0"], "the kubelets' read-only port is not used")),
-    ("kubelet-timeout", Idle(Duration, "connections to kubelets last as long as their requests")),
+    ("kubelet-timeout", Ignored(Duration, "connections to kubelets last as long as their requests")),
     ("kubernetes-service-node-port", Only(&["0"], "the kubernetes Service has no node port")),
-    ("lease-reuse-duration-seconds", Idle(Integer, "storage leases are always reused for 60 seconds")),
-    ("log-flush-frequency", Idle(Duration, "log lines are written at once")),
-    ("log-json-info-buffer-size", Refused("logs are text")),
-    ("log-json-split-stream", Refused("logs are text")),
-    ("log-text-info-buffer-size", Idle(Text, "log lines are written at once")),
-    ("log-text-split-stream", Refused("all logs go to one stream")),
+    ("lease-reuse-duration-seconds", Ignored(Integer, "storage leases are always reused for 60 seconds")),
+    ("log-flush-frequency", Ignored(Duration, "log lines are written at once")),
+    ("log-json-info-buffer-size", Rejected("logs are text")),
+    ("log-json-split-stream", Rejected("logs are text")),
+    ("log-text-info-buffer-size", Ignored(Text, "log lines are written at once")),
+    ("log-text-split-stream", Rejected("all logs go to one stream")),
     ("logging-format", Only(&["text"], "logs are text")),
     ("max-connection-bytes-per-sec", Only(&["0"], "connections are not throttled")),
     ("min-compatibility-version", Version(version::MIN_COMPATIBILITY)),
@@ -70,17 +76,17 @@ const TABLE: Rules = &[
     ("permit-port-sharing", Only(&["false"], "port sharing is not supported")),
     ("profiling", Only(&["false"], "profiling is not supported")),
     ("runtime-config-emulation-forward-compatible", Only(&["false"], EMULATION)),
-    ("show-hidden-metrics-for-version", Idle(Text, "no metrics are hidden")),
+    ("show-hidden-metrics-for-version", Ignored(Text, "no metrics are hidden")),
     ("storage-backend", Only(&["etcd3", ""], "the store keeps etcd3's data model")),
-    ("storage-initialization-timeout", Idle(Duration, "the store is in this process")),
+    ("storage-initialization-timeout", Ignored(Duration, "the store is in this process")),
     (
         "storage-media-type",
         Only(&["application/vnd.kubernetes.protobuf", ""], "built-in kinds are stored in protobuf"),
     ),
-    ("tls-curve-preferences", Refused("the TLS library's own list is used")),
-    ("tracing-config-file", Refused("tracing is not supported")),
+    ("tls-curve-preferences", Rejected("the TLS library's own list is used")),
+    ("tracing-config-file", Rejected("tracing is not supported")),
     ("watch-cache", Only(&["true"], CACHE)),
-    ("watch-cache-sizes", Idle(Text, CACHE)),
+    ("watch-cache-sizes", Ignored(Text, CACHE)),
 ];
 
 /// Judges an entry of `--etcd-servers-overrides`. An override for events is ignored, since those in the other
@@ -126,15 +132,15 @@ mod tests {
             (&["--nonsense"], Err("unexpected argument '--nonsense' found")),
         ];
         for (arguments, expect) in table {
-            let command = Other::augment_args(Command::new("x"));
+            let command = UnsupportedApiServerFlags::augment_args(Command::new("x"));
             let parsed = command.try_get_matches_from(["x"].iter().chain(arguments.iter()));
-            match (parsed.and_then(|matches| Other::from_arg_matches(&matches)), expect) {
-                (Ok(other), Ok(idle)) => assert_eq!(other.idle.len(), idle, "{arguments:?}"),
+            match (parsed.and_then(|matches| UnsupportedApiServerFlags::from_arg_matches(&matches)), expect) {
+                (Ok(other), Ok(ignored)) => assert_eq!(other.ignored.len(), ignored, "{arguments:?}"),
                 (Err(error), Err(why)) => {
                     let text = error.to_string();
                     assert!(text.contains(why), "{arguments:?}: {text}");
                 }
-                (got, expect) => panic!("{arguments:?}: {:?} for {expect:?}", got.map(|o| o.idle)),
+                (got, expect) => panic!("{arguments:?}: {:?} for {expect:?}", got.map(|o| o.ignored)),
             }
         }
     }

@@ -8,7 +8,9 @@ use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
 use super::tuning::at_least_one;
-use crate::flags::feature_gates::{Features, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE};
+use crate::flags::feature_gates::{
+    FeatureGateFlags, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE,
+};
 use crate::flags::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
@@ -86,7 +88,7 @@ pub struct Nodes {
 #[derive(Args, Clone, Debug)]
 pub struct Controllers {
     #[command(flatten)]
-    features: Features,
+    features: FeatureGateFlags,
     #[command(flatten)]
     autoscaler: Autoscaler,
     #[command(flatten)]

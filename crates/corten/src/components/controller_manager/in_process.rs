@@ -39,8 +39,8 @@ pub fn config(settings: &Settings) -> Result<controllers::Config> {
         presets.push(Preset::new("cluster-signing-duration", format!("{seconds}s")));
     }
     let flags = COMPONENT.parse::<Flags>(&presets, &settings.control_plane.kube_controller_manager_arg)?.0;
-    flags.common.absent.note();
-    flags.absent.note();
+    flags.common.absent.warn_of_ignored();
+    flags.absent.warn_of_ignored();
     if flags.node_cidr_mask_size_ipv6.is_some() {
         warn("--node-cidr-mask-size-ipv6 has no effect: the cluster has no IPv6 CIDR");
     }

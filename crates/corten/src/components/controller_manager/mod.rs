@@ -17,33 +17,33 @@ use clap::Args;
 use component_base::endpoints;
 use controllers::Controllers;
 
-use super::serving::Serving;
-use super::{Common, Kubeconfig, Leadership, execute, measured};
-use crate::flags::unsupported::{Absent, OfControllers};
+use super::serving::ServingFlags;
+use super::{CommonFlags, Kubeconfig, LeaderElectionFlags, execute, measured};
+use crate::flags::unsupported::{ControllerManagerTable, UnsupportedFlags};
 use crate::flags::{duration, positive_duration};
 use crate::text::read;
 use service_accounts::ServiceAccounts;
-use signing::Signing;
-use tuning::Tuning;
+use signing::SigningFlags;
+use tuning::TuningFlags;
 
 const NAME: &str = "kube-controller-manager";
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
     #[command(flatten)]
     kubeconfig: Kubeconfig,
     #[command(flatten)]
-    leadership: Leadership,
+    leadership: LeaderElectionFlags,
     #[command(flatten)]
-    serving: Serving,
+    serving: ServingFlags,
     #[command(flatten)]
-    absent: Absent<OfControllers>,
+    absent: UnsupportedFlags<ControllerManagerTable>,
     #[command(flatten)]
-    signing: Signing,
+    signing: SigningFlags,
     #[command(flatten)]
-    tuning: Tuning,
+    tuning: TuningFlags,
     #[command(flatten)]
     single: controller_flags::Controllers,
     /// Give each controller its own service account in kube-system
@@ -129,7 +129,7 @@ impl Flags {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.absent.note();
+        flags.absent.warn_of_ignored();
         let (client, registry) = measured(flags.kubeconfig.client(NAME)?, &flags.kubeconfig.kubeconfig)?;
         let authority = match &flags.root_ca_file {
             Some(file) => read(file)?,
@@ -148,11 +148,11 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         let leads = Arc::new(AtomicBool::new(!flags.leadership.leader_elect));
         let (counted, queues) = (controllers.metrics(), client.metrics().cloned());
-        let pages = endpoints::leader_pages(NAME, leads.clone(), registry, move || {
+        let handler = endpoints::leader_handler(NAME, leads.clone(), registry, move || {
             queues.iter().for_each(client::Metrics::refresh);
             counted.text()
         });
-        flags.serving.start(NAME, 10257, pages, &world, &shutdown).await?;
+        flags.serving.start(NAME, 10257, handler, &world, &shutdown).await?;
         flags
             .leadership
             .run((NAME, NAME), client, &world, shutdown, &leads, |leading| controllers.run(leading))

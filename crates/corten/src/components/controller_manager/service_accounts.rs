@@ -21,9 +21,9 @@ const NAMESPACE: &str = "kube-system";
 /// The requested token lifetime, as upstream.
 const LIFETIME_SECONDS: i64 = 3600;
 /// The minimum lifetime assumed for a token, whatever the clock skew.
-const SHORTEST: Duration = Duration::from_secs(600);
+const MIN_LIFETIME: Duration = Duration::from_secs(600);
 /// The percentage of its lifetime after which a token is renewed.
-const RENEWED_AT: u32 = 80;
+const RENEW_AT_PERCENT: u32 = 80;
 
 /// Creates clients for service accounts. They share one connection pool.
 #[derive(Clone)]
@@ -101,7 +101,7 @@ impl ServiceAccounts {
 
 /// How long to use a token that expires after `left`.
 fn usable(left: Duration) -> Duration {
-    left.max(SHORTEST) * RENEWED_AT / 100
+    left.max(MIN_LIFETIME) * RENEW_AT_PERCENT / 100
 }
 
 /// One account's current token, and when to renew it.

@@ -14,7 +14,7 @@ use crate::flags::{duration, positive_duration};
 use crate::text::read;
 
 #[derive(Args, Clone, Debug)]
-pub struct Signing {
+pub struct SigningFlags {
     /// The certificate of the CA that signs CertificateSigningRequests; it is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     cluster_signing_cert_file: Option<PathBuf>,
@@ -67,7 +67,7 @@ fn pair(name: &str, certificate: &Option<PathBuf>, key: &Option<PathBuf>) -> Res
     }
 }
 
-impl Signing {
+impl SigningFlags {
     fn signers(&self) -> Result<Signers> {
         let own = Signers {
             kubelet_serving: pair(
@@ -127,7 +127,7 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        signing: Signing,
+        signing: SigningFlags,
     }
 
     #[test]

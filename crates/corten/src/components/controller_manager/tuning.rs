@@ -9,7 +9,7 @@ use crate::flags::duration;
 
 /// Worker counts and resync periods.
 #[derive(Args, Clone, Debug)]
-pub struct Tuning {
+pub struct TuningFlags {
     /// The number of Deployments that are synced concurrently
     #[arg(long, value_name = "N", default_value_t = 5)]
     concurrent_deployment_syncs: usize,
@@ -73,7 +73,7 @@ pub(super) fn at_least_one(text: &str) -> Result<usize, &'static str> {
     text.parse::<usize>().ok().filter(|workers| *workers > 0).ok_or("must be a number greater than 0")
 }
 
-impl Tuning {
+impl TuningFlags {
     /// Applies the flags to `config`.
     pub fn apply(&self, config: &mut Config) {
         config.concurrency = Concurrency {
@@ -107,7 +107,7 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        tuning: Tuning,
+        tuning: TuningFlags,
     }
 
     #[test]

@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::options::{Cluster, Listen, Options};
+use super::options::{Cluster, ListenAddress, Options};
 use super::repair::{self, Damage};
-use super::sources::Given;
+use super::sources::EtcdSettings;
 use super::tls;
-use crate::components::reload::Watched;
+use crate::components::reload::FileReloader;
 use crate::datastore::new_id;
 use crate::world::World;
 
@@ -24,29 +24,29 @@ pub struct Peers {
     listeners: Vec<(TcpListener, Option<Tls>)>,
     client: Option<ClientTls>,
     /// Do not check a peer's source address against the SANs of its certificate.
-    anywhere: bool,
+    skip_san_verification: bool,
 }
 
 impl Peers {
     /// Binds the peer listeners.
     pub async fn bind(
-        given: &Given,
+        given: &EtcdSettings,
         options: &Options,
-        watched: &mut Vec<Watched>,
+        watched: &mut Vec<FileReloader>,
         shutdown: &CancellationToken,
     ) -> Result<Peers> {
         let (mut server, mut client) = (None, None);
         if let Some(mut files) = tls::Files::of_peers(given, &options.data)? {
-            let towards = files.towards()?;
+            let peer_client = files.peer_client()?;
             if let Some(made) = files.made.take() {
-                tokio::spawn(made.keep(shutdown.clone()));
+                tokio::spawn(made.keep_renewing(shutdown.clone()));
             }
             let (tls, files) = files.open()?;
-            watched.extend([towards.watched, files]);
-            (server, client) = (Some(tls), Some(towards.client));
+            watched.extend([peer_client.watched, files]);
+            (server, client) = (Some(tls), Some(peer_client.client));
         }
         let mut listeners = Vec::new();
-        for Listen { address, secure } in &options.peers {
+        for ListenAddress { address, secure } in &options.peers {
             if *secure && server.is_none() {
                 bail!(
                     "the peer address {address} uses TLS: set --peer-cert-file and --peer-key-file, \
@@ -60,9 +60,9 @@ impl Peers {
         }
         // The new flag name wins if both are set.
         let skip = "peer-skip-client-san-verification";
-        let anywhere =
+        let skip_san_verification =
             if given.has(skip) { given.switch(skip) } else { given.switch(&format!("experimental-{skip}")) };
-        Ok(Peers { listeners, client, anywhere })
+        Ok(Peers { listeners, client, skip_san_verification })
     }
 
     /// Opens the store, repairing it if needed, and exchanges Raft messages with the peers until `shutdown`.
@@ -96,7 +96,7 @@ impl Peers {
             async move { repair::ask_others(&others, &cluster.member.peer_urls, known, tls).await }
         };
         let anew = |(cluster_id, id): (u64, u64)| {
-            repair::put_aside(data)?;
+            repair::quarantine(data)?;
             let aside = data.join(DAMAGED);
             tracing::warn!(
                 "rejoining as member {id:x}; {} can be removed once that is done",
@@ -125,7 +125,7 @@ impl Peers {
             }
         };
         let mut wire = Wire::new(store.clone(), replica.mailbox(), self.client);
-        if !self.anywhere {
+        if !self.skip_san_verification {
             wire = wire.checking_origins(crate::world::for_etcd().aside);
         }
         let mut tasks = JoinSet::new();

@@ -1,13 +1,13 @@
 //! `corten etcd`: an etcd server on Corten's store, with upstream's flags.
 
-mod auto;
+mod auto_tls;
 mod flags;
 mod member;
-#[cfg(test)]
-mod members;
 mod options;
 mod repair;
 mod sources;
+#[cfg(test)]
+mod tests;
 mod tls;
 
 use std::path::Path;
@@ -25,9 +25,9 @@ use tokio_util::sync::CancellationToken;
 use super::reload::follow;
 use crate::executor::cancel_on_signal;
 use crate::logging;
-use options::{Listen, Options};
+use options::{ListenAddress, Options};
 use repair::Damage;
-use sources::{Asked, Given};
+use sources::{EtcdSettings, Invocation};
 
 /// The raw arguments. [`sources`] parses them as Go's `flag` package does.
 #[derive(Args, Clone, Debug)]
@@ -40,16 +40,16 @@ pub struct Flags {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let given = match sources::read(&flags.flags, std::env::vars())? {
-        Asked::Run(given) => given,
-        Asked::File(path) => {
+        Invocation::Run(given) => given,
+        Invocation::File(path) => {
             let text = crate::text::read(path.as_ref())?;
             sources::file(&text).with_context(|| format!("reading {path}"))?
         }
-        Asked::Version => {
+        Invocation::Version => {
             println!("etcd Version: {VERSION}\nCorten Version: {}", env!("CARGO_PKG_VERSION"));
             return Ok(ExitCode::SUCCESS);
         }
-        Asked::Help => {
+        Invocation::Help => {
             print!("{}", sources::help());
             return Ok(ExitCode::SUCCESS);
         }
@@ -65,16 +65,16 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
-    for flag in given.idle() {
+async fn serve(given: &EtcdSettings, shutdown: CancellationToken) -> Result<()> {
+    for flag in given.ignored() {
         tracing::debug!("--{} has no effect: {}", flag.name, flag.about);
     }
-    if !given.strange.is_empty() {
-        tracing::warn!(variables = given.strange.join(", "), "ignoring unknown ETCD_* variables");
+    if !given.unknown_variables.is_empty() {
+        tracing::warn!(variables = given.unknown_variables.join(", "), "ignoring unknown ETCD_* variables");
     }
     let data = Options::new(given)?.data;
     loop {
-        be_member(given, shutdown.child_token()).await?;
+        run_member(given, shutdown.child_token()).await?;
         if shutdown.is_cancelled() || Damage::noted(&data).is_none() {
             return Ok(());
         }
@@ -82,7 +82,7 @@ async fn serve(given: &Given, shutdown: CancellationToken) -> Result<()> {
 }
 
 /// Serves until `shutdown`, or until the member stops.
-async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
+async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result<()> {
     let options = Options::new(given)?;
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
@@ -91,7 +91,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     let (tls, mut watched) = match tls::Files::new(given, &options.data)? {
         Some(mut files) => {
             if let Some(made) = files.made.take() {
-                tokio::spawn(made.keep(shutdown.clone()));
+                tokio::spawn(made.keep_renewing(shutdown.clone()));
             }
             files.open().map(|(tls, watched)| (Some(tls), vec![watched]))?
         }
@@ -99,7 +99,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
     };
     let mut listeners = Vec::new();
     for (at, listen) in options.clients.iter().chain(&options.metrics).enumerate() {
-        let Listen { address, secure } = *listen;
+        let ListenAddress { address, secure } = *listen;
         if secure && tls.is_none() {
             bail!("the client address {address} uses TLS: set --cert-file and --key-file, or --auto-tls");
         }
@@ -184,7 +184,7 @@ async fn be_member(given: &Given, shutdown: CancellationToken) -> Result<()> {
 }
 
 /// Rejects a data directory of upstream's etcd without changing it. The error says how to migrate it.
-fn refuse_upstreams(data: &Path, given: &Given) -> Result<()> {
+fn refuse_upstreams(data: &Path, given: &EtcdSettings) -> Result<()> {
     if !data.join("member/snap/db").exists() {
         return Ok(());
     }

@@ -10,20 +10,20 @@ use etcd::raft::Start;
 use etcd::server::{Compaction, Config};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY as SHA1, digest};
 
-use super::sources::Given;
+use super::sources::EtcdSettings;
 
 /// A listen address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct ListenAddress {
     pub address: SocketAddr,
     pub secure: bool,
 }
 
 pub struct Options {
     pub data: PathBuf,
-    pub clients: Vec<Listen>,
-    pub metrics: Vec<Listen>,
-    pub peers: Vec<Listen>,
+    pub clients: Vec<ListenAddress>,
+    pub metrics: Vec<ListenAddress>,
+    pub peers: Vec<ListenAddress>,
     pub cluster: Cluster,
     pub server: Config,
 }
@@ -39,7 +39,7 @@ pub struct Cluster {
 }
 
 impl Options {
-    pub fn new(given: &Given) -> Result<Options> {
+    pub fn new(given: &EtcdSettings) -> Result<Options> {
         let name = given.get("name").to_owned();
         if given.has("listen-client-urls") && !given.has("advertise-client-urls") {
             bail!("--advertise-client-urls is required when --listen-client-urls is set explicitly");
@@ -60,7 +60,7 @@ impl Options {
     }
 }
 
-fn server(given: &Given) -> Result<Config> {
+fn server(given: &EtcdSettings) -> Result<Config> {
     let quota: i64 = given.number("quota-backend-bytes")?;
     let progress = match given.has("experimental-watch-progress-notify-interval") {
         true => "experimental-watch-progress-notify-interval",
@@ -125,19 +125,19 @@ pub fn split(url: &str) -> Result<(bool, &str, u16)> {
     Ok((secure, host.trim_start_matches('[').trim_end_matches(']'), port))
 }
 
-fn listen(given: &Given, name: &str) -> Result<Vec<Listen>> {
+fn listen(given: &EtcdSettings, name: &str) -> Result<Vec<ListenAddress>> {
     let one = |url: &String| {
         let (secure, host, port) = split(url)?;
         let address = match host {
             "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
             host => host.parse().ok().with_context(|| format!("expected IP in URL for binding ({url})"))?,
         };
-        Ok(Listen { address: SocketAddr::new(address, port), secure })
+        Ok(ListenAddress { address: SocketAddr::new(address, port), secure })
     };
     given.list(name).iter().map(one).collect::<Result<_>>().with_context(|| format!("--{name}"))
 }
 
-fn cluster(given: &Given, name: String) -> Result<Cluster> {
+fn cluster(given: &EtcdSettings, name: String) -> Result<Cluster> {
     let mut advertised = given.list("initial-advertise-peer-urls");
     let client_urls = given.list("advertise-client-urls");
     for url in advertised.iter().chain(&client_urls) {
@@ -183,7 +183,7 @@ fn cluster(given: &Given, name: String) -> Result<Cluster> {
     Ok(Cluster { id: id(&ids), member, members, join, raft: raft(given, start)? })
 }
 
-fn raft(given: &Given, start: Start) -> Result<etcd::raft::Config> {
+fn raft(given: &EtcdSettings, start: Start) -> Result<etcd::raft::Config> {
     let (heartbeat, election): (u64, u64) =
         (given.number("heartbeat-interval")?, given.number("election-timeout")?);
     Ok(etcd::raft::Config {
@@ -206,13 +206,13 @@ fn id(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sources::{Asked, read};
+    use super::super::sources::{Invocation, read};
     use super::*;
 
     fn options(args: &[&str]) -> Result<Options> {
         let args: Vec<String> = args.iter().map(|arg| (*arg).into()).collect();
         match read(&args, [])? {
-            Asked::Run(given) => Options::new(&given),
+            Invocation::Run(given) => Options::new(&given),
             other => panic!("{other:?}"),
         }
     }
@@ -262,7 +262,7 @@ mod tests {
         );
         assert_eq!(options.server.min_lease_ttl, 2);
         assert_eq!(options.data, PathBuf::from("x.etcd"));
-        let listen = Listen { address: "127.0.0.1:2379".parse().unwrap(), secure: false };
+        let listen = ListenAddress { address: "127.0.0.1:2379".parse().unwrap(), secure: false };
         assert_eq!((options.clients, options.metrics), (vec![listen], vec![]));
     }
 

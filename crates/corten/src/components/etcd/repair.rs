@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 
 /// The peers may be starting too, and accept membership changes only after five seconds of being connected.
 const TIMEOUT: Duration = Duration::from_secs(20);
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The retry interval of a member that is still serving.
-const LATER: Duration = Duration::from_secs(5);
+const SERVING_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 const NOTE: &str = "damage.json";
 
@@ -63,7 +63,7 @@ pub async fn leave_if_damaged(store: &Store, data: &Path) {
                 Err(error) => tracing::warn!("this member cannot be replaced now: {error:#}"),
             }
         }
-        sleep(LATER).await;
+        sleep(SERVING_RETRY_INTERVAL).await;
     }
 }
 
@@ -95,12 +95,12 @@ pub async fn ask_others(
         if Instant::now() >= until {
             bail!("{}", told.join("; "));
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Moves the store's files to the quarantine directory, and then the record of the corruption.
-pub fn put_aside(data: &Path) -> Result<()> {
+pub fn quarantine(data: &Path) -> Result<()> {
     let (note, aside) = (data.join(NOTE), data.join(etcd::DAMAGED));
     etcd::put_aside(data)
         .and_then(|()| if note.exists() { std::fs::rename(note, aside.join(NOTE)) } else { Ok(()) })

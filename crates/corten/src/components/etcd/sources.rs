@@ -11,13 +11,13 @@ use crate::flags::duration;
 
 /// The settings that were set, by flag name.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct EtcdSettings {
     texts: BTreeMap<&'static str, String>,
     /// `ETCD_*` variables that name no flag.
-    pub strange: Vec<String>,
+    pub unknown_variables: Vec<String>,
 }
 
-impl Given {
+impl EtcdSettings {
     /// The flag's value, or its default.
     pub fn get(&self, name: &str) -> &str {
         match self.texts.get(name) {
@@ -50,8 +50,8 @@ impl Given {
     }
 
     /// The flags that were set and are ignored.
-    pub fn idle(&self) -> impl Iterator<Item = &'static Flag> {
-        self.texts.keys().filter_map(|name| find(name)).filter(|flag| flag.effect == Effect::Idle)
+    pub fn ignored(&self) -> impl Iterator<Item = &'static Flag> {
+        self.texts.keys().filter_map(|name| find(name)).filter(|flag| flag.effect == Effect::Ignored)
     }
 
     fn set(&mut self, flag: &'static Flag, text: String) -> Result<()> {
@@ -68,7 +68,7 @@ impl Given {
         let off = text.is_empty()
             || text == flag.default
             || truth(&text) == Some(false) && flag.kind == Kind::Switch;
-        if flag.effect == Effect::Off && !off {
+        if flag.effect == Effect::Unsupported && !off {
             bail!("{name} is not supported ({}): leave it out", flag.about);
         }
         self.texts.insert(name, text);
@@ -87,8 +87,8 @@ fn truth(text: &str) -> Option<bool> {
 
 /// What the command line requests.
 #[derive(Debug)]
-pub enum Asked {
-    Run(Given),
+pub enum Invocation {
+    Run(EtcdSettings),
     /// Read all settings from this file.
     File(String),
     Version,
@@ -96,8 +96,8 @@ pub enum Asked {
 }
 
 /// Reads flags with one dash or two, `name=value` or `name value`, and then the environment.
-pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, String)>) -> Result<Asked> {
-    let (mut given, mut file) = (Given::default(), None);
+pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, String)>) -> Result<Invocation> {
+    let (mut given, mut file) = (EtcdSettings::default(), None);
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let flag = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|flag| !flag.is_empty());
@@ -105,8 +105,8 @@ pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, Stri
         let (name, value) =
             flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
         match name {
-            "version" => return Ok(Asked::Version),
-            "h" | "help" => return Ok(Asked::Help),
+            "version" => return Ok(Invocation::Version),
+            "h" | "help" => return Ok(Invocation::Help),
             _ => {}
         }
         let known = find(name);
@@ -132,16 +132,16 @@ pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, Stri
                 bail!("{variable} is set, and --{name} too: unset one of them");
             }
             Some(flag) => given.set(flag, value).with_context(|| format!("reading {variable}"))?,
-            None => given.strange.push(variable),
+            None => given.unknown_variables.push(variable),
         }
     }
-    Ok(file.filter(|file| !file.is_empty()).map_or(Asked::Run(given), Asked::File))
+    Ok(file.filter(|file| !file.is_empty()).map_or(Invocation::Run(given), Invocation::File))
 }
 
 /// Parses a configuration file. An unknown field is an error.
-pub fn file(text: &str) -> Result<Given> {
+pub fn file(text: &str) -> Result<EtcdSettings> {
     let value: Value = serde_saphyr::from_str(text).context("decoding it")?;
-    let mut given = Given::default();
+    let mut given = EtcdSettings::default();
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return Ok(given),
@@ -158,7 +158,7 @@ pub fn file(text: &str) -> Result<Given> {
 }
 
 /// Parses a TLS section. Clients and peers have one each, with the same field names.
-fn security(given: &mut Given, group: &str, prefix: &str, value: Value) -> Result<()> {
+fn security(given: &mut EtcdSettings, group: &str, prefix: &str, value: Value) -> Result<()> {
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return Ok(()),
@@ -175,7 +175,7 @@ fn security(given: &mut Given, group: &str, prefix: &str, value: Value) -> Resul
     Ok(())
 }
 
-fn field(given: &mut Given, at: &str, name: &str, value: Value) -> Result<()> {
+fn field(given: &mut EtcdSettings, at: &str, name: &str, value: Value) -> Result<()> {
     let flag = find(name).with_context(|| format!("{at} is not a field of etcd's configuration"))?;
     let text = match value {
         Value::Null => return Ok(()),
@@ -198,11 +198,11 @@ pub fn help() -> String {
          as ETCD_NAME, or all in --config-file.\n\nUsage: corten etcd [flags]\n\nFlags:\n \
          --config-file ''\n      a YAML file with all settings, instead of flags and variables\n",
     );
-    for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Works) {
+    for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Supported) {
         text += &format!("  --{} '{}'\n      {}\n", flag.name, flag.default, flag.about);
     }
     text += "\nAccepted and ignored:\n ";
-    for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Idle) {
+    for flag in FLAGS.iter().filter(|flag| flag.effect == Effect::Ignored) {
         text += &format!(" --{}", flag.name);
     }
     text + "\n"
@@ -216,7 +216,7 @@ mod tests {
         let args: Vec<String> = args.iter().map(|arg| (*arg).into()).collect();
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         match (read(&args, environment), expect) {
-            (Ok(Asked::Run(given)), Ok(expect)) => {
+            (Ok(Invocation::Run(given)), Ok(expect)) => {
                 for (name, value) in expect {
                     assert_eq!(given.get(name), *value, "{args:?} {name}");
                 }

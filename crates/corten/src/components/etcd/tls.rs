@@ -8,14 +8,14 @@ use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::identity::{Identity, certificates};
-use pki::issue::Pair;
+use pki::issue::CertKeyPair;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
-use super::auto::Made;
-use super::sources::Given;
-use crate::components::reload::Watched;
+use super::auto_tls::SelfSignedCertificates;
+use super::sources::EtcdSettings;
+use crate::components::reload::FileReloader;
 
 /// The TLS files of a listener, and the permitted versions and cipher suites.
 pub struct Files {
@@ -27,7 +27,7 @@ pub struct Files {
     /// A separate certificate and key for outgoing peer connections.
     client: Option<(PathBuf, PathBuf)>,
     /// Set if the certificates are self-signed, so that peers cannot verify them.
-    pub made: Option<Made>,
+    pub made: Option<SelfSignedCertificates>,
     agreement: Agreement,
 }
 
@@ -40,17 +40,17 @@ struct Agreement {
 
 impl Files {
     /// For client listeners. `None` if there is no certificate.
-    pub fn new(given: &Given, data: &Path) -> Result<Option<Files>> {
+    pub fn new(given: &EtcdSettings, data: &Path) -> Result<Option<Files>> {
         Self::named(given, data, "", "client-crl-file")
     }
 
     /// For peer connections.
-    pub fn of_peers(given: &Given, data: &Path) -> Result<Option<Files>> {
+    pub fn of_peers(given: &EtcdSettings, data: &Path) -> Result<Option<Files>> {
         Self::named(given, data, "peer-", "peer-crl-file")
     }
 
     /// `before` is the prefix of the flags' names, except for `revoked`, the full name of the CRL flag.
-    fn named(given: &Given, data: &Path, before: &str, revoked: &str) -> Result<Option<Files>> {
+    fn named(given: &EtcdSettings, data: &Path, before: &str, revoked: &str) -> Result<Option<Files>> {
         let path = |name: &str| {
             let name = if name == revoked { name.to_owned() } else { format!("{before}{name}") };
             Some(given.get(&name)).filter(|text| !text.is_empty()).map(PathBuf::from)
@@ -60,14 +60,16 @@ impl Files {
         let mut made = None;
         let (certificate, key) = match (path("cert-file"), path("key-file")) {
             (Some(certificate), Some(key)) => (certificate, key),
-            (None, None) if authorities.is_none() && !wanted => match Made::new(given, before, data)? {
-                None => return Ok(None),
-                Some(new) => {
-                    let files = (new.certificate(), new.key());
-                    made = Some(new);
-                    files
+            (None, None) if authorities.is_none() && !wanted => {
+                match SelfSignedCertificates::new(given, before, data)? {
+                    None => return Ok(None),
+                    Some(new) => {
+                        let files = (new.certificate(), new.key());
+                        made = Some(new);
+                        files
+                    }
                 }
-            },
+            }
             (None, None) => {
                 bail!(
                     "client certificates can be verified only with --{before}cert-file and --{before}key-file"
@@ -90,7 +92,7 @@ impl Files {
     }
 
     /// The server's TLS configuration, and the watcher that reloads it.
-    pub fn open(self) -> Result<(etcd::server::Tls, Watched)> {
+    pub fn open(self) -> Result<(etcd::server::Tls, FileReloader)> {
         let paths: Vec<PathBuf> =
             [Some(self.certificate), Some(self.key), self.authorities.clone(), self.revoked.clone()]
                 .into_iter()
@@ -100,7 +102,7 @@ impl Files {
         let texts = paths.iter().map(|path| as_pem(path)).collect::<Result<Vec<String>>>()?;
         let current = Arc::new(ArcSwap::new(config(&texts, authorities, &agreement)?));
         let next = Arc::clone(&current);
-        let watched = Watched::read_by(as_pem, paths, move |texts| {
+        let watched = FileReloader::read_by(as_pem, paths, move |texts| {
             next.store(config(texts, authorities, &agreement)?);
             Ok(())
         });
@@ -128,15 +130,15 @@ fn revocations(text: &str) -> Result<Vec<CertificateRevocationListDer<'static>>>
 }
 
 /// The TLS configuration for outgoing peer connections, and the watcher that reloads it.
-pub struct Towards {
+pub struct PeerClientTls {
     pub client: etcd::raft::ClientTls,
-    pub watched: Watched,
+    pub watched: FileReloader,
 }
 
 impl Files {
     /// Configures outgoing peer connections. Peers are verified with `--peer-trusted-ca-file`, or else with
     /// the system's CAs.
-    pub fn towards(&self) -> Result<Towards> {
+    pub fn peer_client(&self) -> Result<PeerClientTls> {
         let (certificate, key) =
             self.client.clone().unwrap_or_else(|| (self.certificate.clone(), self.key.clone()));
         let paths: Vec<PathBuf> = [certificate, key].into_iter().chain(self.authorities.clone()).collect();
@@ -144,11 +146,11 @@ impl Files {
         let texts = paths.iter().map(|path| crate::text::read(path)).collect::<Result<Vec<String>>>()?;
         let current = Arc::new(ArcSwap::new(client(&texts, blind, &agreement)?));
         let next = Arc::clone(&current);
-        let watched = Watched::new(paths, move |texts| {
+        let watched = FileReloader::new(paths, move |texts| {
             next.store(client(texts, blind, &agreement)?);
             Ok(())
         });
-        Ok(Towards { client: Arc::new(move || current.load_full()), watched })
+        Ok(PeerClientTls { client: Arc::new(move || current.load_full()), watched })
     }
 }
 
@@ -157,7 +159,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
     let [certificate, key, authorities @ ..] = texts else {
         bail!("a certificate and its key were expected")
     };
-    let identity = Identity::new(&Pair { certificate: certificate.clone(), key: key.clone() })?;
+    let identity = Identity::new(&CertKeyPair { certificate: certificate.clone(), key: key.clone() })?;
     let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()))
         .with_protocol_versions(&agreement.versions)?;
     let builder = if blind {
@@ -179,7 +181,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     let revoked = texts.get(3);
     let mut texts = texts.iter();
     let mut next = || texts.next().cloned().unwrap_or_default();
-    let identity = Identity::new(&Pair { certificate: next(), key: next() })?;
+    let identity = Identity::new(&CertKeyPair { certificate: next(), key: next() })?;
     let mut provider = tls::provider();
     if !agreement.suites.is_empty() {
         provider
@@ -206,7 +208,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
 }
 
 impl Agreement {
-    fn new(given: &Given) -> Result<Agreement> {
+    fn new(given: &EtcdSettings) -> Result<Agreement> {
         let version = |name: &str| match given.get(name) {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(2)),
@@ -301,10 +303,10 @@ mod tests {
         };
         assert!(gets_in().await);
         write("revoked", list(7).der().as_ref());
-        assert!(watched.look());
+        assert!(watched.poll());
         assert!(!gets_in().await);
         write("revoked", b"");
-        assert!(!watched.look());
+        assert!(!watched.poll());
         assert!(!gets_in().await);
     }
 

@@ -12,15 +12,15 @@ use client::{Access, Client, HttpTransport, Secret};
 use jiff::Timestamp;
 use pki::file::write_file;
 use pki::issue::Subject;
-use pki::plan::facts;
+use pki::plan::parse_certificate;
 use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::requested::{Requested, bytes};
+use crate::certificates::csr::{NodeCertificate, bytes};
 use crate::world::World;
 
 /// How often the serving certificate is checked for renewal.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Creates or renews the serving certificate of a kubelet that has none configured, signed by the kubelet's
 /// own CA. Returns the paths of the certificate and its key.
@@ -42,7 +42,7 @@ pub fn serving(
 }
 
 /// Renews the serving certificate until `shutdown`. The server reloads it when it changes.
-pub async fn keep_serving(
+pub async fn renew_serving(
     directory: PathBuf,
     node: String,
     addresses: Vec<IpAddr>,
@@ -53,7 +53,7 @@ pub async fn keep_serving(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         if let Err(error) = serving(&directory, &node, &addresses, world.clock.now()) {
             tracing::error!("renewing the serving certificate: {error:#}");
@@ -64,7 +64,7 @@ pub async fn keep_serving(
 /// Unless `kubeconfig` is already usable, requests a first client certificate with the credentials of the
 /// kubeconfig `from`, and writes `kubeconfig`. Waits for the CSR to be approved and signed.
 pub async fn bootstrap(
-    own: &Requested,
+    own: &NodeCertificate,
     from: &Path,
     kubeconfig: &Path,
     now: Timestamp,
@@ -85,9 +85,8 @@ pub async fn bootstrap(
 /// Whether credentials need no bootstrapping: an unexpired certificate, a token or a password.
 fn usable(access: &Access, now: Timestamp) -> bool {
     match bytes(access.client_certificate.as_ref()) {
-        Ok(Some(pem)) => {
-            facts(&String::from_utf8_lossy(&pem)).is_some_and(|facts| now.as_second() < facts.not_after)
-        }
+        Ok(Some(pem)) => parse_certificate(&String::from_utf8_lossy(&pem))
+            .is_some_and(|facts| now.as_second() < facts.not_after),
         Ok(None) => access.token.is_some() || access.basic.is_some(),
         Err(_) => false,
     }
@@ -118,10 +117,10 @@ fn render(bootstrap: &Access, certificate: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pki::issue::Authority;
+    use pki::issue::CertificateAuthority;
 
     use super::*;
-    use crate::certificates::requested::Purpose;
+    use crate::certificates::csr::Purpose;
 
     #[test]
     fn certificates_are_kept_and_adopted() {
@@ -129,8 +128,8 @@ mod tests {
         let (pki, kubeconfig) = (dir.path().join("pki"), dir.path().join("kubelet.conf"));
         let world = World::real();
         let now = world.clock.now();
-        let kept = Requested::new(pki.clone(), "n", Purpose::Client, world);
-        let authority = Authority::new("kubernetes", None, now).unwrap();
+        let kept = NodeCertificate::new(pki.clone(), "n", Purpose::Client, world);
+        let authority = CertificateAuthority::new("kubernetes", None, now).unwrap();
         let subject = Subject::client("system:node:n", &["system:nodes"]);
         let pair = authority.sign(&subject, now).unwrap();
         let inline = |text: &str| Some(Secret::Inline(text.as_bytes().to_vec()));

@@ -15,14 +15,14 @@ use kubelet::config::{
 use serde::Deserialize;
 
 use super::reservations;
-use super::unsupported_fields::{ANYWAY, IDLE, UNBUILT};
+use super::unsupported_fields::{ACCEPTED_VALUES, IGNORED, UNSUPPORTED};
 use crate::flags::component_config::decode_with;
 use crate::flags::{duration, tls_names};
 use crate::text::read;
 
 /// The file's settings for the process, which are not part of [`Config`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct ProcessSettings {
     pub rotate_certificates: bool,
     pub protect_kernel_defaults: bool,
     pub fail_swap_on: bool,
@@ -124,7 +124,7 @@ struct PeriodByPriority {
 struct Authentication {
     x509: X509,
     webhook: WebhookAuthentication,
-    anonymous: Anonymous,
+    anonymous: AnonymousAuthentication,
 }
 
 #[derive(Default, Deserialize)]
@@ -144,7 +144,7 @@ struct WebhookAuthentication {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Anonymous {
+struct AnonymousAuthentication {
     enabled: Option<bool>,
 }
 
@@ -165,7 +165,7 @@ struct WebhookAuthorization {
 }
 
 /// Applies the file to `config`. As upstream, relative paths are resolved against the file's directory.
-pub fn load(path: &Path, config: &mut Config) -> Result<Asked> {
+pub fn load(path: &Path, config: &mut Config) -> Result<ProcessSettings> {
     apply(&read(path)?, path.parent().unwrap_or(Path::new("")), config)
         .with_context(|| format!("reading the kubelet's configuration {}", path.display()))
 }
@@ -202,9 +202,15 @@ fn set_shutdown(file: &File, shutdown: &mut GracefulShutdown) -> Result<()> {
     shutdown.check().map_err(anyhow::Error::msg)
 }
 
-fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
-    let file: File =
-        decode_with(text, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", UNBUILT, ANYWAY, IDLE)?;
+fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSettings> {
+    let file: File = decode_with(
+        text,
+        "kubelet.config.k8s.io/v1beta1",
+        "KubeletConfiguration",
+        UNSUPPORTED,
+        ACCEPTED_VALUES,
+        IGNORED,
+    )?;
     if let Some(name) = file.cgroup_driver.as_deref().filter(|name| !name.is_empty()) {
         config.cgroup_driver =
             name.parse().map_err(|error| anyhow::anyhow!("cgroupDriver {name:?}: {error}"))?;
@@ -357,7 +363,7 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<Asked> {
     config.reserved = reservations::sum(file.kube_reserved.into_iter().chain(file.system_reserved).flatten())
         .context("kubeReserved and systemReserved")?;
     reservations::check_enforced(&file.enforce_node_allocatable.unwrap_or_default(), config.cgroups_per_qos)?;
-    Ok(Asked {
+    Ok(ProcessSettings {
         rotate_certificates: file.rotate_certificates.unwrap_or(false),
         protect_kernel_defaults: file.protect_kernel_defaults.unwrap_or(false),
         fail_swap_on: file.fail_swap_on.unwrap_or(false),
@@ -430,7 +436,7 @@ volumeStatsAggPeriod: 0s
 
     #[test]
     fn what_happens_anyway_can_be_asked_for() {
-        for (field, value) in ANYWAY {
+        for (field, value) in ACCEPTED_VALUES {
             check(&format!("{field}: {value}"), Ok(|_| true));
         }
         check("readOnlyPort: 10255", Err("readOnlyPort is not supported: it can only be 0"));
@@ -549,7 +555,7 @@ volumeStatsAggPeriod: 0s
     fn what_kubeadm_writes() {
         let mut config = Config::new("n");
         let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();
-        assert_eq!(asked, Asked { rotate_certificates: true, ..Asked::default() });
+        assert_eq!(asked, ProcessSettings { rotate_certificates: true, ..ProcessSettings::default() });
         let fresh = Config::new("n");
         // Empty and zero values mean the default.
         assert_eq!(config.container_runtime_endpoint, fresh.container_runtime_endpoint);
@@ -611,11 +617,11 @@ volumeStatsAggPeriod: 0s
         let mut config = Config::new("n");
         let asked =
             |body: &str| apply(&format!("{HEAD}{body}"), Path::new(""), &mut Config::new("n")).unwrap();
-        assert_eq!(asked("cgroupDriver: cgroupfs"), Asked::default());
+        assert_eq!(asked("cgroupDriver: cgroupfs"), ProcessSettings::default());
         assert!(asked("protectKernelDefaults: true").protect_kernel_defaults);
         assert!(asked("failSwapOn: true").fail_swap_on);
         assert_eq!(asked("oomScoreAdj: -450").oom_score_adj, Some(-450));
-        let both = Asked { rotate_certificates: true, ..Asked::default() };
+        let both = ProcessSettings { rotate_certificates: true, ..ProcessSettings::default() };
         assert_eq!(asked("rotateCertificates: true\ncgroupDriver: systemd"), both);
         assert!(apply("kind: Pod\napiVersion: v1\n", Path::new(""), &mut config).is_err());
     }
@@ -623,12 +629,13 @@ volumeStatsAggPeriod: 0s
     #[test]
     fn cipher_suites_and_versions() {
         let with = |names: &str| format!("tlsCipherSuites: [{names}]");
-        let (built, unbuilt) = ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_RSA_WITH_AES_256_GCM_SHA384");
+        let (built, unsupported) =
+            ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_RSA_WITH_AES_256_GCM_SHA384");
         check(
-            &with(&format!("{built}, {unbuilt}")),
+            &with(&format!("{built}, {unsupported}")),
             Ok(|c| c.tls_agreement.suites.len() == 1 && !c.tls_agreement.only_tls13),
         );
-        check(&with(unbuilt), Err("is not supported"));
+        check(&with(unsupported), Err("is not supported"));
         check(&with(&format!("{built}, TLS_NONE")), Err("TLS_NONE is not supported"));
         check("tlsMinVersion: VersionTLS13", Ok(|c| c.tls_agreement.only_tls13));
         check("tlsMinVersion: VersionTLS11", Err("TLS 1.2 is the oldest"));

@@ -43,8 +43,8 @@ pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
     let mut arguments = settings.node.kubelet_arg.clone();
     arguments.retain(|argument| split(argument).0 != "cgroup-driver");
     let flags = COMPONENT.parse::<Flags>(&presets(settings), &arguments)?.0;
-    flags.common.absent.note();
-    flags.absent.note();
+    flags.common.absent.warn_of_ignored();
+    flags.absent.warn_of_ignored();
     let defaults = config.clone();
     let asked = load_file(&flags, &mut config)?;
     refuse_managed_fields(&defaults, &config)?;
@@ -112,8 +112,8 @@ fn refuse_managed_fields(before: &Config, after: &Config) -> Result<()> {
     Ok(())
 }
 
-/// The cgroup driver that `--cgroup-driver`, the kubelet's argument or its file asks for. containerd must use the same
-/// one, so it is a setting of the whole node.
+/// The cgroup driver that `--cgroup-driver`, the kubelet's argument or its file asks for. containerd must use
+/// the same one, so it is a setting of the whole node.
 pub fn cgroup_driver(settings: &Settings) -> Result<Option<CgroupDriver>> {
     let (own, arguments) = (settings.node.cgroup_driver, &settings.node.kubelet_arg);
     if arguments.iter().any(|argument| split(argument) == ("cgroup-driver".to_owned(), None)) {

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 
-const WANTED: [(&str, &str); 6] = [
+const EXPECTED_SYSCTLS: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
     ("kernel/panic", "10"),
@@ -15,7 +15,7 @@ const WANTED: [(&str, &str); 6] = [
 /// Lists every sysctl for which `read` returns an unexpected value.
 pub fn check(read: impl Fn(&str) -> Result<String>) -> Result<()> {
     let mut faults = Vec::new();
-    for (name, wanted) in WANTED {
+    for (name, wanted) in EXPECTED_SYSCTLS {
         let found = read(name)?;
         if found != wanted {
             faults.push(format!("{name} is {found}, expected {wanted}"));
@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn every_setting_that_differs_is_told() {
-        check(|name| Ok(WANTED.iter().find(|wanted| wanted.0 == name).unwrap().1.to_owned())).unwrap();
+        check(|name| Ok(EXPECTED_SYSCTLS.iter().find(|wanted| wanted.0 == name).unwrap().1.to_owned()))
+            .unwrap();
         let said = check(|_| Ok("1".to_owned())).unwrap_err().to_string();
         assert!(
             said.contains("vm/panic_on_oom is 1") && said.contains("kernel/panic is 1, and 10"),

@@ -22,27 +22,27 @@ use kubelet::config::{Authorization, LogRotation};
 use kubelet::{Config, Kubelet};
 use serde::de::DeserializeOwned;
 
-use super::{Common, Kubeconfig, execute, node_name, oom_score};
-use crate::certificates::requested::{Purpose, Requested};
+use super::{CommonFlags, Kubeconfig, execute, node_name, oom_score};
+use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::flags::eviction::EvictionFlags;
-use crate::flags::feature_gates::Features;
+use crate::flags::feature_gates::FeatureGateFlags;
 use crate::flags::tls_names;
-use crate::flags::unsupported::{Absent, OfKubelet};
+use crate::flags::unsupported::{KubeletTable, UnsupportedFlags};
 use crate::text::read;
-use configuration::Asked;
+use configuration::ProcessSettings;
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
     #[command(flatten)]
     kubeconfig: Kubeconfig,
     #[command(flatten)]
     eviction: EvictionFlags,
     #[command(flatten)]
-    absent: Absent<OfKubelet>,
+    absent: UnsupportedFlags<KubeletTable>,
     #[command(flatten)]
-    features: Features,
+    features: FeatureGateFlags,
     /// Kubeconfig for requesting a client certificate when --kubeconfig is missing or has expired
     #[arg(long, value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
@@ -133,7 +133,8 @@ pub struct Flags {
     /// The parent cgroup of all pods [default: /]
     #[arg(long, value_name = "GROUP")]
     cgroup_root: Option<String>,
-    /// The cgroup driver, if the container runtime does not name its own: cgroupfs or systemd [default: cgroupfs]
+    /// The cgroup driver, if the container runtime does not name its own: cgroupfs or systemd [default:
+    /// cgroupfs]
     #[arg(long, value_name = "DRIVER")]
     cgroup_driver: Option<kubelet::config::CgroupDriver>,
     /// The directory of static pod manifests
@@ -234,7 +235,8 @@ fn field_of_file<T: DeserializeOwned + Default>(file: &Path, field: &str) -> Res
     all.get(field).cloned().map_or_else(|| Ok(T::default()), tree::from_value).with_context(reading)
 }
 
-/// The sum of both reservations, if a flag gives one. Each flag replaces its field of the file, and not the other.
+/// The sum of both reservations, if a flag gives one. Each flag replaces its field of the file, and not the
+/// other.
 fn reserved(flags: &Flags) -> Result<Option<BTreeMap<String, String>>> {
     if flags.system_reserved.is_none() && flags.kube_reserved.is_none() {
         return Ok(None);
@@ -250,17 +252,24 @@ fn reserved(flags: &Flags) -> Result<Option<BTreeMap<String, String>>> {
 }
 
 /// Flags override the file, which overrides upstream's defaults.
-fn configure(flags: Flags) -> Result<(Config, Asked)> {
+fn configure(flags: Flags) -> Result<(Config, ProcessSettings)> {
     let mut config = Config::new(&node_name(flags.hostname_override.as_deref())?);
     let asked = load_file(&flags, &mut config)?;
     apply_flags(flags, config, asked)
 }
 
-fn load_file(flags: &Flags, config: &mut Config) -> Result<Asked> {
-    flags.config.as_ref().map_or_else(|| Ok(Asked::default()), |path| configuration::load(path, config))
+fn load_file(flags: &Flags, config: &mut Config) -> Result<ProcessSettings> {
+    flags
+        .config
+        .as_ref()
+        .map_or_else(|| Ok(ProcessSettings::default()), |path| configuration::load(path, config))
 }
 
-fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Config, Asked)> {
+fn apply_flags(
+    flags: Flags,
+    mut config: Config,
+    mut asked: ProcessSettings,
+) -> Result<(Config, ProcessSettings)> {
     flags.features.check_unused("the kubelet")?;
     config.reserved = reserved(&flags)?.unwrap_or(config.reserved);
     asked.fail_swap_on = flags.fail_swap_on.unwrap_or(asked.fail_swap_on);
@@ -353,7 +362,7 @@ fn apply_flags(flags: Flags, mut config: Config, mut asked: Asked) -> Result<(Co
 }
 
 /// Refuses a host that is not set up as the configuration demands.
-fn check_host(asked: &Asked) -> Result<()> {
+fn check_host(asked: &ProcessSettings) -> Result<()> {
     if asked.protect_kernel_defaults {
         kernel::check(|name| Ok(linux::sysctl::read(name)?))?;
     }
@@ -365,14 +374,14 @@ fn check_host(asked: &Asked) -> Result<()> {
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.absent.note();
+        flags.absent.warn_of_ignored();
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap = flags.bootstrap_kubeconfig.clone();
         let (mut config, asked) = configure(flags)?;
         check_host(&asked)?;
         oom_score::adjust(asked.oom_score_adj)?;
 
-        let own = Requested::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());
+        let own = NodeCertificate::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());
         if let Some(bootstrap) = bootstrap.filter(|file| file.exists() || !kubeconfig.exists()) {
             certificates::bootstrap(&own, &bootstrap, &kubeconfig, world.clock.now(), &shutdown).await?;
         }
@@ -389,7 +398,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             (config.tls_cert_file, config.tls_private_key_file) =
                 certificates::serving(&cert_dir, &node, &addresses, world.clock.now())?;
             let (world, shutdown) = (world.clone(), shutdown.clone());
-            tokio::spawn(certificates::keep_serving(cert_dir, node, addresses, world, shutdown));
+            tokio::spawn(certificates::renew_serving(cert_dir, node, addresses, world, shutdown));
         }
         let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone())
             .await
@@ -404,7 +413,7 @@ mod tests {
     use clap::{CommandFactory as _, Parser};
 
     use super::*;
-    use crate::flags::go_compat::without_empty;
+    use crate::flags::go_compat::without_empty_flags;
 
     #[derive(Parser)]
     struct Line {
@@ -415,7 +424,7 @@ mod tests {
     fn parse(line: &str) -> Result<Config> {
         let words =
             ["kubelet", "--kubeconfig=k", "--hostname-override=n"].into_iter().chain(line.split_whitespace());
-        Ok(configure(Line::try_parse_from(without_empty(&Line::command(), words))?.flags)?.0)
+        Ok(configure(Line::try_parse_from(without_empty_flags(&Line::command(), words))?.flags)?.0)
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The fields of a `KubeletConfiguration` that Corten does not implement.
 
-use crate::flags::unsupported::{FLEX_VOLUMES, RATES};
+use crate::flags::unsupported::{FLEX_VOLUMES, NO_RATE_LIMIT};
 
 /// Rejected, unless they have a zero value.
-pub const UNBUILT: &[&str] = &[
+pub const UNSUPPORTED: &[&str] = &[
     "enableServer",
     "staticPodURL",
     "staticPodURLHeader",
@@ -56,7 +56,7 @@ pub const UNBUILT: &[&str] = &[
 ];
 
 /// Values of those fields that match this kubelet's behaviour, and are accepted.
-pub const ANYWAY: &[(&str, &str)] = &[
+pub const ACCEPTED_VALUES: &[(&str, &str)] = &[
     ("enableServer", "true"),
     ("readOnlyPort", "0"),
     ("serverTLSBootstrap", "false"),
@@ -80,14 +80,14 @@ const LIMITS: &str = "only the cgroup of all pods gets limits";
 
 /// Ignored with a warning that gives the reason, so that installers' files load. They only tune something
 /// that Corten does not have.
-pub const IDLE: &[(&str, &str)] = &[
+pub const IGNORED: &[(&str, &str)] = &[
     ("hairpinMode", "the pod network decides that, as upstream"),
     ("streamingConnectionIdleTimeout", "idle streams are not closed by the kubelet, as upstream"),
     ("volumePluginDir", FLEX_VOLUMES),
-    ("kubeAPIQPS", RATES),
-    ("kubeAPIBurst", RATES),
-    ("eventRecordQPS", RATES),
-    ("eventBurst", RATES),
+    ("kubeAPIQPS", NO_RATE_LIMIT),
+    ("kubeAPIBurst", NO_RATE_LIMIT),
+    ("eventRecordQPS", NO_RATE_LIMIT),
+    ("eventBurst", NO_RATE_LIMIT),
     ("httpCheckFrequency", "static pods are read only from files"),
     ("cpuManagerReconcilePeriod", "the CPU manager is not supported"),
     ("volumeStatsAggPeriod", "volume statistics have no aggregation period"),

@@ -8,12 +8,12 @@ use proxy::Conntrack;
 use serde::Deserialize;
 use tree::Value;
 
-use crate::flags::component_config::{ClientConnection, asks, decode};
+use crate::flags::component_config::{ClientConnection, decode, is_set};
 use crate::flags::duration;
 use crate::text::read;
 
 /// Upstream's fields that are not supported.
-const UNBUILT: &[&str] = &[
+const UNSUPPORTED: &[&str] = &[
     "bindAddressHardFail",
     "detectLocal",
     "featureGates",
@@ -26,7 +26,7 @@ const UNBUILT: &[&str] = &[
 
 /// The proxy's settings from a file or from flags. Unset ones are `None`.
 #[derive(Debug, Default)]
-pub struct Said {
+pub struct ProxySettings {
     pub kubeconfig: Option<PathBuf>,
     pub hostname_override: Option<String>,
     pub cluster_cidrs: Option<Vec<String>>,
@@ -84,7 +84,7 @@ struct ConntrackFile {
     udp_stream_timeout: Option<String>,
 }
 
-pub fn load(path: &Path) -> Result<Said> {
+pub fn load(path: &Path) -> Result<ProxySettings> {
     parse(&read(path)?, path.parent().unwrap_or(Path::new("")))
         .with_context(|| format!("reading the proxy's configuration {}", path.display()))
 }
@@ -123,12 +123,12 @@ fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
     })
 }
 
-fn parse(text: &str, directory: &Path) -> Result<Said> {
-    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNBUILT)?;
+fn parse(text: &str, directory: &Path) -> Result<ProxySettings> {
+    let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNSUPPORTED)?;
     // As upstream, these sections are ignored if the mode is nftables. Without a mode, the user expects them
     // to apply.
     for (name, section) in [("ipvs", &file.ipvs), ("iptables", &file.iptables)] {
-        if file.mode != "nftables" && section.as_ref().is_some_and(asks) {
+        if file.mode != "nftables" && section.as_ref().is_some_and(is_set) {
             bail!("{name} is not supported");
         }
     }
@@ -148,7 +148,7 @@ fn parse(text: &str, directory: &Path) -> Result<Said> {
     }
     // The informers' resync period. It is only validated, since no resync is needed.
     period(file.config_sync_period).context("configSyncPeriod")?;
-    Ok(Said {
+    Ok(ProxySettings {
         kubeconfig: given(file.client_connection.kubeconfig).map(|path| directory.join(path)),
         hostname_override: given(file.hostname_override),
         cluster_cidrs: given(file.cluster_cidr).map(|text| text.split(',').map(str::to_owned).collect()),
@@ -168,7 +168,7 @@ fn parse(text: &str, directory: &Path) -> Result<Said> {
 mod tests {
     use super::*;
 
-    fn check(body: &str, expect: Result<fn(&Said) -> bool, &str>) {
+    fn check(body: &str, expect: Result<fn(&ProxySettings) -> bool, &str>) {
         let text =
             format!("apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n{body}");
         match (parse(&text, Path::new("/d")), expect) {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use apimachinery::clock::Clock;
-use component_base::endpoints::{self, Page, Pages};
+use component_base::endpoints::{self, Handler, Reply};
 use jiff::Timestamp;
 use proxy::{Handle, Health};
 use tokio_util::sync::CancellationToken;
@@ -17,18 +17,18 @@ pub const METRICS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST),
 /// Go's zero `time.Time`.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-pub fn health_pages(proxy: Handle, clock: Arc<dyn Clock>) -> Pages {
+pub fn health_handler(proxy: Handle, clock: Arc<dyn Clock>) -> Handler {
     Arc::new(move |path: &str| {
         let (well, body) = report(path, proxy.health(), clock.now())?;
-        Some(Page::json(well, body))
+        Some(Reply::json(well, body))
     })
 }
 
-pub fn metrics_pages(proxy: Handle) -> Pages {
+pub fn metrics_handler(proxy: Handle) -> Handler {
     Arc::new(move |path: &str| match path {
-        "/healthz" => Some(Page::text("ok")),
-        "/proxyMode" => Some(Page::text("nftables")),
-        "/metrics" => Some(Page::metrics(proxy.metrics())),
+        "/healthz" => Some(Reply::text("ok")),
+        "/proxyMode" => Some(Reply::text("nftables")),
+        "/metrics" => Some(Reply::metrics(proxy.metrics())),
         _ => None,
     })
 }
@@ -42,8 +42,8 @@ pub async fn start_where_free(
     shutdown: &CancellationToken,
 ) -> Vec<Option<anyhow::Error>> {
     let ports = [
-        ("health", health_at, health_pages(proxy.clone(), clock)),
-        ("metrics", metrics_at, metrics_pages(proxy)),
+        ("health", health_at, health_handler(proxy.clone(), clock)),
+        ("metrics", metrics_at, metrics_handler(proxy)),
     ];
     let mut errors = Vec::new();
     for (what, address, pages) in ports {

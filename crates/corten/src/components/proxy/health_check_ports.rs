@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::core::v1::ObjectReference;
 use client::{Client, EventType, Recorder};
-use component_base::endpoints::{self, Page, Pages};
+use component_base::endpoints::{self, Handler, Reply};
 use proxy::{Handle, HealthCheck, HealthChecks};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -40,12 +40,12 @@ pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown:
 }
 
 /// Reports whether the proxy's rules are up to date.
-type Healthy = Arc<dyn Fn() -> bool + Send + Sync>;
+type HealthProbe = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Opens and closes ports as `wanted` changes. `complain` is called once for each port that cannot be bound.
 async fn keep_open(
     mut wanted: watch::Receiver<HealthChecks>,
-    healthy: Healthy,
+    healthy: HealthProbe,
     complain: impl Fn(&HealthCheck, String),
 ) {
     let mut open: BTreeMap<SocketAddr, AbortOnDropHandle<()>> = BTreeMap::new();
@@ -79,7 +79,7 @@ async fn keep_open(
 }
 
 /// The same response for every path, formatted as upstream's.
-fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: Healthy) -> Pages {
+fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: HealthProbe) -> Handler {
     Arc::new(move |_: &str| {
         let HealthCheck { namespace, service, local_endpoints } = wanted.borrow().get(&address)?.clone();
         let healthy = healthy();
@@ -87,7 +87,7 @@ fn pages(address: SocketAddr, wanted: watch::Receiver<HealthChecks>, healthy: He
             "{{\n\t\"service\": {{\n\t\t\"namespace\": {namespace:?},\n\t\t\"name\": {service:?}\n\t}},\n\
              \t\"localEndpoints\": {local_endpoints},\n\t\"serviceProxyHealthy\": {healthy}\n}}"
         );
-        Some(Page::json(healthy && local_endpoints > 0, body).with_weight(local_endpoints))
+        Some(Reply::json(healthy && local_endpoints > 0, body).with_weight(local_endpoints))
     })
 }
 

@@ -42,7 +42,7 @@ pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
         Preset::new("kubeconfig", "none"),
     ];
     let flags = COMPONENT.parse::<Flags>(&presets, arguments)?.0;
-    flags.common.absent.note();
+    flags.common.absent.warn_of_ignored();
     let file = flags.file()?;
     if file.hostname_override.as_ref().is_some_and(|name| *name != settings.node_name) {
         bail!("hostnameOverride cannot be set for kube-proxy: use --node-name");

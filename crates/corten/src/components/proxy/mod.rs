@@ -16,16 +16,16 @@ use component_base::endpoints;
 use linux::netlink::IpNet;
 use proxy::{Config, NodePortAddresses, Proxy};
 
-use super::{Common, client_of, execute, node_name, oom_score};
-use crate::flags::feature_gates::Features;
-use configuration::{Said, bind_address, load};
+use super::{CommonFlags, client_of, execute, node_name, oom_score};
+use crate::flags::feature_gates::FeatureGateFlags;
+use configuration::{ProxySettings, bind_address, load};
 
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
     #[command(flatten)]
-    features: Features,
+    features: FeatureGateFlags,
     /// A KubeProxyConfiguration; flags override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -75,15 +75,15 @@ fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
 
 impl Flags {
     /// The settings from `--config`.
-    fn file(&self) -> Result<Said> {
+    fn file(&self) -> Result<ProxySettings> {
         Ok(self.config.as_deref().map(load).transpose()?.unwrap_or_default())
     }
 
     /// The file's settings, overridden by the flags.
-    fn over(self, mut file: Said) -> Result<Said> {
+    fn over(self, mut file: ProxySettings) -> Result<ProxySettings> {
         self.features.check_unused("kube-proxy")?;
         file.conntrack.max_per_core = self.conntrack_max_per_core.or(file.conntrack.max_per_core);
-        Ok(Said {
+        Ok(ProxySettings {
             kubeconfig: self.kubeconfig.or(file.kubeconfig),
             hostname_override: self.hostname_override.or(file.hostname_override),
             cluster_cidrs: self.cluster_cidr.or(file.cluster_cidrs),
@@ -99,7 +99,7 @@ impl Flags {
 }
 
 /// Applies the settings that affect the rules to `config`.
-fn apply(said: &Said, config: &mut Config) -> Result<()> {
+fn apply(said: &ProxySettings, config: &mut Config) -> Result<()> {
     if let Some(mode) = said.mode.as_ref().filter(|mode| *mode != "nftables") {
         bail!("--proxy-mode {mode}: only nftables is supported");
     }
@@ -139,10 +139,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
         health_check_ports::start(proxy.handle(), client, &node, &world, &shutdown);
         let at = said.healthz.unwrap_or(health::HEALTH);
-        endpoints::start_plain(at, health::health_pages(proxy.handle(), world.clock.clone()), &shutdown)
+        endpoints::start_plain(at, health::health_handler(proxy.handle(), world.clock.clone()), &shutdown)
             .await?;
         let at = said.metrics.unwrap_or(health::METRICS);
-        endpoints::start_plain(at, health::metrics_pages(proxy.handle()), &shutdown).await?;
+        endpoints::start_plain(at, health::metrics_handler(proxy.handle()), &shutdown).await?;
         proxy.run(shutdown).await;
         Ok(())
     })

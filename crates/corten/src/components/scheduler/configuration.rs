@@ -8,10 +8,10 @@ use scheduler::Config;
 use scheduler::config::{Extender, Profile};
 use serde::Deserialize;
 
-use crate::components::Leadership;
+use crate::components::LeaderElectionFlags;
 use crate::flags::component_config::{ClientConnection, decode};
 use crate::flags::duration;
-use crate::flags::parsed::Given;
+use crate::flags::parsed::ParsedFlags;
 use crate::text::read;
 
 #[derive(Default, Deserialize)]
@@ -50,8 +50,8 @@ struct LeaderElection {
 pub fn load(
     path: &Path,
     config: &mut Config,
-    leadership: &mut Leadership,
-    given: &Given,
+    leadership: &mut LeaderElectionFlags,
+    given: &ParsedFlags,
 ) -> Result<Option<PathBuf>> {
     apply(&read(path)?, path.parent().unwrap_or(Path::new("")), config, leadership, given)
         .with_context(|| format!("reading the scheduler's configuration {}", path.display()))
@@ -61,8 +61,8 @@ fn apply(
     text: &str,
     directory: &Path,
     config: &mut Config,
-    leadership: &mut Leadership,
-    given: &Given,
+    leadership: &mut LeaderElectionFlags,
+    given: &ParsedFlags,
 ) -> Result<Option<PathBuf>> {
     let file: File = decode(text, "kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", &[])?;
     file.client_connection.check()?;
@@ -121,8 +121,8 @@ fn apply(
 mod tests {
     use super::*;
 
-    fn leadership() -> Leadership {
-        Leadership {
+    fn leadership() -> LeaderElectionFlags {
+        LeaderElectionFlags {
             leader_elect: true,
             leader_elect_lease_duration: Duration::from_secs(15),
             leader_elect_renew_deadline: Duration::from_secs(10),
@@ -143,7 +143,7 @@ mod tests {
                 Path::new("/d"),
                 &mut config,
                 &mut leadership,
-                &Given::default(),
+                &ParsedFlags::default(),
             )?;
             anyhow::Ok((config, leadership, kubeconfig))
         };

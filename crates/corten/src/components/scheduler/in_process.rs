@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::{Flags, load};
 use crate::cluster::directory::Settings;
 use crate::components::component_args::{Component, Preset, SERVING};
-use crate::flags::parsed::Given;
+use crate::flags::parsed::ParsedFlags;
 use crate::flags::warnings::warn;
 
 pub const COMPONENT: Component = Component { name: super::NAME, managed: &[SERVING] };
@@ -14,12 +14,12 @@ pub fn config(settings: &Settings) -> Result<scheduler::Config> {
     // The kubeconfig is required, but not read.
     let presets = [Preset::new("kubeconfig", "none"), Preset::new("leader-elect", false)];
     let mut flags = COMPONENT.parse::<Flags>(&presets, &settings.control_plane.kube_scheduler_arg)?.0;
-    flags.common.absent.note();
-    flags.absent.note();
+    flags.common.absent.warn_of_ignored();
+    flags.absent.warn_of_ignored();
     flags.features.check_unused(super::NAME)?;
     let mut config = scheduler::Config::default();
     if let Some(path) = &flags.config {
-        if load(path, &mut config, &mut flags.leadership, &Given::default())?.is_some() {
+        if load(path, &mut config, &mut flags.leadership, &ParsedFlags::default())?.is_some() {
             warn("clientConnection.kubeconfig has no effect: the scheduler shares the API server's process");
         }
         if flags.leadership.leader_elect {

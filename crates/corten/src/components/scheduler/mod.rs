@@ -11,14 +11,14 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context, Result};
 use clap::Args;
 use client::{Key, SharedInformers};
-use component_base::endpoints::{self, Page};
+use component_base::endpoints::{self, Reply};
 use scheduler::{Scheduler, View};
 
-use super::serving::Serving;
-use super::{Common, Leadership, client_of, execute, measured};
-use crate::flags::feature_gates::Features;
-use crate::flags::parsed::WithGiven;
-use crate::flags::unsupported::{Absent, OfScheduler};
+use super::serving::ServingFlags;
+use super::{CommonFlags, LeaderElectionFlags, client_of, execute, measured};
+use crate::flags::feature_gates::FeatureGateFlags;
+use crate::flags::parsed::WithParsedFlags;
+use crate::flags::unsupported::{SchedulerTable, UnsupportedFlags};
 use configuration::load;
 
 const NAME: &str = "kube-scheduler";
@@ -26,7 +26,7 @@ const NAME: &str = "kube-scheduler";
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
-    common: Common,
+    common: CommonFlags,
     /// A KubeSchedulerConfiguration; --kubeconfig and --leader-elect* override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -34,18 +34,18 @@ pub struct Flags {
     #[arg(long, value_name = "FILE", required_unless_present = "config")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
-    leadership: Leadership,
+    leadership: LeaderElectionFlags,
     #[command(flatten)]
-    serving: Serving,
+    serving: ServingFlags,
     #[command(flatten)]
-    features: Features,
+    features: FeatureGateFlags,
     #[command(flatten)]
-    absent: Absent<OfScheduler>,
+    absent: UnsupportedFlags<SchedulerTable>,
 }
 
-pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
+pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
-        flags.absent.note();
+        flags.absent.warn_of_ignored();
         flags.features.check_unused(NAME)?;
         let mut config = scheduler::Config::default();
         if let Some(path) = &flags.config {
@@ -65,13 +65,13 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
         let view = scheduler.view();
         view.register(&mut registry);
         let (refreshed, counted) = (view.clone(), client.metrics().cloned());
-        let pages = endpoints::leader_pages(NAME, leads.clone(), registry, move || {
+        let handler = endpoints::leader_handler(NAME, leads.clone(), registry, move || {
             refreshed.refresh();
             counted.iter().for_each(client::Metrics::refresh);
             String::new()
         });
-        let pages = with_explanations(pages, view);
-        flags.serving.start(NAME, 10259, pages, &world, &shutdown).await?;
+        let handler = with_explanations(handler, view);
+        flags.serving.start(NAME, 10259, handler, &world, &shutdown).await?;
         flags
             .leadership
             .run((NAME, &author), client, &world, shutdown, &leads, |leading| scheduler.run(leading))
@@ -80,13 +80,13 @@ pub fn run(WithGiven(mut flags, given): WithGiven<Flags>) -> Result<ExitCode> {
 }
 
 /// Adds `/debug/explain-pod/NAMESPACE/NAME` to the endpoints.
-fn with_explanations(pages: endpoints::Pages, view: View) -> endpoints::Pages {
+fn with_explanations(handler: endpoints::Handler, view: View) -> endpoints::Handler {
     Arc::new(move |path| match path.strip_prefix("/debug/explain-pod/") {
         Some(pod) => {
             let (namespace, name) = pod.split_once('/')?;
-            view.explain(&Key::new(namespace, name)).map(Page::text)
+            view.explain(&Key::new(namespace, name)).map(Reply::text)
         }
-        None => pages(path),
+        None => handler(path),
     })
 }
 
@@ -105,8 +105,8 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         let line = [NAME, "--config=c", "--leader-elect=true", "--leader-elect-resource-name=flag"];
         let matches = Flags::augment_args(clap::Command::new(NAME)).get_matches_from(line);
-        let WithGiven(Flags { mut leadership, .. }, given) =
-            WithGiven::<Flags>::from_arg_matches(&matches).unwrap();
+        let WithParsedFlags(Flags { mut leadership, .. }, given) =
+            WithParsedFlags::<Flags>::from_arg_matches(&matches).unwrap();
         load(&path, &mut scheduler::Config::default(), &mut leadership, &given).unwrap();
         assert!(leadership.leader_elect);
         assert_eq!(leadership.leader_elect_resource_name.as_deref(), Some("flag"));

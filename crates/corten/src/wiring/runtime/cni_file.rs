@@ -1,7 +1,7 @@
 //! The cluster's CNI configuration, copied to where an external runtime looks for it.
 //!
-//! It is a copy and not a link, since the runtime notices changes in its own directory only. Other files there are never
-//! touched; the runtime uses the first by name.
+//! It is a copy and not a link, since the runtime notices changes in its own directory only. Other files
+//! there are never touched; the runtime uses the first by name.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ impl CniDirectories {
 }
 
 /// Keeps the copy current until the shutdown. Conflicts are reported before this returns.
-pub fn keep(directory: &Directory, configuration: &tree::Value, parts: &Parts) -> Result<()> {
+pub fn maintain(directory: &Directory, configuration: &tree::Value, parts: &Parts) -> Result<()> {
     let CniDirectories { conf_dir, bin_dirs } = CniDirectories::of(configuration);
     let source = directory.cni();
     for folder in [&source, &conf_dir] {

@@ -1,9 +1,10 @@
-//! The container runtime of `up` and `join`: our own containerd or the user's, and the images that it starts with.
+//! The container runtime of `up` and `join`: our own containerd or the user's, and the images that it starts
+//! with.
 
 mod archives;
 mod cni_file;
 mod config;
-mod external;
+mod external_runtime;
 mod registries;
 mod trial_sandbox;
 
@@ -47,7 +48,7 @@ impl Runtime {
 /// Rejects settings, and files that they name, which the runtime could not honour.
 pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     match &settings.container_runtime_endpoint {
-        Some(_) => external::refuse_containerd_flags(&settings.node),
+        Some(_) => external_runtime::refuse_containerd_flags(&settings.node),
         None => config::plan(directory, &settings.node, &settings.registry_mirrors).map(drop),
     }
 }
@@ -56,7 +57,7 @@ pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
 /// `None` before the first start.
 pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Problem> {
     if let Some(settings) = settings.filter(|settings| settings.container_runtime_endpoint.is_some()) {
-        return external::unused_settings(directory, settings).into_iter().collect();
+        return external_runtime::unused_settings(directory, settings).into_iter().collect();
     }
     let defaults = NodeOptions::default();
     let (node, mirrors) = settings.map_or((&defaults, &[][..]), |it| (&it.node, &it.registry_mirrors[..]));
@@ -74,7 +75,7 @@ pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Probl
 pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
     cni::sweep(&cni_config(directory, settings));
     if let Some(endpoint) = &settings.container_runtime_endpoint {
-        external::refuse_containerd_flags(&settings.node)?;
+        external_runtime::refuse_containerd_flags(&settings.node)?;
         return Ok(Runtime { client: cri::Client::lazy(endpoint)?, own: None, parts: parts.clone() });
     }
     // The last start may have used another runtime.
@@ -93,11 +94,12 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     Ok(Runtime { client: handle.client(), own: Some(OwnContainerd { handle, config }), parts: parts.clone() })
 }
 
-/// Gets the runtime ready for pods: imports the pause image and the archives of `D/images`, and reports what does not work.
+/// Gets the runtime ready for pods: imports the pause image and the archives of `D/images`, and reports what
+/// does not work.
 pub async fn import_images(directory: &Directory, settings: &Settings, runtime: &Runtime) -> Result<()> {
     let Runtime { client, own, parts } = runtime;
     let Some(OwnContainerd { handle, config }) = own else {
-        return external::prepare(directory, settings, client, parts).await;
+        return external_runtime::prepare(directory, settings, client, parts).await;
     };
     handle.ready().await.context("starting containerd")?;
     let images = Images::new(config);

@@ -17,13 +17,14 @@ use crate::wiring::node::Parts;
 const SUBJECT: &str = "pod sandboxes";
 /// Its value is the data directory's id. Without a pod's labels the kubelet leaves the sandbox alone.
 const LABEL: &str = "corten.dev/trial";
-/// How long a start waits for the first result. A pull from a registry that cannot be reached takes longer to fail.
+/// How long a start waits for the first result. A pull from a registry that cannot be reached takes longer to
+/// fail.
 const FIRST_RESULT_WITHIN: Duration = Duration::from_secs(40);
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
-/// Returns with the first result reported. After a failure it goes on trying, and clears the problem once it works.
-/// `own` is the configuration of the cluster's own containerd.
+/// Returns with the first result reported. After a failure it goes on trying, and clears the problem once it
+/// works. `own` is the configuration of the cluster's own containerd.
 pub async fn check(directory: &Directory, client: &cri::Client, own: Option<&Config>, parts: &Parts) {
     let (directory, client, own) = (directory.clone(), client.clone(), own.cloned());
     let problems = Problems::of(&directory);

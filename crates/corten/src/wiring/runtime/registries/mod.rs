@@ -134,7 +134,8 @@ pub fn write(
     Ok(overridden.into_iter().map(problem).collect())
 }
 
-/// Removes the files that earlier versions wrote for these `--registry-mirror` flags. One that the user has changed stays.
+/// Removes the files that earlier versions wrote for these `--registry-mirror` flags. One that the user has
+/// changed stays.
 pub fn forget_mirrors(directory: &Directory, flags: &[String]) -> Result<()> {
     let mut mirrors: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (registry, endpoint) in flags.iter().filter_map(|flag| flag.split_once('=')) {
@@ -146,7 +147,8 @@ pub fn forget_mirrors(directory: &Directory, flags: &[String]) -> Result<()> {
         let written = Mirror { registry: registry.to_owned(), endpoints, skip_verify: false }.hosts_toml();
         if std::fs::read_to_string(&file).is_ok_and(|text| text == written) {
             std::fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
-            // containerd does not look at `_default` for a registry that has a directory. Other files keep it.
+            // containerd does not look at `_default` for a registry that has a directory. Other files keep
+            // it.
             let _ = std::fs::remove_dir(place);
         }
     }
@@ -299,7 +301,8 @@ impl TlsEntry {
     }
 }
 
-/// Without the lines around it, which may hold a password. So may a key, if the space after its colon is missing.
+/// Without the lines around it, which may hold a password. So may a key, if the space after its colon is
+/// missing.
 fn yaml_error(error: serde_saphyr::Error) -> anyhow::Error {
     let message = error.without_snippet().to_string();
     let key = message.split('`').nth(1).filter(|_| message.contains("unknown field"));
@@ -309,7 +312,8 @@ fn yaml_error(error: serde_saphyr::Error) -> anyhow::Error {
     }
 }
 
-/// A host with an optional port, as image names begin. All names of Docker Hub are one, and `*` is [`DEFAULT`].
+/// A host with an optional port, as image names begin. All names of Docker Hub are one, and `*` is
+/// [`DEFAULT`].
 fn registry_name(given: &str) -> Result<String> {
     let port = given.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.ends_with(']'));
     let is_host = given.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')

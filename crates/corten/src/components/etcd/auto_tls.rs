@@ -10,22 +10,22 @@ use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
 use super::options::split;
-use super::sources::Given;
+use super::sources::EtcdSettings;
 use crate::world::World;
 
 const YEAR: i64 = 365 * 86_400;
 /// How often the certificates are checked for renewal.
-const LOOK: Duration = Duration::from_secs(86_400);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 
-pub struct Made {
+pub struct SelfSignedCertificates {
     store: Store,
     subject: Subject,
 }
 
-impl Made {
+impl SelfSignedCertificates {
     /// Creates the certificates under the data directory, where etcd keeps them. `before` is the prefix of
     /// the flags' names: `peer-` or empty. Returns `None` if the flag is not set.
-    pub fn new(given: &Given, before: &str, data: &Path) -> Result<Option<Made>> {
+    pub fn new(given: &EtcdSettings, before: &str, data: &Path) -> Result<Option<SelfSignedCertificates>> {
         if !given.switch(&format!("{before}auto-tls")) {
             return Ok(None);
         }
@@ -55,7 +55,7 @@ impl Made {
             }
         }
         let store = Store::open(&data.join("fixtures").join(name))?.with_validity(years * YEAR);
-        let made = Made { store, subject };
+        let made = SelfSignedCertificates { store, subject };
         made.renew().with_context(|| format!("generating certificates for --{before}auto-tls"))?;
         Ok(Some(made))
     }
@@ -75,8 +75,8 @@ impl Made {
     }
 
     /// Renews the certificates before they expire. Users of the files must reload them.
-    pub async fn keep(self, shutdown: CancellationToken) {
-        while shutdown.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
+    pub async fn keep_renewing(self, shutdown: CancellationToken) {
+        while shutdown.run_until_cancelled(tokio::time::sleep(RENEWAL_CHECK_INTERVAL)).await.is_some() {
             if let Err(error) = self.renew() {
                 tracing::error!("renewing certificates: {error:#}");
             }

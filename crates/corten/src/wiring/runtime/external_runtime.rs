@@ -1,4 +1,5 @@
-//! A runtime that `--container-runtime-endpoint` names. It has its own configuration, and may have other users.
+//! A runtime that `--container-runtime-endpoint` names. It has its own configuration, and may have other
+//! users.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::wiring::node::Parts;
 
 /// The start continues if the runtime does not respond within this time. The node is then not Ready, and
 /// reports why.
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY: Duration = Duration::from_secs(1);
 
 pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
@@ -65,7 +66,7 @@ pub async fn prepare(
     if let Some(problem) = unused_settings(directory, settings) {
         Problems::of(directory).report(&problem);
     }
-    if let Ok(connected) = tokio::time::timeout(ANSWER_WITHIN, connect(client)).await {
+    if let Ok(connected) = tokio::time::timeout(RESPONSE_TIMEOUT, connect(client)).await {
         return set_up(directory, client, connected?, parts).await;
     }
     let (directory, client, later) = (directory.clone(), client.clone(), parts.clone());
@@ -104,7 +105,7 @@ async fn set_up(
     configuration: tree::Value,
     parts: &Parts,
 ) -> Result<()> {
-    cni_file::keep(directory, &configuration, parts)?;
+    cni_file::maintain(directory, &configuration, parts)?;
     archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
     trial_sandbox::check(directory, client, None, parts).await;
     Ok(())

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use etcd::client::{Client, Config, Tls, within};
 use etcd::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use etcd::raft::{ClientTls, introduce};
-use pki::issue::{Authority, Subject};
+use pki::issue::{CertificateAuthority, Subject};
 use pki::store::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::repair::Damage;
-use super::sources::{Asked, read};
+use super::sources::{Invocation, read};
 
 /// Only ends a hanging test; it is not a performance bound.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ impl Members {
         args.extend(
             flags.iter().map(|flag| flag.replace("$D", &self.directory.path().display().to_string())),
         );
-        let Asked::Run(given) = read(&args, []).unwrap() else { panic!("no run") };
+        let Invocation::Run(given) = read(&args, []).unwrap() else { panic!("no run") };
         let shutdown = CancellationToken::new();
         let guard = shutdown.clone().drop_guard();
         self.running.push((tokio::spawn(async move { super::serve(&given, shutdown).await }), guard));
@@ -135,7 +135,7 @@ async fn eventually<T>(ask: impl AsyncFn() -> Result<T, String>) -> T {
 
 /// Creates a CA in the files `NAME-ca`, and one certificate for all members and clients in the files
 /// `member`.
-fn certify(directory: &Path, name: &str) -> Authority {
+fn certify(directory: &Path, name: &str) -> CertificateAuthority {
     let now = jiff::Timestamp::now();
     let store = Store::open(directory).unwrap();
     let authority = store.authority(&format!("{name}-ca"), name, now).unwrap();
@@ -161,7 +161,7 @@ async fn members_check_each_other() {
     let mut members = Members::new();
     let directory = members.directory.path().to_owned();
     let file = |name: &str| Some(directory.join(name));
-    let trust = |authorities: &[&Authority]| {
+    let trust = |authorities: &[&CertificateAuthority]| {
         let all: String = authorities.iter().map(|authority| authority.pair.certificate.as_str()).collect();
         std::fs::write(directory.join("trusted.crt"), all).unwrap();
     };

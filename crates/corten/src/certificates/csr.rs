@@ -15,8 +15,8 @@ use api::meta::v1::ObjectMeta;
 use client::{Access, Client, EventType, Informer, ListParams, Recorder, Secret};
 use jiff::{SignedDuration, Timestamp};
 use pki::file::write_file;
-use pki::issue::{BACKDATE_SECONDS, Pair};
-use pki::plan::{Facts, facts};
+use pki::issue::{BACKDATE_SECONDS, CertKeyPair};
+use pki::plan::{CertificateInfo, parse_certificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tokio_util::sync::CancellationToken;
 
@@ -26,13 +26,13 @@ use crate::world::World;
 pub const SERVING: &str = "kubernetes.io/kubelet-serving";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// How long to wait for a CSR to be approved and signed before creating another, as upstream.
-const SIGNED_WITHIN: Duration = Duration::from_secs(15 * 60);
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The initial and the maximum back-off after a failed request.
-const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+const BACKOFF_RANGE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 /// Renewal happens at a random point between these percentages of a certificate's lifetime, as upstream.
-const RENEWED_WITHIN: [i64; 2] = [70, 90];
+const RENEW_BETWEEN_PERCENT: [i64; 2] = [70, 90];
 /// The longest sleep, since the clock may be set or the machine suspended meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What a certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Purpose {
         }
     }
 
-    fn is_met_by(&self, facts: &Facts) -> bool {
+    fn is_met_by(&self, facts: &CertificateInfo) -> bool {
         match self {
             Purpose::Client => true,
             Purpose::Serving(_, address) => facts.addresses.contains(address),
@@ -92,7 +92,7 @@ impl Purpose {
 }
 
 /// Stores and renews one of a node's certificates.
-pub struct Requested {
+pub struct NodeCertificate {
     /// Holds the current and all earlier certificates, each in one file with its key.
     directory: PathBuf,
     node: String,
@@ -100,9 +100,9 @@ pub struct Requested {
     world: World,
 }
 
-impl Requested {
-    pub fn new(directory: PathBuf, node: &str, purpose: Purpose, world: World) -> Requested {
-        Requested { directory, node: node.to_owned(), purpose, world }
+impl NodeCertificate {
+    pub fn new(directory: PathBuf, node: &str, purpose: Purpose, world: World) -> NodeCertificate {
+        NodeCertificate { directory, node: node.to_owned(), purpose, world }
     }
 
     /// The symlink to the newest file, which holds the certificate and then its key.
@@ -112,8 +112,9 @@ impl Requested {
 
     /// Stores a certificate from another source, unless the stored one is better: one that covers the node IP
     /// wins, and then one that expires later. Returns whether a certificate is stored now.
-    pub fn offer(&self, given: Option<&Pair>) -> Result<bool> {
-        let worth = |pem: &str| facts(pem).map(|facts| (self.purpose.is_met_by(&facts), facts.not_after));
+    pub fn offer(&self, given: Option<&CertKeyPair>) -> Result<bool> {
+        let worth =
+            |pem: &str| parse_certificate(pem).map(|facts| (self.purpose.is_met_by(&facts), facts.not_after));
         let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| worth(&pem));
         match given {
             Some(pair) if worth(&pair.certificate) > kept => self.keep(pair).map(|()| true),
@@ -125,7 +126,8 @@ impl Requested {
     pub fn adopt(&self, mut access: Access) -> Result<Access> {
         let given = bytes(access.client_certificate.as_ref())?.zip(bytes(access.client_key.as_ref())?);
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let given = given.map(|(certificate, key)| Pair { certificate: text(certificate), key: text(key) });
+        let given =
+            given.map(|(certificate, key)| CertKeyPair { certificate: text(certificate), key: text(key) });
         if !self.offer(given.as_ref())? {
             bail!(
                 "rotateCertificates needs a kubeconfig with a client certificate, or --bootstrap-kubeconfig"
@@ -142,23 +144,23 @@ impl Requested {
     pub async fn rotate(self, client: Client, shutdown: CancellationToken) {
         let clock = self.world.clock.clone();
         let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
-        let (mut pause, purpose) = (PAUSES[0], self.purpose.word());
+        let (mut pause, purpose) = (BACKOFF_RANGE[0], self.purpose.word());
         loop {
-            let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| facts(&pem));
+            let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| parse_certificate(&pem));
             let mut random = [0; 8];
             self.world.entropy.fill(&mut random);
             let at = kept.map_or(Timestamp::UNIX_EPOCH, |facts| deadline(&facts, u64::from_le_bytes(random)));
             tracing::debug!(%at, purpose, "scheduled a certificate renewal");
             while self.world.clock.now() < at {
                 let left = Duration::try_from(at.duration_since(self.world.clock.now())).unwrap_or_default();
-                if !sleep(left.min(LOOK_EVERY), &shutdown).await {
+                if !sleep(left.min(CHECK_INTERVAL), &shutdown).await {
                     return;
                 }
             }
             match self.renew(&client, &shutdown).await {
                 Ok(()) => {
                     tracing::info!(node = self.node, purpose, "renewed a certificate");
-                    pause = PAUSES[0];
+                    pause = BACKOFF_RANGE[0];
                 }
                 Err(error) => {
                     if shutdown.is_cancelled() {
@@ -170,7 +172,7 @@ impl Requested {
                     if !sleep(pause, &shutdown).await {
                         return;
                     }
-                    pause = (pause * 2).min(PAUSES[1]);
+                    pause = (pause * 2).min(BACKOFF_RANGE[1]);
                 }
             }
         }
@@ -208,16 +210,16 @@ impl Requested {
         let made = client.create(&request).await.context("creating the CSR")?;
         let name = made.metadata.name.unwrap_or_default();
         tracing::warn!(request = name, "waiting for a certificate: the CSR must be approved and signed");
-        let signed = tokio::time::timeout(SIGNED_WITHIN, self.signed(client, &name, shutdown)).await;
+        let signed = tokio::time::timeout(SIGNING_TIMEOUT, self.signed(client, &name, shutdown)).await;
         let certificate = match signed {
             Ok(certificate) => certificate.with_context(|| format!("certificate request {name}"))?,
-            Err(_) => bail!("certificate request {name} was not signed within {SIGNED_WITHIN:?}"),
+            Err(_) => bail!("certificate request {name} was not signed within {SIGNING_TIMEOUT:?}"),
         };
         let certificate = String::from_utf8(certificate).context("the certificate is not valid PEM")?;
-        if facts(&certificate).is_none() {
+        if parse_certificate(&certificate).is_none() {
             bail!("certificate request {name} holds an invalid certificate");
         }
-        self.keep(&Pair { certificate, key: key.serialize_pem() })
+        self.keep(&CertKeyPair { certificate, key: key.serialize_pem() })
     }
 
     /// Waits until the CSR is signed or denied.
@@ -246,7 +248,7 @@ impl Requested {
     }
 
     /// Writes the certificate and key to a new file, and points the symlink at it.
-    fn keep(&self, pair: &Pair) -> Result<()> {
+    fn keep(&self, pair: &CertKeyPair) -> Result<()> {
         std::fs::create_dir_all(&self.directory)
             .with_context(|| format!("creating {}", self.directory.display()))?;
         let now = self.world.clock.now();
@@ -279,12 +281,12 @@ async fn sleep(time: Duration, shutdown: &CancellationToken) -> bool {
 
 /// When to renew. `random`, uniform over 64 bits, adds jitter, so that kubelets created together do not renew
 /// together.
-fn deadline(facts: &Facts, random: u64) -> Timestamp {
+fn deadline(facts: &CertificateInfo, random: u64) -> Timestamp {
     let whole = (facts.not_after - facts.not_before).max(0);
     // Otherwise a short-lived certificate would be renewed at once.
     let backdated = if whole > BACKDATE_SECONDS { BACKDATE_SECONDS } else { 0 };
     let life = whole - backdated;
-    let [from, to] = RENEWED_WITHIN;
+    let [from, to] = RENEW_BETWEEN_PERCENT;
     let spread = life * (to - from) / 100;
     let chosen = i64::try_from((u128::from(random) * u128::from(spread.unsigned_abs())) >> 64).unwrap_or(0);
     let after = SignedDuration::from_secs(life * from / 100 + chosen);
@@ -330,7 +332,7 @@ mod tests {
 
     #[test]
     fn renewal_comes_late_in_the_life() {
-        let facts = Facts { not_before: 1000, not_after: 2000, names: vec![], addresses: vec![] };
+        let facts = CertificateInfo { not_before: 1000, not_after: 2000, names: vec![], addresses: vec![] };
         for (random, expect) in [(0, 1790), (1 << 63, 1860), (u64::MAX, 1929)] {
             assert_eq!(deadline(&facts, random).as_second(), expect, "{random}");
         }
@@ -338,14 +340,14 @@ mod tests {
 
     #[test]
     fn a_certificate_for_the_nodes_address_is_better_than_one_that_lasts_longer() {
-        use pki::issue::{Authority, Subject};
+        use pki::issue::{CertificateAuthority, Subject};
 
         let temporary = tempfile::tempdir().unwrap();
         let (old, new) = (IpAddr::from([192, 0, 2, 2]), IpAddr::from([192, 0, 2, 3]));
         let purpose = Purpose::Serving("b".to_owned(), new);
-        let serving = Requested::new(temporary.path().to_owned(), "b", purpose, World::real());
+        let serving = NodeCertificate::new(temporary.path().to_owned(), "b", purpose, World::real());
         let now: Timestamp = "2026-12-22T12:00:00Z".parse().unwrap();
-        let authority = Authority::new("kubernetes", None, now).unwrap();
+        let authority = CertificateAuthority::new("kubernetes", None, now).unwrap();
         for (address, seconds, taken) in
             [(old, 3000, true), (new, 1000, true), (old, 4000, false), (new, 2000, true), (new, 1000, false)]
         {

@@ -10,14 +10,14 @@ use apimachinery::clock::Clock;
 use client::Client;
 use kinds::certificates::pem;
 use pki::file::write_file;
-use pki::plan::{facts, old};
+use pki::plan::{expires_soon, parse_certificate};
 use pki::store::signed_by;
 use tokio_util::sync::CancellationToken;
 
-use super::rotate::LOOK_EVERY;
+use super::rotate::CHECK_INTERVAL;
 
 /// The ConfigMap that holds the cluster CA in every namespace.
-pub const PUBLISHED: &str = "kube-root-ca.crt";
+pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 /// Until shutdown, replaces the certificate in `file` when it expires soon and a newer one is published.
 /// Users of the file reload it.
@@ -27,7 +27,7 @@ pub async fn follow(file: PathBuf, client: Client, clock: Arc<dyn Clock>, shutdo
             if let Err(error) = look(&file, &client, &*clock).await {
                 tracing::warn!("renewing {}: {error:#}", file.display());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
     shutdown.run_until_cancelled(looks).await;
@@ -35,11 +35,13 @@ pub async fn follow(file: PathBuf, client: Client, clock: Arc<dyn Clock>, shutdo
 
 async fn look(file: &Path, client: &Client, clock: &dyn Clock) -> Result<()> {
     let kept = std::fs::read_to_string(file)?;
-    if !facts(&kept).is_some_and(|facts| old(&facts, clock.now())) {
+    if !parse_certificate(&kept).is_some_and(|facts| expires_soon(&facts, clock.now())) {
         return Ok(());
     }
-    let published: ConfigMap =
-        client.get("kube-system", PUBLISHED).await.context("reading the published CA certificate")?;
+    let published: ConfigMap = client
+        .get("kube-system", ROOT_CA_CONFIG_MAP)
+        .await
+        .context("reading the published CA certificate")?;
     let published = published.data.as_ref().and_then(|data| data.get("ca.crt"));
     let newer = published.and_then(|published| successor(&kept, published));
     write_file(
@@ -55,7 +57,7 @@ async fn look(file: &Path, client: &Client, clock: &dyn Clock) -> Result<()> {
 /// that key, and expires later. Write access to the ConfigMap therefore cannot make a node trust another key.
 fn successor(kept: &str, published: &str) -> Option<String> {
     let is_same = signed_by(published, kept) && signed_by(kept, published);
-    if !is_same || facts(published)?.not_after <= facts(kept)?.not_after {
+    if !is_same || parse_certificate(published)?.not_after <= parse_certificate(kept)?.not_after {
         return None;
     }
     let (_, first) = x509_parser::pem::parse_x509_pem(published.as_bytes()).ok()?;
@@ -64,16 +66,17 @@ fn successor(kept: &str, published: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use pki::issue::{Authority, Subject};
+    use pki::issue::{CertificateAuthority, Subject};
 
     use super::*;
 
     #[test]
     fn only_a_later_certificate_of_the_same_key_is_taken() {
         let at = |year: u32| format!("{year}-01-01T00:00:00Z").parse().unwrap();
-        let first = Authority::new("kubernetes", None, at(2027)).unwrap();
+        let first = CertificateAuthority::new("kubernetes", None, at(2027)).unwrap();
         let kept = &first.pair.certificate;
-        let made = |key, year| Authority::new("kubernetes", key, at(year)).unwrap().pair.certificate;
+        let made =
+            |key, year| CertificateAuthority::new("kubernetes", key, at(year)).unwrap().pair.certificate;
         let (renewed, foreign) = (made(Some(&first.pair.key), 2034), made(None, 2034));
         assert_eq!(successor(kept, &renewed).as_ref(), Some(&renewed));
         assert_eq!(successor(kept, &format!("{renewed}{foreign}")).as_ref(), Some(&renewed));

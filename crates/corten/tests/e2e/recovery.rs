@@ -66,7 +66,7 @@ spec:
 const RESTARTS: &str = "{.status.containerStatuses[0].restartCount}";
 
 #[test]
-fn healing() {
+fn recovery() {
     let Some(c) = Cluster::start() else { return };
     deploy(&c);
     killed(&c);

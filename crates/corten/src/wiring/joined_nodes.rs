@@ -6,20 +6,20 @@ use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use client::{Client, Event, Gvr, Informer, Key, Kind, ListParams, Patch, WorkQueue, key_of};
-use pki::plan::asked;
+use pki::plan::requested_names;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
-use crate::certificates::requested::SERVING;
-use crate::certificates::trusted::PUBLISHED;
+use crate::certificates::ca_refresh::ROOT_CA_CONFIG_MAP;
+use crate::certificates::csr::SERVING;
 use crate::cluster::Directory;
-use crate::cluster::invitation::Told;
+use crate::cluster::invitation::InvitedNode;
 use crate::world::World;
 
 /// The role for provisioning local volumes; see [`super::volumes`].
 const PROVISIONERS: &str = "corten:local-path-provisioner";
-/// The role for fetching the renewed CA certificate; see [`crate::certificates::trusted`].
-const TRUSTING: &str = "corten:root-ca-reader";
+/// The role for fetching the renewed CA certificate; see [`crate::certificates::ca_refresh`].
+const CA_READERS: &str = "corten:root-ca-reader";
 /// The role that lets the DNS of each node read the ConfigMap `coredns-custom`.
 const DNS_READERS: &str = "corten:dns-custom-reader";
 
@@ -43,8 +43,8 @@ async fn grant(client: &Client) -> Result<()> {
         {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": read},
     ]});
     ensure::<ClusterRole>(client, role).await?;
-    let role = json!({"metadata": {"name": TRUSTING}, "rules": [
-        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [PUBLISHED], "verbs": ["get"]},
+    let role = json!({"metadata": {"name": CA_READERS}, "rules": [
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [ROOT_CA_CONFIG_MAP], "verbs": ["get"]},
     ]});
     ensure::<ClusterRole>(client, role).await?;
     let renewal = "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient";
@@ -52,7 +52,7 @@ async fn grant(client: &Client) -> Result<()> {
         ("corten:node-certificate-rotation", renewal),
         ("corten:node-proxier", "system:node-proxier"),
         (PROVISIONERS, PROVISIONERS),
-        (TRUSTING, TRUSTING),
+        (CA_READERS, CA_READERS),
     ] {
         let binding = json!({"metadata": {"name": name},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
@@ -145,7 +145,7 @@ fn approved(request: &CertificateSigningRequest) -> CertificateSigningRequest {
 
 /// Whether a pending CSR asks for exactly the name and address that its node was invited with. The signer
 /// checks the rest.
-fn is_expected(request: &CertificateSigningRequest, invited: impl Fn(&str) -> Option<Told>) -> bool {
+fn is_expected(request: &CertificateSigningRequest, invited: impl Fn(&str) -> Option<InvitedNode>) -> bool {
     let spec = &request.spec;
     let conditions = request.status.as_ref().and_then(|status| status.conditions.as_deref());
     let decided = conditions.unwrap_or_default().iter().any(|c| ["Approved", "Denied"].contains(&&*c.type_));
@@ -155,7 +155,7 @@ fn is_expected(request: &CertificateSigningRequest, invited: impl Fn(&str) -> Op
         return false;
     };
     let told = invited(node).map(|told| (vec![told.name], vec![told.address]));
-    let requested = || asked(&kinds::certificates::request_der(&spec.request.0).ok()?);
+    let requested = || requested_names(&kinds::certificates::request_der(&spec.request.0).ok()?);
     told.is_some() && told == requested()
 }
 
@@ -179,7 +179,12 @@ mod tests {
         let address: IpAddr = "192.0.2.2".parse().unwrap();
         let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
         let invited = |node: &str| {
-            (node == "b").then(|| Told { name: "b".into(), address, ranges, cluster_domain: "c".into() })
+            (node == "b").then(|| InvitedNode {
+                name: "b".into(),
+                address,
+                ranges,
+                cluster_domain: "c".into(),
+            })
         };
         let check = |user: &str, signer: &str, condition: Option<&str>, request: Vec<u8>, expect: bool| {
             let conditions: tree::List =

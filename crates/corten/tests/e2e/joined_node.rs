@@ -9,7 +9,9 @@ use linux::time::SystemClock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cluster::{CORTEN, Cluster, IMAGE, Said, busybox_archive, eventually, ip, run, step, stop};
+use super::cluster::{
+    CORTEN, Cluster, CommandOutput, IMAGE, busybox_archive, eventually, ip, run, step, stop,
+};
 
 /// A pod on each node, which records in its own volume that it has reached the Service by name.
 const PODS: &str = r#"
@@ -82,7 +84,7 @@ impl Machine {
 
     /// Enters only its network namespace: `ip netns exec` would hide the cgroups.
     #[track_caller]
-    fn corten(&self, command: &str, args: &[&str]) -> Said {
+    fn corten(&self, command: &str, args: &[&str]) -> CommandOutput {
         let network = format!("--net=/run/netns/{}", self.name);
         let mut corten = Command::new("nsenter");
         corten.args([&network, CORTEN, command, "--data-dir"]).arg(&self.dir).args(args);

@@ -153,8 +153,8 @@ async fn kubernetes_service(settings: &Settings) -> Finding {
 mod tests {
     use tree::json;
 
-    use super::super::assert_findings;
     use super::*;
+    use crate::check::assert_findings;
 
     #[test]
     fn nodes() {
