@@ -1,5 +1,7 @@
-//! A question to another program is asked once for all who have it at the same time, and goes on when they give up: else
-//! nothing would ever be remembered for a client that has less patience than the answer takes.
+//! Deduplicates concurrent calls to other programs, like Go's `singleflight`.
+//!
+//! Requests share one token review or kubelet query. The call continues after its callers give up. Otherwise
+//! a client whose timeout is shorter than the call would never get a cached result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -9,11 +11,12 @@ use futures::future::{BoxFuture, Shared, WeakShared};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-/// So many go on by themselves, since strangers can make up questions. A further one is not refused, or they could keep
-/// others out: it lasts while somebody waits for it.
+/// Limit on calls that continue without a caller, since unauthenticated clients can trigger arbitrary calls.
+/// A call beyond the limit is not rejected, which would let them lock others out: it runs while a caller
+/// waits.
 const DETACHED: usize = 64;
 
-/// The questions that are on their way. Those that nobody waits for end with this.
+/// The in-flight calls, by key. Dropping this cancels those that have no caller.
 pub(crate) struct Flights<K, V> {
     open: Open<K, V>,
     detached: Mutex<JoinSet<()>>,
@@ -28,8 +31,8 @@ impl<K, V> Default for Flights<K, V> {
 }
 
 impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<K, V> {
-    /// The answer to the question that is on its way under this key; if there is none, to `ask`. That has to keep its answer
-    /// itself and to have a deadline, and must not hold what holds these flights.
+    /// Joins the in-flight call with this key, or starts `ask`. That future must cache its own result, must
+    /// have a deadline, and must not hold the owner of `self`.
     pub(crate) fn share(
         &self,
         key: K,
@@ -56,7 +59,7 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<
     }
 }
 
-/// Takes a key off the list when its flight ends, however that is.
+/// Removes a key from the map when its call completes or is cancelled.
 struct Listed<K: Ord, V> {
     open: Open<K, V>,
     key: K,
@@ -68,7 +71,8 @@ impl<K: Ord, V> Drop for Listed<K, V> {
     }
 }
 
-/// As [`Flights`], for questions that borrow from who asks: if that one gives up, the next asks anew.
+/// Like [`Flights`], for futures that borrow from the caller. If that caller gives up, the next one restarts
+/// the call.
 pub(crate) struct Errands<K, V>(Mutex<Vec<Weak<Errand<K, V>>>>);
 
 struct Errand<K, V> {
@@ -83,7 +87,7 @@ impl<K, V> Default for Errands<K, V> {
 }
 
 impl<K: PartialEq, V: Clone> Errands<K, V> {
-    /// The answer to the question that is on its way under this key; if there is none, to `ask`.
+    /// Joins the in-flight call with this key, or runs `ask`.
     pub(crate) async fn share(&self, key: K, ask: impl Future<Output = V>) -> V {
         self.join(key).answer.get_or_init(|| ask).await.clone()
     }

@@ -1,4 +1,5 @@
-//! `/livez`, `/readyz`, `/healthz` and their named checks (upstream `apiserver/pkg/server/healthz`).
+//! The health endpoints `/livez`, `/readyz` and `/healthz`, and their named checks (upstream's
+//! `apiserver/pkg/server/healthz`).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,17 +11,18 @@ use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
 
-/// Says what is wrong.
+/// A health check, which returns the reason if it fails.
 type Check = fn(&ApiServer) -> Result<(), String>;
 
 fn good(_: &ApiServer) -> Result<(), String> {
     Ok(())
 }
 
-/// How long a store elsewhere has for an answer (`--etcd-healthcheck-timeout`).
+/// Timeout for an external etcd (`--etcd-healthcheck-timeout`).
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The store takes reads, wherever it is; that it takes writes shows in those.
+/// Checks that the store, embedded or external, serves linearizable reads. Write failures show up in the
+/// writes themselves.
 pub async fn etcd(server: &ApiServer) -> Result<(), String> {
     let asked = tokio::time::timeout(PATIENCE, server.storage.store().linearizable()).await;
     asked
@@ -28,7 +30,8 @@ pub async fn etcd(server: &ApiServer) -> Result<(), String> {
         .map_err(|e| e.to_string())
 }
 
-/// A server that is catching up with its etcd is not ready, but alive: after a restart it would have more to read.
+/// A server that is catching up with etcd is not ready, but it is alive: a restart would only leave it more
+/// to read.
 async fn etcd_is_heard(server: &ApiServer) -> Result<(), String> {
     let store = server.storage.store();
     tokio::select! {
@@ -38,8 +41,8 @@ async fn etcd_is_heard(server: &ApiServer) -> Result<(), String> {
     }
 }
 
-/// What is kept in memory is level with the store: there is no other cache. Upstream's informers do not get past an object that
-/// cannot be decrypted.
+/// The `informer-sync` check. In-memory state follows the store directly, so there is no cache to wait for.
+/// Like upstream's informers, it fails on an object that cannot be decrypted.
 fn informers(server: &ApiServer) -> Result<(), String> {
     server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.has_started())?;
     if server.ready.load(Ordering::Acquire) { Ok(()) } else { Err("not finished".into()) }
@@ -53,11 +56,11 @@ fn shutdown(server: &ApiServer) -> Result<(), String> {
     if server.terminating.load(Ordering::Acquire) { Err("process is shutting down".into()) } else { Ok(()) }
 }
 
-/// The two of etcd are asked once for all.
+/// The two etcd checks are placeholders: they share one probe per request.
 const FIRST: [(&str, Check); 3] = [("ping", good), ("log", good), ("etcd", good)];
 const READY: [(&str, Check); 3] =
     [("etcd-readiness", good), ("informer-sync", informers), ("shutdown", shutdown)];
-/// Not for `livez`: a restart does not help.
+/// Not part of `livez`, since a restart does not help.
 const KMS: (&str, Check) = ("kms-providers", kms);
 const REGISTERED: &str = "autoregister-completion";
 const HOOK: &str = "poststarthook/";
@@ -80,7 +83,7 @@ fn is_in_grace(server: &ApiServer) -> bool {
 }
 
 fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) -> Result<(), String> {
-    // The step that registers the built-in groups ends only when all of them are.
+    // The hook that registers the built-in groups finishes only when all of them are registered.
     let hook =
         if name == REGISTERED { Some("kube-apiserver-autoregistration") } else { name.strip_prefix(HOOK) };
     let result = match hook {
@@ -97,7 +100,7 @@ fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) 
     result
 }
 
-/// Every path that [`handle`] answers.
+/// Every path that [`handle`] serves.
 pub fn paths(server: &ApiServer) -> Vec<String> {
     let of = |root: &'static str| {
         let below = names(server, root).into_iter().map(move |name| format!("/{root}/{name}"));
@@ -106,7 +109,7 @@ pub fn paths(server: &ApiServer) -> Vec<String> {
     ["healthz", "livez", "readyz"].into_iter().flat_map(of).collect()
 }
 
-/// Answers the health paths; `None` for others.
+/// Handles the health endpoints; `None` for other paths.
 pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Option<Response<Body>> {
     let path = info.path.strip_prefix('/')?;
     let (root, name) = path.split_once('/').unwrap_or((path, ""));
@@ -117,7 +120,7 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
     if !name.is_empty() && !names.iter().any(|known| known == name) {
         return None;
     }
-    // Who leaves the store out does so in order not to wait for it.
+    // A client that excludes the etcd checks does not want to wait for etcd.
     let is_asked = |check: &str| match name {
         "" => {
             names.iter().any(|known| known == check)
@@ -156,7 +159,7 @@ fn all(
         match check(server, root, name, etcd) {
             Ok(()) => out.push_str(&format!("[+]{name} ok\n")),
             Err(why) => {
-                // Anybody may ask; why it failed is for the log.
+                // Anonymous clients can call this, so the reason goes only to the log.
                 out.push_str(&format!("[-]{name} failed: reason withheld\n"));
                 failed.push(format!("{name}: {why}"));
             }
@@ -181,7 +184,7 @@ fn all(
     }
 }
 
-/// One check by itself.
+/// The response for a single check.
 fn single(text: &'static str) -> Response<Body> {
     response::bytes(200, "text/plain; charset=utf-8", text)
 }

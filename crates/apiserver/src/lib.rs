@@ -21,7 +21,8 @@
 
 #![allow(
     clippy::result_large_err,
-    reason = "a Status is the answer to a request that failed: rare, and boxing it would show at every fault"
+    reason = "a Status is the response to a failed request: it is rare, and boxing it would clutter every \
+     error path"
 )]
 
 pub mod admission;
@@ -54,8 +55,10 @@ mod zpages;
 
 pub use handlers::options;
 
-/// A future that is made in a frame of its own and lives in a box. Whoever awaits a future has room for it at every request,
-/// and so has whoever boxes it, on the stack: some are 10 KiB, for what few requests come to.
+/// Builds a future in a separate stack frame, and boxes it.
+///
+/// An awaited future enlarges its caller's future on every request, and boxing it inline still needs that
+/// much stack. Some futures are 10 KiB, for paths that few requests take.
 #[inline(never)]
 fn apart<F: Future>(make: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
     Box::pin(make())

@@ -1,5 +1,5 @@
-//! Which form a request's body has and which form its answer takes: `Content-Type`, `Accept`, `pretty`.
-//! Rules of upstream's `endpoints/handlers/negotiation`.
+//! Content negotiation for request and response bodies: `Content-Type`, `Accept` and `pretty`. Follows
+//! upstream's `endpoints/handlers/negotiation`.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use http::{HeaderMap, header};
 
 use crate::request::Query;
 
-/// A form of objects.
+/// A serialization format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     Json,
@@ -29,7 +29,7 @@ impl Format {
     }
 }
 
-/// What an answer is turned into.
+/// The representation that a client asks for with `as=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transform {
     /// The object or list itself.
@@ -42,7 +42,7 @@ pub enum Transform {
     MetadataList(&'static str),
 }
 
-/// The negotiated form of an answer.
+/// The negotiated format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Output {
     pub format: Format,
@@ -58,22 +58,22 @@ const MEDIA_TYPES: &str = "application/json, application/yaml, application/vnd.k
 const STREAM_MEDIA_TYPES: &str =
     "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
-/// What a path's routes say that they answer with.
+/// The class of media types that a route produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Object,
-    /// Or a watch.
+    /// A list or a watch.
     List,
     /// A log.
     Text,
-    /// Whatever somebody else sends.
+    /// Whatever the backend sends.
     Anything,
     /// JSON and nothing else.
     Json,
 }
 
-/// A first look at `Accept`, before the best form is looked for: one of its media types must be the route's, letter
-/// by letter (upstream's go-restful).
+/// Checks `Accept` before negotiation: one of its media types must match the route's exactly, as in
+/// upstream's go-restful.
 ///
 /// # Errors
 /// 406.
@@ -105,28 +105,28 @@ pub fn route(headers: &HeaderMap, route: Route) -> Result<(), Status> {
     Err(Status::generic_server_response(406, "", ("", "", ""), &text, 0, false))
 }
 
-/// The form of an answer that is not a stream. 406 if the client takes nothing that we have.
+/// Negotiates a non-streaming response. Returns 406 if the client accepts no supported format.
 pub fn output(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, |_, _| true)
 }
 
-/// The form of an answer that has no rows: reviews, tokens, bindings. Clauses that ask for a table do not fit
-/// (upstream: the storage has no table convertor).
+/// Negotiates a response that has no Table form: reviews, tokens and bindings. Clauses that ask for a Table
+/// do not match (upstream: the storage has no table convertor).
 pub fn without_rows(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, |_, transform| !matches!(transform, Transform::Table(_)))
 }
 
-/// The form of an answer that has neither rows nor metadata.
+/// Negotiates a response that has neither a Table nor a metadata-only form.
 pub fn plain(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, |_, transform| transform == Transform::None)
 }
 
-/// As [`output`], for custom objects.
+/// Like [`output`], for custom objects.
 pub fn custom(headers: &HeaderMap, query: &Query) -> Result<Output, Status> {
     chosen(headers, query, fits_custom)
 }
 
-/// Of a custom object only the metadata has a form in protobuf.
+/// Only the metadata of a custom object has a protobuf form.
 fn fits_custom(format: Format, transform: Transform) -> bool {
     format != Format::Protobuf || transform != Transform::None
 }
@@ -140,12 +140,12 @@ fn chosen(headers: &HeaderMap, query: &Query, fits: fn(Format, Transform) -> boo
     }
 }
 
-/// The form of a watch's frames. YAML has none, and the best clause decides, even if a worse one would do.
+/// Negotiates a watch. YAML cannot be streamed, and the best clause decides even if a later one would work.
 pub fn stream(headers: &HeaderMap) -> Result<Output, Status> {
     stream_among(headers, |_, _| true)
 }
 
-/// As [`stream`], for custom objects.
+/// Like [`stream`], for custom objects.
 pub fn custom_stream(headers: &HeaderMap) -> Result<Output, Status> {
     stream_among(headers, fits_custom)
 }
@@ -160,22 +160,22 @@ fn stream_among(headers: &HeaderMap, fits: fn(Format, Transform) -> bool) -> Res
     }
 }
 
-/// JSON, whatever the client takes.
+/// JSON, regardless of `Accept`.
 pub fn json(headers: &HeaderMap, query: &Query) -> Output {
     Output { pretty: pretty(headers, query), ..Output::JSON }
 }
 
-/// The form of an error's body: never fails, JSON when nothing fits. A clause that asks for rows or metadata does not.
+/// Negotiates an error response, falling back to JSON. Clauses that ask for a Table or metadata do not match.
 pub fn for_error(headers: &HeaderMap, query: &Query) -> Output {
     let plain = negotiate_among(&accept_header(headers), |_, transform| transform == Transform::None);
     let format = plain.map_or(Format::Json, |(format, ..)| format);
     Output { format, transform: Transform::None, pretty: pretty(headers, query) }
 }
 
-/// The form of a request's body; none given means JSON. 415 for anything else.
+/// The format of a request body; JSON by default. Returns 415 for an unsupported one.
 pub fn input(headers: &HeaderMap) -> Result<Format, Status> {
     let raw = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    // A parameter is a name and a value.
+    // Each parameter needs a name and a value.
     let sound = raw.split(';').skip(1).all(|p| p.trim().is_empty() || p.contains('='));
     match media_type(raw).as_str() {
         _ if !sound => Err(unsupported_media_type(&[MEDIA_TYPES])),
@@ -186,7 +186,7 @@ pub fn input(headers: &HeaderMap) -> Result<Format, Status> {
     }
 }
 
-/// The 415 of a body whose form is not among `accepted`.
+/// The 415 for a body whose media type is not in `accepted`.
 pub fn unsupported_media_type(accepted: &[&str]) -> Status {
     Status::failure(
         415,
@@ -213,7 +213,7 @@ pub(crate) fn accept_header(headers: &HeaderMap) -> Cow<'_, str> {
     values.fold(first, |all, next| all + "," + next)
 }
 
-/// `pretty=…` decides; without it, agents with a person behind them get indented JSON.
+/// `pretty=…` decides. Without it, interactive user agents get indented JSON.
 fn pretty(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(value) = query.get("pretty").filter(|v| !v.is_empty()) {
         return matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True");
@@ -224,7 +224,7 @@ fn pretty(headers: &HeaderMap, query: &Query) -> bool {
 
 /// The best clause of an `Accept` header, and whether it asks for indentation itself.
 fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<(Format, Transform, bool)> {
-    // What nearly all clients send.
+    // Fast path for what nearly all clients send.
     if matches!(accept, "" | "application/json" | "application/json, */*") {
         return Some((Format::Json, Transform::None, false));
     }
@@ -238,9 +238,9 @@ fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<
 
 /// The clauses of an `Accept` header, the best first.
 pub(crate) fn ranked(accept: &str) -> impl Iterator<Item = &str> {
-    /// Anybody may send a mebibyte of them, and they are looked at before it is known who has.
+    /// A client can send a mebibyte of clauses, and they are parsed before authentication.
     const MOST: usize = 64;
-    // Higher quality first; among equals the more exact type, then the client's order.
+    // Higher quality first, then the more specific type, then the client's order.
     let rank = |clause: &str| match media_type(clause).as_str() {
         "*/*" | "*" => 2,
         t if t.ends_with("/*") => 1,

@@ -1,5 +1,5 @@
-//! Requests to programs outside of the cluster that the administrator names: webhooks of authentication and
-//! authorization, issuers of tokens.
+//! HTTP client for external services that the administrator configures: authentication and authorization
+//! webhooks, and token issuers.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,59 +15,59 @@ use tree::Value;
 use crate::connection::Way;
 use crate::webhook::answer::moved_to;
 
-/// Answers longer than this are not read.
+/// Response size limit.
 const LARGEST: usize = 4 << 20;
-/// How often a request is tried in all, and how long is waited before the second time; half as much again before
-/// each further one (upstream `apiserver/pkg/util/webhook`).
+/// The number of attempts, and the delay before the first retry. Each further delay is 1.5 times the previous
+/// one (upstream's `apiserver/pkg/util/webhook`).
 const TRIES: u32 = 5;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
-/// How many requests a chain of redirects may have, as in Go.
+/// Limit on the requests in a chain of redirects, as in Go.
 const LONGEST_CHAIN: usize = 10;
 const LATE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
-/// Why there is no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
     Configuration(String),
-    /// No answer that could be read; the text names the request.
+    /// There was no readable response. The text names the request.
     #[error("{0}")]
     Transport(String),
-    /// An answer that is no success.
+    /// The response has an error status.
     #[error("{1}")]
     Code(u16, String),
 }
 
 impl Error {
-    /// The answer did not come in time, here or at a gateway.
+    /// Whether the call timed out, here or at a gateway.
     pub fn is_late(&self) -> bool {
         matches!(self, Self::Code(504, _)) || matches!(self, Self::Transport(text) if text.ends_with(LATE))
     }
 }
 
-/// How servers are reached that are known only by their URLs.
+/// The CA bundle and egress route for servers that are given only as a URL.
 #[derive(Clone, Debug, Default)]
 pub struct Reach {
-    /// Whom they are believed by (PEM); none: the machine's authorities.
+    /// The CA bundle in PEM; `None` uses the system roots.
     pub authorities: Option<String>,
     pub way: Way,
 }
 
-/// One URL of another program.
+/// A client for one URL of an external service.
 pub struct Endpoint {
     transport: HttpTransport,
     url: String,
     path: Uri,
-    /// For where a redirect leads.
+    /// Used to follow redirects.
     reach: Reach,
     first_wait: Duration,
 }
 
 impl Endpoint {
-    /// The server of a kubeconfig file's current context, by the URL that stands there.
+    /// The endpoint of the server URL in a kubeconfig's current context.
     ///
     /// # Errors
-    /// When the file, or what it names, does not read.
+    /// The file, or a file that it names, is unreadable or invalid.
     pub fn from_kubeconfig(file: &Path, way: &Way) -> Result<Self, Error> {
         let access =
             Access::from_kubeconfig(file, None).map_err(|e| Error::Configuration(with_causes(&e)))?;
@@ -76,11 +76,11 @@ impl Endpoint {
     }
 
     /// # Errors
-    /// When the URL or the authorities do not read.
+    /// The URL or the CA bundle is invalid.
     pub fn of(url: &str, reach: &Reach) -> Result<Self, Error> {
         let certificate_authority =
             reach.authorities.as_ref().map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
-        // The name of a realm may have spaces, and letters beyond ASCII.
+        // A realm's name may contain spaces and non-ASCII letters.
         let server =
             percent::encode(url.as_bytes(), const { &percent::all_except(b"-._~:/?#[]@!$&'()*+,;=%") });
         Self::new(Access { server, certificate_authority, ..Access::default() }, reach.clone())
@@ -90,7 +90,7 @@ impl Endpoint {
         let url = access.server.clone();
         let wrong = |e: &dyn std::fmt::Display| Error::Configuration(format!("{url:?} is not a URL: {e}"));
         let parsed: Uri = url.parse().map_err(|e| wrong(&e))?;
-        let authority = parsed.authority().ok_or_else(|| wrong(&"it names no host"))?;
+        let authority = parsed.authority().ok_or_else(|| wrong(&"the host is missing"))?;
         access.server = format!("{}://{authority}", parsed.scheme_str().unwrap_or("https"));
         let path = parsed.path_and_query().map_or("/", |path| path.as_str());
         let path = path.parse().map_err(|e| wrong(&e))?;
@@ -99,7 +99,7 @@ impl Endpoint {
         Ok(Self { transport, url, path, reach, first_wait: FIRST_WAIT })
     }
 
-    /// Waits so long before it tries a second time.
+    /// Sets the delay before the first retry.
     pub fn retrying_after(self, first_wait: Duration) -> Self {
         Self { first_wait, ..self }
     }
@@ -108,10 +108,10 @@ impl Endpoint {
         &self.url
     }
 
-    /// Asks once and follows redirects. The bearer token, if there is one, goes to no other server.
+    /// Sends a GET without retries, and follows redirects. The bearer token is never sent to another origin.
     ///
     /// # Errors
-    /// No answer, or one that is not 200.
+    /// The request fails, or the status is not 200.
     pub async fn get(&self, token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
         let followed = tokio::time::timeout(patience, self.follow(token));
         followed.await.map_err(|_| self.failed("Get", LATE))?
@@ -136,14 +136,14 @@ impl Endpoint {
                 return Err(at.refused("Get", &answer));
             };
             let url = redirected(&at.url, location)
-                .ok_or_else(|| at.failed("Get", &format!("a redirect to {location:?} is not followed")))?;
+                .ok_or_else(|| at.failed("Get", &format!("refusing to follow a redirect to {location:?}")))?;
             token = token.filter(|_| split_origin(&url).0 == split_origin(&self.url).0);
             moved = Some(Self::of(&url, &self.reach)?);
         }
         Err(self.failed("Get", "too many redirects"))
     }
 
-    /// Posts JSON and reads JSON; tries again after failures that may pass. One try takes no longer than `patience`.
+    /// Posts JSON and parses the JSON response, retrying transient failures. `patience` limits each attempt.
     ///
     /// # Errors
     /// The last failure.
@@ -151,15 +151,15 @@ impl Endpoint {
         let answer = self.post_while(may_pass, body.to_string().into(), patience).await?;
         match serde_json::from_slice(&answer).map_err(|e| self.unreadable(e))? {
             answer @ (Value::Object(_) | Value::Null) => Ok(answer),
-            // It would pass for one without an opinion.
-            _ => Err(self.unreadable("it is no object")),
+            // It would be mistaken for a response with no opinion.
+            _ => Err(self.unreadable("expected a JSON object")),
         }
     }
 
-    /// Posts a review and reads the `status` of the answer.
+    /// Posts a review, and parses the `status` of the response.
     ///
     /// # Errors
-    /// As [`Self::post`]; or a field has another type, so that nobody knows what was meant.
+    /// Those of [`Self::post`], or a field has the wrong type.
     pub async fn review<T: DeserializeOwned + Default>(
         &self,
         review: &Value,
@@ -171,8 +171,8 @@ impl Endpoint {
             .map_err(|e| self.unreadable(e))
     }
 
-    /// Posts JSON that must not get lost, whatever is answered: tries again after every failure that does not blame the body.
-    /// One try takes no longer than `patience`.
+    /// Posts JSON that must not be lost, retrying every failure except a rejection of the body. `patience`
+    /// limits each attempt.
     ///
     /// # Errors
     /// The last failure.
@@ -197,7 +197,7 @@ impl Endpoint {
         }
     }
 
-    /// One try: it goes on while the server names another path of its own, or says when to come back.
+    /// One attempt, which follows same-server redirects and honors `Retry-After`.
     async fn try_post(&self, bytes: &Bytes, patience: Duration) -> Result<Bytes, Error> {
         let (mut target, mut further) = (with_timeout(self.path.path(), patience), 1..LONGEST_CHAIN);
         let (scheme, authority) = split_origin(&self.url).0.split_once("://").unwrap_or_default();
@@ -234,13 +234,13 @@ impl Endpoint {
     }
 
     fn unreadable(&self, why: impl std::fmt::Display) -> Error {
-        Error::Transport(format!("reading the answer of {}: {why}", self.url))
+        Error::Transport(format!("failed to decode the response from {}: {why}", self.url))
     }
 
     fn refused(&self, verb: &str, answer: &Response<Bytes>) -> Error {
         let text: String = String::from_utf8_lossy(answer.body()).trim().chars().take(500).collect();
         let code = answer.status();
-        Error::Code(code.as_u16(), format!("{verb} {:?}: an answer of {code}: {text}", self.url))
+        Error::Code(code.as_u16(), format!("{verb} {:?}: unexpected status {code}: {text}", self.url))
     }
 
     fn failed(&self, verb: &str, why: &str) -> Error {
@@ -248,7 +248,8 @@ impl Endpoint {
     }
 }
 
-/// The URL that client-go calls: no slash is doubled, none ends the path, and there is no query. Routers tell `/audit/` from `/audit`.
+/// Cleans a URL as client-go does: no double slash, trailing slash or query. Routers distinguish `/audit/`
+/// from `/audit`.
 fn with_clean_path(url: &str) -> String {
     let url = url.split('?').next().unwrap_or_default();
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
@@ -256,19 +257,20 @@ fn with_clean_path(url: &str) -> String {
     format!("{scheme}://{host}/{}", crate::proxy::target::cleaned(path).trim_matches('/'))
 }
 
-/// A webhook is told how long its answer is waited for.
+/// Adds the `timeout` parameter that webhooks receive.
 fn with_timeout(path: &str, patience: Duration) -> String {
     let patience = format_duration(i64::try_from(patience.as_nanos()).unwrap_or(i64::MAX));
     format!("{path}?timeout={}", percent::encode(patience.as_bytes(), const { &percent::all_except(b".") }))
 }
 
-/// The scheme with the host, and what follows.
+/// Splits a URL into its origin and the rest.
 fn split_origin(url: &str) -> (&str, &str) {
     let host = url.find("://").map_or(0, |at| at + 3);
     url.split_at(url[host..].find(['/', '?', '#']).map_or(url.len(), |at| host + at))
 }
 
-/// Where a `Location` leads. Never from TLS to plain text: whoever is on that way could put in keys of their own.
+/// Resolves a `Location` header. A downgrade from TLS to plain text is refused, since an on-path attacker
+/// could inject keys.
 fn redirected(from: &str, location: &str) -> Option<String> {
     let (origin, rest) = split_origin(from);
     let scheme = origin.split_once("://")?.0.to_ascii_lowercase();
@@ -289,18 +291,18 @@ fn redirected(from: &str, location: &str) -> Option<String> {
     Some(format!("{origin}{}{query}", crate::proxy::target::cleaned(&format!("/{base}{path}"))))
 }
 
-/// Whether another try may do better.
+/// Whether a failure is worth a retry.
 fn may_pass(failure: &Error) -> bool {
     match failure {
         Error::Configuration(_) => false,
-        // What could not be reached at all is down; what broke off may be restarting. What is late has had its time:
-        // the request that waits needs the rest of its own for whoever is asked next.
+        // An unreachable server is down, but one that reset the connection may be restarting. Timeouts are
+        // not retried: the waiting request needs its remaining time for the next authenticator or authorizer.
         Error::Transport(text) => text.contains("reset") || text.contains("keep-alive timed out"),
         Error::Code(code, _) => matches!(code, 429 | 500..),
     }
 }
 
-/// An error and what caused it, in one line.
+/// Formats an error and its causes on one line.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -355,8 +357,8 @@ mod tests {
 
     type Story = Arc<Mutex<Vec<(u64, &'static str)>>>;
 
-    /// A server in memory that begins HTTP/2 and then answers nothing, no ping either. With the virtual seconds at which its
-    /// connections came and went.
+    /// An in-memory server that starts HTTP/2 and then responds to nothing, not even pings. Also returns the
+    /// virtual times at which its connections opened and closed.
     fn mute() -> (Endpoint, Story) {
         const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
@@ -387,7 +389,7 @@ mod tests {
         (Endpoint { transport, ..Endpoint::new(access, Reach::default()).unwrap() }, story)
     }
 
-    /// `may_pass` knows such a loss by hyper's words.
+    /// `may_pass` recognizes this failure by hyper's message.
     #[tokio::test(start_paused = true)]
     async fn a_lost_connection_is_tried_again_after_ever_longer_pauses() {
         let (endpoint, story) = mute();

@@ -1,5 +1,5 @@
-//! What a request asks for, before anybody looks at its body: [`RequestInfo`] from the path (rules of
-//! upstream's `endpoints/request/requestinfo.go`), [`Query`] from the query string, [`UserInfo`] for who asks.
+//! Request attributes that are known before the body is read: [`RequestInfo`] from the path (as in upstream's
+//! `endpoints/request/requestinfo.go`), [`Query`] from the query string, and the client's [`UserInfo`].
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use apimachinery::percent;
 
 use crate::handlers::options::{DeleteOptions, WriteOptions};
 
-/// Who a request comes from, as the authenticator found out.
+/// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserInfo {
     /// `system:anonymous`, `system:serviceaccount:ns:name`, a certificate's common name, …
@@ -23,14 +23,15 @@ impl UserInfo {
         Self { name: name.into(), groups: groups.iter().map(|g| g.to_string()).collect(), ..Self::default() }
     }
 
-    /// The identity of the server's own requests: all rights, through the whole chain.
+    /// The identity of the server's own requests. It has all permissions, but still passes through the whole
+    /// pipeline.
     pub fn loopback() -> Self {
         Self::new("system:apiserver", &["system:masters", "system:authenticated"])
     }
 }
 
-/// What a path and a method ask for. For a non-resource request only `path` and `verb` (the method in
-/// lower case) are set.
+/// The attributes of a request's path and method. For a non-resource request only `path` and `verb` (the
+/// method in lower case) are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     pub is_resource_request: bool,
@@ -134,7 +135,7 @@ impl RequestInfo {
         Ok(info)
     }
 
-    /// Whether a body, if there is one, is an object: not what is passed on to somebody else.
+    /// Whether the body, if any, is an API object, rather than data for a proxy backend.
     pub fn has_object(&self) -> bool {
         let passed_on = matches!(&*self.subresource, "attach" | "exec" | "proxy" | "log" | "portforward");
         self.is_resource_request && self.verb != "proxy" && !passed_on
@@ -145,7 +146,7 @@ impl RequestInfo {
         matches!(self.verb.as_str(), "get" | "list" | "watch")
     }
 
-    /// Requests that may stay open: no time-out, not counted against the in-flight limit.
+    /// Whether the request is long-running, and so exempt from the timeout and the in-flight limit.
     pub fn is_long_running(&self) -> bool {
         matches!(self.verb.as_str(), "watch" | "proxy")
             || matches!(self.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward")
@@ -210,7 +211,7 @@ impl Query {
     }
 }
 
-/// What a write is to an admission plugin.
+/// The operation that admission plugins see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Create,
@@ -239,12 +240,12 @@ pub struct AdmissionAttributes<'a> {
     pub options: Options<'a>,
 }
 
-/// What the client asked besides, as policies and webhooks see it.
+/// The request's options, as policies and webhooks see them.
 #[derive(Clone, Copy, Debug)]
 pub enum Options<'a> {
     Write(&'a WriteOptions),
     Delete(&'a DeleteOptions),
-    /// A connection has none.
+    /// CONNECT has no options.
     None,
 }
 
@@ -261,7 +262,7 @@ impl<'a> From<&'a DeleteOptions> for Options<'a> {
 }
 
 impl Options<'_> {
-    /// Nothing is to be stored.
+    /// Whether this is a dry run.
     pub fn dry_run(self) -> bool {
         match self {
             Options::Write(options) => options.dry_run,

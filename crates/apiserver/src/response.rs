@@ -1,4 +1,4 @@
-//! Answers: Status bodies, objects in the negotiated form, compression.
+//! Builds HTTP responses: Status bodies, objects in the negotiated format, warnings and compression.
 
 use std::io::Write;
 
@@ -16,21 +16,22 @@ use crate::{
     storage,
 };
 
-/// Bodies from here on are compressed for clients that ask (upstream's `defaultGzipThresholdBytes`).
+/// Bodies of at least this size are compressed if the client accepts gzip (upstream's
+/// `defaultGzipThresholdBytes`).
 pub const GZIP_FROM: u64 = 128 * 1024;
 
-/// Type, length and date, caching, the audit's id, two of flow control, and warnings.
+/// Initial header capacity: type, length, date, caching, audit ID, two for flow control, and warnings.
 const USUAL_HEADERS: usize = 8;
 
-/// A connection's body as ours.
+/// Boxes a body from hyper.
 pub fn incoming(incoming: hyper::body::Incoming) -> Body {
     crate::server::drained(incoming.map_err(Into::into).boxed_unsync())
 }
 
-/// Reads a request's body, up to `limit` bytes.
+/// Reads a request body of up to `limit` bytes.
 ///
 /// # Errors
-/// 413 beyond the limit, 400 when the client breaks off.
+/// 413 if it is larger, 400 if the client aborts.
 pub async fn read(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut all: Vec<u8> = Vec::new();
@@ -55,7 +56,7 @@ pub async fn read(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     Ok(if all.is_empty() { first } else { all.into() })
 }
 
-/// An answer with a body in one piece.
+/// A response with an in-memory body.
 pub fn bytes(code: u16, content_type: &'static str, data: impl Into<Bytes>) -> Response<Body> {
     typed(code, content_type, body(data))
 }
@@ -68,7 +69,7 @@ fn typed(code: u16, content_type: &'static str, body: Body) -> Response<Body> {
     response
 }
 
-/// An answer without a body.
+/// A response without a body.
 pub fn empty(code: u16) -> Response<Body> {
     let mut response = Response::new(body(Bytes::new()));
     *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -83,7 +84,7 @@ pub fn text(code: u16, text: &str) -> Response<Body> {
     response
 }
 
-/// A Status as the answer.
+/// A response with a Status.
 pub fn status(status: &Status, output: Output) -> Response<Body> {
     let code = if status.code == 0 { 500 } else { status.code };
     let mut response = value(code, &tree::to_value(status).unwrap_or_default(), output);
@@ -93,22 +94,22 @@ pub fn status(status: &Status, output: Output) -> Response<Body> {
     response
 }
 
-/// Upstream's answer to a path that nothing serves.
+/// Upstream's response for a path that nothing serves.
 pub fn not_found() -> Response<Body> {
     text(404, "404 page not found")
 }
 
-/// Upstream's answer to a path that no route of a served version fits.
+/// Upstream's error for a path that matches no route of a served version.
 pub fn no_route() -> Status {
     Status::generic_server_response(404, "", ("", "", ""), "", 0, false)
 }
 
-/// Upstream's answer to a method that a path's routes do not take.
+/// Upstream's error for a method that a path's routes do not accept.
 pub fn wrong_method() -> Status {
     Status::generic_server_response(405, "", ("", "", ""), "405: Method Not Allowed", 0, false)
 }
 
-/// An object or list as the answer.
+/// A response with an object or a list.
 pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
     if output.format == Format::Protobuf
         && let Some(packed) = protobuf(value)
@@ -120,10 +121,10 @@ pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
     json_text(code, json.into(), output)
 }
 
-/// Appends an object or list as Go writes it; one of a built-in kind with its fields in upstream's order, on which scripts
+/// Appends an object or list as Go writes it. Built-in kinds keep upstream's field order, on which scripts
 /// rely.
 pub fn write_json(value: &Value, out: &mut Vec<u8>) {
-    // The oldest documents of discovery have no apiVersion.
+    // The oldest discovery documents have no apiVersion.
     let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
     match kind.and_then(|kind| storage::type_of(api_version, kind)) {
         Some(ty) => json::write(api::schema(), ty, value, out),
@@ -131,8 +132,8 @@ pub fn write_json(value: &Value, out: &mut Vec<u8>) {
     }
 }
 
-/// JSON text as the answer, turned into the negotiated form. As upstream's, it ends its line unless it is indented: scripts
-/// put answers one below the other.
+/// A response with JSON text, converted to the negotiated format. As upstream, it ends with a newline unless
+/// it is indented, because scripts concatenate responses.
 pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     match (output.format, output.pretty) {
         (Format::Json, false) => typed(code, "application/json", line(json)),
@@ -145,20 +146,21 @@ pub fn json_text(code: u16, json: Bytes, output: Output) -> Response<Body> {
     }
 }
 
-/// JSON text as YAML; `None` for what is too large to be read. That can go out as it is, since JSON is YAML.
+/// Converts JSON text to YAML; `None` if it is too large to parse. It can then be sent unchanged, since JSON
+/// is valid YAML.
 pub fn yaml(text: &[u8]) -> Option<Vec<u8>> {
     let (value, _) = json::parse(text).ok()?;
     Some(apimachinery::codec::yaml::to_string(&value).into_bytes())
 }
 
-/// An object or list in upstream's envelope; `None` for what has no message.
+/// Encodes an object or list in upstream's protobuf envelope; `None` if it has no protobuf form.
 pub fn protobuf(value: &Value) -> Option<Bytes> {
     let (api_version, kind) = (value["apiVersion"].as_str()?, value["kind"].as_str()?);
     let ty = storage::type_of(api_version, kind)?;
     storage::codec::encode(ty, api_version, kind, value).ok()
 }
 
-/// The client takes gzip.
+/// Whether the client accepts gzip.
 pub fn wants_gzip(headers: &HeaderMap) -> bool {
     headers
         .get_all(header::ACCEPT_ENCODING)
@@ -168,18 +170,18 @@ pub fn wants_gzip(headers: &HeaderMap) -> bool {
         .any(|token| token.trim() == "gzip")
 }
 
-/// A gzip stream that is fed piece by piece.
+/// An incremental gzip encoder.
 pub struct Gzip(GzEncoder<Vec<u8>>);
 
 impl Default for Gzip {
     fn default() -> Self {
-        // The fastest level, as upstream: nearly as small, at a third of the time.
+        // The fastest level, as upstream: the output is nearly as small, and takes a third of the time.
         Self(GzEncoder::new(Vec::new(), Compression::new(1)))
     }
 }
 
 impl Gzip {
-    /// Compressed bytes that are ready after this piece; may be none.
+    /// Compresses a chunk, and returns the output that is ready, which may be empty.
     pub fn push(&mut self, piece: &[u8]) -> Bytes {
         // Writing to a Vec cannot fail.
         let _ = self.0.write_all(piece);
@@ -191,7 +193,7 @@ impl Gzip {
     }
 }
 
-/// Compresses an answer whose body is at hand, if it is long and the client wants that.
+/// Compresses an in-memory response if it is large and the client accepts gzip.
 pub fn compress(headers: &HeaderMap, response: &mut Response<Body>) {
     let length = http_body::Body::size_hint(response.body()).exact().unwrap_or(0);
     if length < GZIP_FROM || !wants_gzip(headers) {
@@ -208,19 +210,19 @@ pub fn compress(headers: &HeaderMap, response: &mut Response<Body>) {
     set_gzip(response.headers_mut());
 }
 
-/// Marks an answer as compressed.
+/// Sets the headers of a compressed response.
 pub fn set_gzip(headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
 }
 
-/// Characters of all warnings of an answer, and of each where all of them would be more (upstream's
-/// `filters/warning.go`).
+/// Character limits for all warnings of a response, and for each warning once that total is exceeded
+/// (upstream's `filters/warning.go`).
 const MOST_WARNED: usize = 4096;
 const LONGEST_WARNING: usize = 256;
 
-/// `Warning: 299 - "text"`, one header each; a text that is empty or has a control character is dropped, and so is what is too
-/// much: some of it is said by strangers.
+/// Adds one `Warning: 299 - "text"` header per warning. Warnings that are empty, contain control characters
+/// or exceed the limits are dropped, since some come from untrusted sources.
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
     let is_said = |warning: &&String| !warning.is_empty() && !has_control(warning);
     let warnings: Vec<&String> = warnings.iter().filter(is_said).collect();
@@ -248,12 +250,12 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
 }
 
 fn has_control(text: &str) -> bool {
-    // Without an early end, many bytes are looked at in a step.
+    // Without an early exit, the loop is vectorized.
     let is_plain = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
     !is_plain && text.contains(char::is_control)
 }
 
-/// Appends a text as it stands between the quotes of a header.
+/// Appends text, escaped for a quoted header value.
 fn escape(mut text: &str, out: &mut String) {
     while let Some(at) = memchr::memchr2(b'"', b'\\', text.as_bytes()) {
         out.extend([&text[..at], "\\", &text[at..=at]]);
@@ -262,7 +264,7 @@ fn escape(mut text: &str, out: &mut String) {
     out.push_str(text);
 }
 
-/// JSON text indented by two spaces, as Go's `json.MarshalIndent`, for a place `depth` levels down. The text must be valid JSON.
+/// Indents valid JSON by two spaces, like Go's `json.MarshalIndent`, starting at nesting level `depth`.
 pub fn indent(json: &[u8], mut depth: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
     let (mut in_string, mut escaped) = (false, false);
@@ -346,7 +348,7 @@ mod tests {
         let got: Vec<_> = headers.get_all("warning").iter().map(HeaderValue::as_bytes).collect();
         let cut = format!("299 - \"{}\"", "é".repeat(LONGEST_WARNING));
         assert_eq!(got, [r#"299 - "ä\\ö""#.as_bytes(), cut.as_bytes()]);
-        // Cut, and then dropped, where it is too much.
+        // Warnings over the limit are truncated, and then dropped.
         for (count, length, expect) in [(2, 2000, (2, 2008)), (3, 2000, (3, 264)), (100, 2000, (16, 264))] {
             let mut headers = HeaderMap::new();
             add_warnings(&mut headers, &vec!["w".repeat(length); count]);

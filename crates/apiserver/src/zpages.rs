@@ -1,5 +1,5 @@
-//! `/statusz` and `/flagz`: what runs here, since when, and how it was started. Text for people; an object of
-//! `config.k8s.io` for who names its kind and version in `Accept`.
+//! The `/statusz` and `/flagz` endpoints: version, uptime and flags. They return text, or a `config.k8s.io`
+//! object if `Accept` names its kind and version.
 
 use apimachinery::version::{GIT_VERSION, RELEASE};
 use http::{HeaderMap, Response, header};
@@ -17,7 +17,7 @@ struct Page {
     path: &'static str,
     kind: &'static str,
     gate: &'static str,
-    /// Adds its fields to the object, and gives the same as lines.
+    /// Adds the endpoint's fields to the object, and returns them as text.
     fill: fn(&ApiServer, &mut Value) -> String,
 }
 
@@ -26,12 +26,12 @@ static PAGES: [Page; 2] = [
     Page { path: "/statusz", kind: "Statusz", gate: "ComponentStatusz", fill: status },
 ];
 
-/// Every path that [`handle`] answers.
+/// Every path that [`handle`] serves.
 pub fn paths(server: &ApiServer) -> impl Iterator<Item = &'static str> {
     PAGES.iter().filter(|page| server.gates.enabled(page.gate)).map(|page| page.path)
 }
 
-/// Answers the two paths; `None` for others.
+/// Handles the two endpoints; `None` for other paths.
 pub fn handle(
     server: &ApiServer,
     info: &RequestInfo,
@@ -54,7 +54,8 @@ pub fn handle(
         ),
         Some(Form::Text) => {
             let text = format!(
-                "\n{COMPONENT} {name}\nWarning: this text is for people, and its form may change.\n{lines}"
+                "\n{COMPONENT} {name}\nWarning: this output is not meant to be machine-parsed, and \
+                 its format may change.\n{lines}"
             );
             response::bytes(200, "text/plain; charset=utf-8", text)
         }
@@ -77,11 +78,12 @@ pub fn handle(
 
 enum Form {
     Text,
-    /// With its version.
+    /// A structured object, with its version.
     Object(Format, String),
 }
 
-/// What a clause of `Accept` asks for. JSON alone does not do: the version is the client's to choose.
+/// The form that an `Accept` clause asks for. Plain JSON is not enough, because the client must choose a
+/// version.
 fn form(clause: &str, kind: &str) -> Option<Form> {
     let [named, group, version] = ["as", "g", "v"].map(|wanted| {
         negotiation::parameters(clause)

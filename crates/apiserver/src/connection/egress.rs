@@ -1,5 +1,6 @@
-//! `--egress-selector-config-file`: an `EgressSelectorConfiguration` of `apiserver.k8s.io` says for some sorts of servers
-//! through which proxy they are reached (KEP-1281). Rules and words are upstream's (`server/egressselector`).
+//! Parses `--egress-selector-config-file`, an `EgressSelectorConfiguration` of `apiserver.k8s.io` that
+//! selects a proxy for each class of outgoing traffic (KEP-1281). Rules and messages follow upstream's
+//! `server/egressselector`.
 
 use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
@@ -12,22 +13,23 @@ use super::trust::{Trust, identity};
 use super::wire::{Address, At, Proxy, Way};
 use crate::authentication::configuration::document;
 
-/// How servers are reached, by where they are.
+/// The route for each class of outgoing traffic.
 #[derive(Clone, Debug, Default)]
 pub struct Egress {
-    /// Nodes, pods and Services: kubelets, what is proxied, extension servers, webhooks that are Services.
+    /// Traffic to nodes, pods and Services: kubelets, proxy targets, extension servers, and webhooks given as
+    /// a Service.
     pub cluster: Way,
-    /// Webhooks that are URLs: those of tokens, authorization and audit too.
+    /// Traffic to webhooks given as a URL, including the token, authorization and audit webhooks.
     pub control_plane: Way,
-    /// The selections that the file has, direct ones too.
+    /// The selections that the file names, including direct ones.
     named: Vec<String>,
 }
 
 impl Egress {
-    /// The way that an issuer's `egressSelectorType` names; without one, the direct way.
+    /// The route that an issuer's `egressSelectorType` names. An empty name means direct.
     ///
     /// # Errors
-    /// When the file does not have it: who asks for a proxy must not get by without.
+    /// The file has no such selection. Traffic that asks for a proxy must not bypass it.
     pub fn selected(&self, name: &str) -> Result<Way, String> {
         let is_named = self.named.iter().any(|named| named == name);
         match name {
@@ -91,10 +93,10 @@ struct Tls {
 const NAMES: [&str; 3] = ["cluster", "controlplane", "etcd"];
 const PROTOCOLS: [&str; 3] = ["Direct", "GRPC", "HTTPConnect"];
 
-/// Reads the text of a configuration; `open` reads the files that it names.
+/// Parses a configuration. `open` reads the files that it refers to.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// Every problem in the configuration.
 pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result<Egress, String> {
     let value = document(text, "apiserver.k8s.io", "EgressSelectorConfiguration", &["v1beta1", "v1alpha1"])?;
     let read: Configuration = tree::from_value(value).map_err(|e| format!("strict decoding error: {e}"))?;
@@ -103,7 +105,7 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
     let (mut egress, mut faults) = (Egress::default(), Vec::new());
     for (index, selection) in read.egress_selections.iter().enumerate() {
         let name = match &*selection.name {
-            // Its earlier name.
+            // The deprecated name.
             "master" => "controlplane".to_owned(),
             name => name.to_lowercase(),
         };
@@ -120,7 +122,7 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
                 "cluster" => egress.cluster = way,
                 "controlplane" => egress.control_plane = way,
                 _ if matches!(way, Way::Direct) => {}
-                _ => faults.push(Fault::forbidden(&path, "the way to etcd is direct")),
+                _ => faults.push(Fault::forbidden(&path, "only direct connections to etcd are supported")),
             },
         }
         egress.named.push(name);
@@ -175,7 +177,7 @@ fn socket<'a>(uds: &'a Uds, path: &Path<'_>) -> Result<&'a str, Fault> {
 
 fn of_url(tcp: &Tcp, path: &Path<'_>, open: &dyn Fn(&str) -> Result<String, String>) -> Result<Proxy, Fault> {
     let wrong = |why: &str| Fault::invalid(&path.child("url"), &*tcp.url, why);
-    let url: Uri = tcp.url.parse().map_err(|_| wrong("it is no URL"))?;
+    let url: Uri = tcp.url.parse().map_err(|_| wrong("must be a valid URL"))?;
     let host = url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
     let at = |port: u16| At::Tcp(Address { host: host.clone(), port: url.port_u16().unwrap_or(port) });
     match (url.scheme_str(), &tcp.tls_config) {

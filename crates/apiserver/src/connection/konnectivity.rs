@@ -1,8 +1,8 @@
-//! Konnectivity's own protocol (KEP-1281): each connection is a gRPC stream of packets to a proxy at a socket of this
-//! machine, whose agents connect where we cannot.
+//! Client for Konnectivity's gRPC protocol (KEP-1281). Each connection is a stream of packets to a proxy on a
+//! Unix socket, whose agents reach networks that the API server cannot.
 //!
-//! The packets are those of `apiserver-network-proxy`'s `client.proto`. Its server tells dials apart by a number that
-//! we choose, and connections by one that it chooses.
+//! The packets are defined in `apiserver-network-proxy`'s `client.proto`. The server identifies a dial by a
+//! number that the client chooses, and a connection by a number that it chooses itself.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::Path;
@@ -19,15 +19,15 @@ use tonic_prost::ProstCodec;
 
 use super::wire::{Address, Stream};
 
-/// Packets that wait for the connection, and bytes in one.
+/// How many packets are queued per connection, and the bytes per packet.
 const WAITING: usize = 8;
 const PIECE: usize = 32 << 10;
-/// How long the other end of a closed connection may have something to say.
+/// How long the peer may keep sending after a close.
 const CLOSING: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Message)]
 struct Packet {
-    /// Number of the payload's sort, from 0.
+    /// The payload type, numbered from 0.
     #[prost(int32, tag = "1")]
     sort: i32,
     #[prost(oneof = "Payload", tags = "2, 3, 4, 5, 6, 7")]
@@ -114,22 +114,23 @@ impl From<Payload> for Packet {
     }
 }
 
-/// Connects through the server at a socket.
+/// Connects to `to` through the Konnectivity server at `socket`.
 ///
 /// # Errors
-/// What keeps us from the server, or it from the address.
+/// The server is unreachable, or it cannot reach the address.
 pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, String> {
     let mut server = super::grpc(socket).await?;
 
     let (packets, waiting) = mpsc::channel::<Packet>(WAITING);
     let waiting = unfold(waiting, |mut waiting| async move { Some((waiting.recv().await?, waiting)) });
-    // It only has to differ from those of others that dial at the same moment.
+    // It only has to be unique among concurrent dials.
     let random = (RandomState::new().build_hasher().finish() >> 1) as i64;
     let dial = Dial { protocol: "tcp".to_owned(), address: to.authority(), random };
     let gone = || "the konnectivity server has closed the stream".to_owned();
     packets.send(Payload::Dial(dial).into()).await.map_err(|_| gone())?;
     let path = PathAndQuery::from_static("/ProxyService/Proxy");
-    let refused = |status: tonic::Status| format!("the konnectivity server refuses: {}", status.message());
+    let refused =
+        |status: tonic::Status| format!("the konnectivity server returned an error: {}", status.message());
     let answers = server.streaming(Request::new(waiting), path, ProstCodec::<Packet, Packet>::default());
     let mut answers = answers.await.map_err(refused)?.into_inner();
     loop {
@@ -145,13 +146,13 @@ pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, Strin
             Some(Payload::Undial(Undial { random: of })) if of == random => {
                 return Err("dial closed".to_owned());
             }
-            // For somebody else, or of a sort that is newer.
+            // A packet for another dial, or of a newer type.
             _ => {}
         }
     }
 }
 
-/// Carries bytes both ways until one side has closed the connection.
+/// Copies bytes in both directions until one side closes the connection.
 async fn carry(
     far: DuplexStream,
     connection: i64,
@@ -176,7 +177,7 @@ async fn carry(
             match answers.message().await.map(|packet| packet.map(|packet| packet.payload)) {
                 Ok(Some(Some(Payload::Data(data)))) if data.connection == connection => {
                     if into.write_all(&data.data).await.is_err() {
-                        // Nobody reads it any more; the other half will say so.
+                        // The reader is gone; the other direction will report that.
                         std::future::pending::<()>().await;
                     }
                 }

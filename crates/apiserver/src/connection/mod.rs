@@ -1,8 +1,11 @@
-//! Connections to other servers: extension servers, webhooks, kubelets, what is proxied.
+//! Outgoing HTTP connections to extension servers, webhooks, kubelets and proxy targets.
 //!
-//! A [`Server`] keeps its connections: HTTP/2 where it is spoken, as many as its requests need; else HTTP/1.1 with a few
-//! that wait for the next request. [`once`] sends one request on a connection of its own. [`wire`] is the way there, [`trust`] who
-//! is believed there. Faults are told in the words of Go's client, which are what users look for.
+//! A [`Server`] pools its connections: as many HTTP/2 connections as its requests need, or a few idle
+//! HTTP/1.1 connections if the server has no HTTP/2. [`once`] sends one request on a dedicated connection.
+//! [`wire`] dials, and [`trust`] configures TLS. Errors use the wording of Go's client, which is what users
+//! search for.
+//!
+//! All outgoing connections of the API server go through this module.
 
 pub mod egress;
 mod konnectivity;
@@ -32,48 +35,50 @@ use self::trust::Trust;
 pub use self::wire::{Address, Way};
 use crate::server::{Body, BoxError, body};
 
-/// After so long without a sign of life a connection is asked for one, and given up so much later.
+/// A connection is pinged after this much idle time, and closed if no reply comes within the timeout below.
 const SILENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Go's: HTTP/1.1 connections kept for later; and for how long, as are those of HTTP/2 to an address that is asked no more.
+/// Go's defaults: the number of idle HTTP/1.1 connections, and their idle timeout. The timeout also applies
+/// to HTTP/2 connections to an address that is no longer used.
 const KEPT: usize = 25;
 const KEPT_FOR: Duration = Duration::from_secs(90);
-/// For one's turn to open a connection of HTTP/2, and for its server's first word.
+/// Timeout for the lock that serializes HTTP/2 dials, and for the server's first frame.
 const OPENING: Duration = Duration::from_secs(30);
-/// Go's. It has room for the windows of all streams, so that answers which nobody reads hold up no others.
+/// Go's default. It covers the windows of all streams, so that an unread response blocks no other.
 const CONNECTION_WINDOW: u32 = 1 << 30;
-/// Go's too.
+/// Go's default.
 const STREAM_WINDOW: u32 = 4 << 20;
 const H2: &[u8] = b"h2";
 const H1: &[u8] = b"http/1.1";
 
-/// Finds out where a server is, when a new connection is needed.
+/// Resolves a server's address when a new connection is needed.
 pub type Locate<'a> = &'a (dyn Fn() -> Result<Address, String> + Send + Sync);
 
-/// A server, what to trust there, and the connections that are open to it.
+/// A remote server, with its TLS configuration and its connection pool.
 pub struct Server {
     way: Way,
-    /// `Err`: why there is no speaking to it.
+    /// `Err` if the TLS configuration is unusable.
     tls: Result<Arc<ClientConfig>, String>,
-    /// In its certificate.
+    /// The name that its certificate must have.
     name: String,
     open: Mutex<Open>,
-    /// Held while a further connection of HTTP/2 is made, so that requests that come at once share it.
+    /// Held while an additional HTTP/2 connection is dialed, so that concurrent requests share it.
     turn: tokio::sync::Mutex<()>,
     dials: Dials,
 }
 
 #[derive(Default)]
 struct Open {
-    /// With when they were last asked for.
+    /// HTTP/2 pools, each with the time of its last use.
     newer: Vec<(Address, Pool<Body>, Instant)>,
     older: Vec<(Address, Http1<Body>, Instant)>,
-    /// Whom we were when they were opened.
+    /// The client certificate with which the connections were opened.
     shown: Option<Arc<CertifiedKey>>,
 }
 
 impl Open {
-    /// A Service's endpoints take turns, and come and go: those to an address that nobody has asked for in a while are let go.
+    /// The pool for an address. A Service's endpoints rotate and change, so pools that have been unused for a
+    /// while are dropped.
     fn newer_to(&mut self, to: &Address) -> &mut Pool<Body> {
         let now = Instant::now();
         self.newer.retain(|(address, _, asked)| address == to || now - *asked < KEPT_FOR);
@@ -92,11 +97,11 @@ enum Sender {
     Older(Http1<Body>),
 }
 
-/// The request, if nothing of it was sent, and why.
+/// The request, if none of it was sent, and the error.
 type Failure = (Option<Request<Body>>, String);
 
 impl Server {
-    /// `name` must be in its certificate. With `newer` it is offered HTTP/2.
+    /// `name` must be in the server's certificate. With `newer`, HTTP/2 is offered.
     pub fn new(way: Way, name: String, trust: &Trust<'_>, newer: bool) -> Self {
         let protocols = if newer { &[H2, H1][..] } else { &[H1] };
         let tls = trust.config(protocols).map(Arc::new);
@@ -110,7 +115,7 @@ impl Server {
         }
     }
 
-    /// Why there is no speaking to it.
+    /// The error, if the TLS configuration is unusable.
     pub fn fault(&self) -> Option<&str> {
         self.tls.as_ref().err().map(String::as_str)
     }
@@ -119,12 +124,14 @@ impl Server {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request whose target is a path, and gives the answer when its headers are there. Connections are known by
-    /// `to`, which is also the request's host if it names none; `locate` says where that is. One without a body is sent
-    /// again if the server has turned it away, or if it only reads and a kept connection of HTTP/1.1 fails; of a body nothing is kept.
+    /// Sends a request whose URI is a path, and returns once the response headers arrive.
+    ///
+    /// Connections are pooled by `to`, which is also the default `Host`; `locate` resolves it. A request
+    /// without a body is retried if the server refused the stream, or if its method is safe and a pooled
+    /// HTTP/1.1 connection failed. Bodies are never buffered for a retry.
     ///
     /// # Errors
-    /// What the transport says.
+    /// The transport's error.
     pub async fn send(
         self: &Arc<Self>,
         to: &Address,
@@ -138,13 +145,14 @@ impl Server {
                 None => (self.connect_in_turn(to, locate).await?, false),
             };
             let is_newer = matches!(sender, Sender::Newer(_));
-            // HTTP/1.1 has no way to say that a request came too late. Each such failure uses up a kept connection.
+            // HTTP/1.1 cannot signal that the connection was already closing. Each such failure consumes one
+            // pooled connection.
             let repeats = was_open && !is_newer && request.method().is_safe();
             let copy = ((is_newer || repeats) && request.body().is_end_stream()).then(|| bodiless(&request));
             request = match (self.send_on(sender, to, request).await, copy) {
                 (Ok(answer), _) => return Ok(answer),
-                // One that is open may have been closed at the other end in this moment, and a new one may begin with a
-                // GOAWAY: then the request comes back.
+                // The peer may have just closed a pooled connection, and a new one may start with a GOAWAY.
+                // Then the request is returned unsent.
                 (Err((Some(back), _)), _) if was_open || (is_newer && retries.next().is_some()) => back,
                 (Err(_), Some(copy)) if repeats => copy,
                 (Err((_, why)), Some(copy)) if is_turned_away(&why) && retries.next().is_some() => copy,
@@ -153,10 +161,10 @@ impl Server {
         }
     }
 
-    /// Sends a request that asks for another protocol, on a connection of its own.
+    /// Sends an upgrade request on a dedicated connection.
     ///
     /// # Errors
-    /// What the transport says.
+    /// The transport's error.
     pub async fn upgrade(&self, to: &Address, request: Request<Body>) -> Result<Response<Incoming>, String> {
         let mut tls = ClientConfig::clone(self.tls.as_ref().map_err(Clone::clone)?);
         tls.alpn_protocols = vec![H1.to_vec()];
@@ -164,7 +172,7 @@ impl Server {
     }
 
     fn take(&self, to: &Address) -> Option<Sender> {
-        // Connections of a certificate that has been replaced are not used again.
+        // Connections made with a client certificate that has since been rotated are not reused.
         let shown = self.tls.as_ref().ok().and_then(|tls| tls.client_auth_cert_resolver.resolve(&[], &[]));
         let mut open = self.open();
         let same = match (&open.shown, &shown) {
@@ -205,7 +213,7 @@ impl Server {
             Ok(uri) => *request.uri_mut() = uri,
             Err(error) => return Err((None, format!("parse {uri:?}: {error}"))),
         }
-        // What comes back keeps its host.
+        // A request that is returned unsent keeps its `Host`.
         let again = |request: Option<Request<Body>>| {
             request.map(|mut request| {
                 request.headers_mut().insert(header::HOST, host.clone());
@@ -240,7 +248,8 @@ impl Server {
         }
     }
 
-    /// Without a connection of HTTP/2 nobody waits for another: the server may speak none, or not be there.
+    /// Dials are serialized only once an HTTP/2 connection exists. Until then the server may lack HTTP/2, or
+    /// be down.
     async fn connect_in_turn(self: &Arc<Self>, to: &Address, locate: Locate<'_>) -> Result<Sender, String> {
         let is_first = self.open().newer_to(to).is_empty();
         let _turn = match is_first {
@@ -256,7 +265,7 @@ impl Server {
         let (dialer, known_as, at) = (Arc::clone(self), to.clone(), locate()?);
         let dial = async move { dialer.connect(&known_as, &at).await };
         let (keeper, to) = (Arc::clone(self), to.clone());
-        // One of HTTP/2 is in the pool already.
+        // An HTTP/2 connection is already in the pool.
         let keep = move |late: Sender| {
             if let Sender::Older(sender) = late {
                 keeper.rest(to, sender);
@@ -265,7 +274,7 @@ impl Server {
         self.dials.make(dial, keep).await
     }
 
-    /// The connection waits for the next request.
+    /// Returns a connection to the idle pool.
     fn rest(&self, to: Address, sender: Http1<Body>) {
         let mut open = self.open();
         if open.older.len() < KEPT {
@@ -282,7 +291,7 @@ impl Server {
         if newer {
             let opening = Seat::<Body>::open(stream, |builder| {
                 builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
-                // Else spare ones would be found dead one after the other.
+                // Otherwise dead idle connections would be discovered one request at a time.
                 builder.keep_alive_while_idle(true);
                 builder
                     .initial_connection_window_size(CONNECTION_WINDOW)
@@ -297,11 +306,11 @@ impl Server {
     }
 }
 
-/// One request on a connection of its own, which may switch protocols. `tls`: with the name that must be in the server's
-/// certificate; none: in the clear.
+/// Sends one request on a dedicated connection, which may be upgraded. `tls` includes the name that the
+/// server's certificate must have; `None` means plain text.
 ///
 /// # Errors
-/// What the transport says.
+/// The transport's error.
 pub async fn once(
     way: &Way,
     to: &Address,
@@ -311,7 +320,7 @@ pub async fn once(
     once_on(way.connect(to).await?, tls, request).await
 }
 
-/// [`once`] on a connection that is there.
+/// Like [`once`], on an existing stream.
 pub(crate) async fn once_on(
     mut stream: wire::Stream,
     tls: Option<(Arc<ClientConfig>, &str)>,
@@ -346,8 +355,7 @@ fn ended(how: hyper::Result<()>) {
     }
 }
 
-/// An answer on a connection that serves one request at a time: when all of it has been read, the connection waits for
-/// the next request.
+/// An HTTP/1.1 response body that returns its connection to the idle pool once it has been read to the end.
 struct Kept {
     content: Incoming,
     then: Option<(Arc<Server>, Address, Http1<Body>)>,
@@ -372,7 +380,7 @@ impl http_body::Body for Kept {
         let polled = Pin::new(&mut self.content).poll_frame(context);
         match &polled {
             Poll::Ready(Some(Err(_))) => self.then = None,
-            // One in chunks does not know its end before.
+            // The end of a chunked body is not known earlier.
             Poll::Ready(None) => self.rest(),
             Poll::Ready(_) if self.content.is_end_stream() => self.rest(),
             _ => {}
@@ -389,10 +397,10 @@ impl http_body::Body for Kept {
     }
 }
 
-/// What [`why`] says of a connection that was closed without a word.
+/// The text that [`why`] returns for a connection that was closed abruptly.
 pub(crate) const CUT_OFF: &str = "unexpected EOF";
 
-/// In Go's words, as far as there are any.
+/// Formats an error in Go's wording, where Go has one.
 pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
         if error.is_incomplete_message() || error.is_closed() || error.is_canceled() {
@@ -406,7 +414,7 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    // The text of rustls for a server that has died sends people to its manual.
+    // rustls's text for a crashed server only points to its manual.
     match cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
         Some(std::io::ErrorKind::UnexpectedEof) => CUT_OFF.to_owned(),
         _ => cause.to_string(),

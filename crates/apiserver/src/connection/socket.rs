@@ -1,4 +1,4 @@
-//! gRPC to a program at a socket of this machine.
+//! gRPC client connections over Unix sockets.
 
 use std::path::{Path, PathBuf};
 
@@ -13,22 +13,22 @@ use tower::service_fn;
 
 use super::why;
 
-/// The path of one of Linux's abstract sockets, which begins with a zero.
+/// The path of a Linux abstract socket, which starts with a NUL byte.
 pub(crate) fn abstract_socket(name: &str) -> PathBuf {
     format!("\0{name}").into()
 }
 
-/// One connection, ready for a call.
+/// Opens one connection, ready for a call.
 ///
 /// # Errors
-/// What keeps us from the program.
+/// The socket is unreachable.
 pub(crate) async fn grpc(socket: &Path) -> Result<Grpc<Channel>, String> {
     let stream = UnixStream::connect(socket).await;
-    // An abstract socket is written with an at sign for its zero.
+    // The NUL of an abstract socket is shown as `@`.
     let name = socket.to_string_lossy().replace('\0', "@");
     let mut stream = Some(TokioIo::new(stream.map_err(|e| format!("dial unix {name}: connect: {e}"))?));
     let connector = service_fn(move |_| {
-        let stream = stream.take().ok_or_else(|| std::io::Error::other("the stream is over"));
+        let stream = stream.take().ok_or_else(|| std::io::Error::other("the connection is closed"));
         async move { stream }
     });
     let channel = Endpoint::from_static("http://localhost").connect_with_connector(connector).await;
@@ -37,7 +37,7 @@ pub(crate) async fn grpc(socket: &Path) -> Result<Grpc<Channel>, String> {
     Ok(program)
 }
 
-/// One message there and one back, on a connection of [`grpc`], which ends with that. The caller has to have a deadline.
+/// Makes one unary call on a connection from [`grpc`], and closes it. The caller must set a deadline.
 pub(crate) async fn unary<T: Message + Default + 'static>(
     mut program: Grpc<Channel>,
     method: &'static str,

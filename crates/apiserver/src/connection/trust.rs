@@ -1,5 +1,5 @@
-//! Whom a connection believes: the authorities that it is given, else what this machine trusts. What is wrong with a
-//! certificate is told in the words that users know.
+//! TLS configuration for outgoing connections. Servers are verified against the given CAs, or else the system
+//! roots. Certificate errors use Go's wording.
 
 use std::sync::Arc;
 
@@ -13,22 +13,22 @@ use rustls::{
 
 use crate::server::tls;
 
-/// Who a server must be, and who we are to it.
+/// How to verify a server, and which client certificate to present.
 #[derive(Clone, Default)]
 pub struct Trust<'a> {
-    /// PEM of who signs its certificate; empty: whom this machine trusts.
+    /// The CA bundle in PEM; if empty, the system roots are used.
     pub authorities: &'a [u8],
-    /// Whoever it is will do.
+    /// Skip verification of the server's certificate.
     pub anybody: bool,
-    /// What we show.
+    /// The client certificate.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
 
 impl Trust<'_> {
-    /// `protocols` are offered, the best first.
+    /// `protocols` are offered by ALPN, in order of preference.
     ///
     /// # Errors
-    /// Authorities without a certificate, in upstream's words.
+    /// The CA bundle has no certificate, in upstream's wording.
     pub fn config(&self, protocols: &[&[u8]]) -> Result<ClientConfig, String> {
         let verifier = if self.anybody { tls::any_server() } else { self.verifier()? };
         let builder = ClientConfig::builder_with_provider(tls::provider())
@@ -40,7 +40,7 @@ impl Trust<'_> {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        // As Go's clients: a resumed session would go on with an identity that has been replaced.
+        // Like Go's clients. A resumed session would keep using a rotated client certificate.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
@@ -55,18 +55,19 @@ impl Trust<'_> {
     }
 }
 
-/// A certificate and its key, both PEM, as what a client shows.
+/// Loads a client certificate and its key from PEM.
 ///
 /// # Errors
-/// As [`certified_key`].
+/// See [`certified_key`].
 pub fn identity(certificate: &str, key: &str) -> Result<Arc<SingleCertAndKey>, String> {
     Ok(Arc::new(SingleCertAndKey::from(certified_key(certificate, key)?)))
 }
 
-/// A certificate and its key, both PEM, for either side of a handshake.
+/// Loads a certificate and its key from PEM, for a client or a server.
 ///
 /// # Errors
-/// When one of them does not read, or they are no pair, as while their files are replaced one after the other.
+/// One of them does not parse, or they do not match, as happens while their files are replaced one after the
+/// other.
 pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
     let chain = chain.map_err(|e| format!("reading a certificate: {e}"))?;
@@ -75,7 +76,7 @@ pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, Strin
     ::tls::pair(chain, &key)
 }
 
-/// A failed handshake in Go's words.
+/// Formats a handshake error in Go's wording.
 pub fn fault(error: &std::io::Error) -> String {
     let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return match error.kind() {
@@ -107,7 +108,7 @@ pub fn fault(error: &std::io::Error) -> String {
             | CertificateError::ApplicationVerificationFailure => {
                 of_certificate("certificate signed by unknown authority")
             }
-            // Says "invalid peer certificate", and then what.
+            // rustls prints "invalid peer certificate", followed by the cause.
             _ if error.to_string().contains("CaUsedAsEndEntity") => {
                 of_certificate("certificate signed by unknown authority")
             }

@@ -1,4 +1,5 @@
-//! The way to a server: straight, or through a proxy (`--egress-selector-config-file`), and TLS on it.
+//! Dials a server, directly or through an egress proxy (`--egress-selector-config-file`), and runs the TLS
+//! handshake.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use tokio_rustls::client::TlsStream;
 
 use super::{konnectivity, trust};
 
-/// How long connecting may take, and a handshake after it.
+/// Timeouts for the dial and for the TLS handshake.
 const CONNECT: Duration = Duration::from_secs(30);
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Of a proxy's answer.
+/// Size limit for the headers of a proxy's response.
 const LARGEST_HEAD: usize = 64 << 10;
 
 /// A host and a port to connect to.
@@ -29,7 +30,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// As it stands in a URL.
+    /// `host:port` as in a URL.
     pub fn authority(&self) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -40,21 +41,21 @@ impl Address {
 
 pub type Stream = Box<dyn Wire>;
 
-/// How servers of one sort are reached. Cheap to clone.
+/// How one class of servers is reached. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub enum Way {
     #[default]
     Direct,
     Through(Arc<Proxy>),
-    /// Through the konnectivity server at a socket.
+    /// Through the Konnectivity server on a Unix socket.
     Konnectivity(Arc<Path>),
 }
 
-/// A proxy that connects for others when it is asked with `CONNECT`.
+/// An HTTP `CONNECT` proxy.
 #[derive(Debug)]
 pub struct Proxy {
     pub at: At,
-    /// With the name that must be in its certificate; none: in the clear.
+    /// Includes the name that its certificate must have; `None` means plain text.
     pub tls: Option<(Arc<ClientConfig>, String)>,
 }
 
@@ -65,7 +66,7 @@ pub enum At {
 }
 
 impl Way {
-    /// For a transport of `client`, which finds the direct way itself.
+    /// The dialer for a transport of crate `client`; `None` if direct, which that transport handles itself.
     pub fn dial(&self) -> Option<Dial> {
         if matches!(self, Way::Direct) {
             return None;
@@ -78,7 +79,7 @@ impl Way {
     }
 
     /// # Errors
-    /// In Go's words.
+    /// The dial error, in Go's wording.
     pub async fn connect(&self, to: &Address) -> Result<Stream, String> {
         let connect = async {
             match self {
@@ -110,7 +111,8 @@ impl Proxy {
     }
 }
 
-/// Asks the proxy at the other end for a connection. Nothing after its answer is read: whoever connects speaks first.
+/// Sends `CONNECT` to the proxy. Nothing can follow its response headers, because the client speaks first in
+/// the tunnel.
 async fn tunnel(stream: &mut Stream, proxy: &str, to: &str) -> Result<(), String> {
     let failed = |why: &dyn std::fmt::Display| {
         format!("reading HTTP response from CONNECT to {to} via proxy {proxy} failed: {why}")
@@ -121,7 +123,7 @@ async fn tunnel(stream: &mut Stream, proxy: &str, to: &str) -> Result<(), String
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() == LARGEST_HEAD {
-            return Err(failed(&"its head is too long"));
+            return Err(failed(&"the response headers are too large"));
         }
         head.push(stream.read_u8().await.map_err(|e| failed(&e))?);
     }
@@ -143,10 +145,10 @@ async fn dial(to: &Address) -> Result<TcpStream, String> {
     linux::tcp::connect(&to.host, to.port).await.map_err(|e| undialled(to, &e))
 }
 
-/// Speaks TLS on a connection to a server that must be `name`.
+/// Runs the TLS handshake with a server whose certificate must have `name`.
 ///
 /// # Errors
-/// In Go's words.
+/// The handshake error, in Go's wording.
 pub async fn secure(stream: Stream, tls: Arc<ClientConfig>, name: &str) -> Result<TlsStream<Stream>, String> {
     let name = ServerName::try_from(name.to_owned()).map_err(|e| e.to_string())?;
     match timeout(HANDSHAKE, TlsConnector::from(tls).connect(name, stream)).await {
@@ -155,7 +157,7 @@ pub async fn secure(stream: Stream, tls: Arc<ClientConfig>, name: &str) -> Resul
     }
 }
 
-/// In Go's words.
+/// Formats a dial error in Go's wording.
 fn undialled(to: &Address, error: &std::io::Error) -> String {
     use std::io::ErrorKind;
     let why = match error.kind() {

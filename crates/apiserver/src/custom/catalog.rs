@@ -1,5 +1,5 @@
-//! Every custom resource there is, level with the store: a lookup first takes in what was written since the last one,
-//! so that a definition is served the moment its status says so.
+//! The catalog of custom resources, built from the stored CRDs. Each lookup first applies the writes since
+//! the previous one, so a CRD is served as soon as its status says so, and nothing waits for a cache.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,20 +20,20 @@ use tokio_util::sync::CancellationToken;
 use super::Definition;
 use crate::storage;
 
-/// A definition and the records of its served versions, in order of preference.
+/// A CRD and the resources of its served versions, in order of preference.
 type Entry = (Arc<Definition>, Vec<Arc<Resource>>);
 
 /// Group and plural.
 type Key = (Box<str>, Box<str>);
 
-/// The definitions that are served.
+/// The CRDs that are served.
 pub struct Catalog {
     store: Store,
     crds: Option<&'static Resource>,
-    /// Ends with the server.
+    /// Cancelled when the server stops.
     shutdown: CancellationToken,
     seen: storage::Seen,
-    /// Counts changes: whoever keeps something made of all definitions makes it anew.
+    /// Incremented on each change, so that caches derived from all CRDs know when to rebuild.
     generation: AtomicU64,
     stream: Mutex<Option<WatchStream>>,
     /// By group and plural.
@@ -53,9 +53,9 @@ impl Catalog {
         }
     }
 
-    /// The resource of this name in this version, if it is custom and served.
+    /// The custom resource with this name and version, if it is served.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<ResourceRef> {
-        // Groups of definitions are domains.
+        // A CRD's group always contains a dot.
         if !group.contains('.') {
             return None;
         }
@@ -63,12 +63,12 @@ impl Catalog {
         entry.1.into_iter().find(|resource| resource.version == version).map(ResourceRef::Custom)
     }
 
-    /// The resource of this name, in the version that is preferred.
+    /// The resource with this name, in its preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<ResourceRef> {
         self.definition(group, plural)?.1.into_iter().next().map(ResourceRef::Custom)
     }
 
-    /// The resource of this name in the version that is stored, served or not.
+    /// The resource with this name in its storage version, whether or not that is served.
     pub(super) fn stored(&self, group: &str, plural: &str) -> Option<Resource> {
         let (definition, _) = self.definition(group, plural)?;
         Some(super::definition::record(&definition, definition.storage, &tree::Value::Null))
@@ -83,7 +83,7 @@ impl Catalog {
         records.find(|r| r.version == version && r.kind == kind).cloned().map(ResourceRef::Custom)
     }
 
-    /// The definition of this name as it is now.
+    /// The current state of the CRD with this name.
     pub(crate) fn defined(&self, group: &str, plural: &str) -> Option<Arc<Definition>> {
         self.definition(group, plural).map(|(definition, _)| definition)
     }
@@ -94,7 +94,7 @@ impl Catalog {
         known.get(&(Box::from(group), Box::from(plural))).cloned()
     }
 
-    /// Every record that clients are shown: by group, then by version in order of preference, then by plural name.
+    /// Every resource that discovery lists, ordered by group, version preference and plural name.
     pub fn all(&self) -> Vec<Arc<Resource>> {
         self.catch_up();
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
@@ -104,24 +104,24 @@ impl Catalog {
         all
     }
 
-    /// A number that changes whenever the definitions do.
+    /// A number that changes whenever a CRD does.
     pub fn generation(&self) -> u64 {
         self.catch_up();
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Takes in what has been written since the last look; the first time, every definition.
+    /// Applies the CRD writes since the last call. The first call loads all CRDs.
     pub(crate) fn catch_up(&self) {
         let Some(now) = self.seen.behind(&self.store) else { return };
         let mut stream = lock(&self.stream);
         if !stream.as_mut().is_some_and(|stream| self.seen.leads_to(now) && self.drain(stream)) {
-            // The first time, or the stream fell behind the compaction: from the beginning.
+            // This is the first call, or the watch was compacted: reload.
             *stream = self.load();
         }
         self.seen.reach(now);
     }
 
-    /// Takes in what has come; false when the stream has broken.
+    /// Applies the pending events. Returns false if the watch has failed.
     fn drain(&self, stream: &mut WatchStream) -> bool {
         while let Some(next) = stream.next_published() {
             let Ok(batch) = next else { return false };
@@ -136,7 +136,7 @@ impl Catalog {
     fn load(&self) -> Option<WatchStream> {
         let prefix = storage::prefix(self.crds?, "").ok()?;
         let found = self.store.range(&Range::prefix(prefix.clone())).ok()?;
-        // Others look things up meanwhile: what stays is never missing.
+        // Lookups run concurrently, so a CRD that still exists must never be missing.
         let there: BTreeSet<Key> = found.kvs.iter().filter_map(|kv| key_of(&kv.key)).collect();
         self.known.write().unwrap_or_else(PoisonError::into_inner).retain(|at, (definition, _)| {
             let stays = there.contains(at);
@@ -157,7 +157,7 @@ impl Catalog {
         let before = self.known.read().unwrap_or_else(PoisonError::into_inner).get(&at).cloned();
         let before = before.map(|(definition, _)| definition);
         let entry = kv.and_then(|kv| Definition::read(self.crds?, kv, before.as_deref(), &self.shutdown));
-        // Whoever watches objects by what no longer holds begins anew.
+        // End the watches that depend on the old CRD, so that their clients restart them.
         if let Some(before) = before
             && entry.as_ref().is_none_or(|(now, _)| !now.is_as(&before))
         {
@@ -173,7 +173,7 @@ impl Catalog {
     }
 }
 
-/// What the definition under a key of the store defines.
+/// The group and plural of the CRD stored under a key.
 fn key_of(key: &[u8]) -> Option<Key> {
     let key = String::from_utf8_lossy(key);
     let (plural, group) = key.rsplit('/').next()?.split_once('.')?;

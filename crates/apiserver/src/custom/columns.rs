@@ -1,4 +1,4 @@
-//! `additionalPrinterColumns`: the columns of a custom resource's table (upstream's
+//! Table columns of custom resources, from `additionalPrinterColumns` (upstream's
 //! `registry/customresource/tableconvertor`).
 
 use apimachinery::jsonpath::{JsonPath, Search};
@@ -6,10 +6,11 @@ use jiff::Timestamp;
 use kinds::columns::human_duration;
 use tree::{Value, json};
 
-/// Bytes of text in a row, after which its cells are empty: any number of columns may each show all of an object.
+/// Bytes of text per row, after which cells are left empty. A CRD may have any number of columns that each
+/// show the whole object.
 const MOST_TEXT: usize = 2 << 20;
 
-/// How objects of a custom resource are shown.
+/// The table columns of a custom resource.
 #[derive(Debug)]
 pub struct Columns {
     definitions: tree::List,
@@ -23,7 +24,8 @@ struct Column {
 }
 
 impl Columns {
-    /// Reads the columns; without any, an object is shown by its age. They end before a path that cannot be read, as upstream's.
+    /// Parses the columns; the default is one column for the age. As upstream, the list ends at the first
+    /// invalid path.
     pub(super) fn new(columns: &Value) -> Columns {
         let mut definitions =
             tree::List::from(vec![json!({"name": "Name", "type": "string", "format": "name",
@@ -52,7 +54,7 @@ impl Columns {
         &self.definitions
     }
 
-    /// The cells of one object, one per definition.
+    /// The cells of one object, one per column.
     pub fn cells(&self, object: &Value, now: Timestamp) -> tree::List {
         let mut cells = vec![object["metadata"]["name"].clone()];
         let (mut search, mut text) = (Search::default(), 0);

@@ -1,4 +1,4 @@
-//! What is worked out of a version's part of a definition when the version is first used.
+//! The parts of a CRD version that are compiled on its first use.
 
 use std::fmt;
 
@@ -11,13 +11,13 @@ use tree::Value;
 
 use super::{columns::Columns, scale::Paths};
 
-/// A version, ready for use.
+/// A compiled CRD version.
 pub struct Compiled {
-    /// The schema, as that of an object without its metadata.
+    /// The object's schema, without its metadata.
     pub structural: Structural,
     pub rules: Rules,
     pub columns: Columns,
-    /// `selectableFields`: the names that field selectors use, and where the values are.
+    /// `selectableFields`: each field selector name, with the path of its value.
     pub selectable: Vec<(Box<str>, JsonPath)>,
     pub scale: Option<Paths>,
 }
@@ -29,10 +29,10 @@ impl fmt::Debug for Compiled {
 }
 
 impl Compiled {
-    /// Reads one of `spec.versions`.
+    /// Compiles one entry of `spec.versions`.
     pub(super) fn new(version: &Value, compiler: &mut Compiler) -> Compiled {
         let schema = version["schema"].get("openAPIV3Schema");
-        // A schema from before schemas had to be structural says nothing that could be relied on.
+        // A non-structural schema, which old CRDs may have, cannot be relied on.
         let mut structural = schema
             .and_then(|schema| compiler.compile(schema).ok())
             .unwrap_or_else(|| Structural { preserve_unknown: true, ..Structural::default() });

@@ -1,6 +1,8 @@
-//! Keeps the status of every CustomResourceDefinition, and takes the objects away with a definition that goes. What
-//! is to be said is worked out by `apiextensions::status`; this follows the store and writes (upstream's
-//! `apiextensions-apiserver/pkg/controller/{status,establish,nonstructuralschema,apiapproval,finalizer}`).
+//! The CRD controller: maintains each CRD's status, and deletes the objects of a terminating CRD.
+//!
+//! `apiextensions::status` computes the status; this module watches the store and writes. Upstream's
+//! counterparts are
+//! `apiextensions-apiserver/pkg/controller/{status,establish,nonstructuralschema,apiapproval,finalizer}`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,21 +23,22 @@ use crate::registry::generic::{Scope, Warnings};
 use crate::registry::owners_versions::Versions;
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
-/// What holds a definition until its objects are gone.
+/// The finalizer that keeps a CRD until its objects are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// How long to wait before trying again what did not work.
+/// Delay before a retry.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often to look whether the objects of a definition are gone, and how long before it is said that they stay.
+/// How often to check whether a CRD's objects are gone, and the timeout after which the status reports a
+/// failure.
 const LOOK: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is kept of every definition: its revision, and all but its schemas, which are most of it.
+/// Each CRD's revision and object, without the schemas, which are most of its size.
 #[derive(Default)]
 struct Known(BTreeMap<String, (i64, Value)>);
 
 impl Known {
-    /// Takes in what is stored now. Events would not do: they lag, and a name that is taken would look free meanwhile.
+    /// Syncs with the store. Watch events would lag, and a name that is taken would appear free meanwhile.
     fn catch_up(&mut self, server: &ApiServer, crds: &Resource) {
         let all = server.storage.all(crds, "");
         let there: BTreeSet<&str> = all.iter().map(|kv| storage::name_in(crds, &kv.key).1).collect();
@@ -55,7 +58,7 @@ impl Known {
         self.0.values().map(|(_, brief)| brief)
     }
 
-    /// Definitions of the same group whose names were not all to be had.
+    /// The CRDs of a group whose names have not all been accepted.
     fn waiting(&self, group: &str) -> Vec<String> {
         let waits = |other: &&Value| {
             other["spec"]["group"] == group && !status::is_true(&other["status"], "NamesAccepted")
@@ -64,7 +67,7 @@ impl Known {
     }
 }
 
-/// Follows the definitions until the server ends.
+/// Runs the controller until the server stops.
 pub async fn keep(server: Arc<ApiServer>) {
     let crds = api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let Some((crds, prefix)) = crds.and_then(|crds| Some((crds, storage::prefix(crds, "").ok()?))) else {
@@ -82,11 +85,11 @@ pub async fn keep(server: Arc<ApiServer>) {
             let todo = std::mem::take(&mut again);
             for name in todo {
                 if let Err(error) = look_after(&server, crds, &name, &mut known, &going).await {
-                    tracing::warn!(name, %error, "looking after a custom resource definition");
+                    tracing::warn!(name, %error, "failed to update the status of a CRD");
                     again.insert(name);
                 }
             }
-            // What is served has an APIService.
+            // Each served group version gets an APIService.
             let shown = server.catalog.all();
             let versions = shown.iter().map(|r| (r.group.to_string(), r.version.to_string()));
             server.aggregator.serve_custom(versions.collect());
@@ -102,11 +105,11 @@ pub async fn keep(server: Arc<ApiServer>) {
             for event in &batch.events {
                 let name = storage::name_in(crds, &event.kv.key).1;
                 again.insert(name.to_owned());
-                // It may have given up a name.
+                // This CRD may have released a name.
                 again.extend(known.waiting(name.split_once('.').unwrap_or_default().1));
             }
         }
-        // Far behind, or the store stops; the shutdown follows then.
+        // The watch fell too far behind, or the store is stopping and shutdown follows.
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -121,14 +124,15 @@ async fn look_after(
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
     let bad_bundle = kinds::apiextensions::has_bad_bundle(&definition);
-    // Who has all its names asks for none. At a start that is nearly everybody, and each would go through all the others.
+    // A CRD whose names are all accepted needs no conflict check. At startup that is nearly every CRD, and
+    // checking would be quadratic.
     if definition["spec"]["names"] != definition["status"]["acceptedNames"] {
         known.catch_up(server, crds);
     }
     if let Some(status) = status::plan(&definition, known.definitions(), bad_bundle, &now) {
         definition["status"] = status;
         match put_status(server, &definition).await {
-            // Somebody was faster: theirs is an event, and we come by again.
+            // A concurrent write won. Its event triggers another sync.
             Err(status) if status.is_conflict() || status.is_not_found() => return Ok(()),
             other => definition = other?,
         }
@@ -153,7 +157,7 @@ async fn put_status(server: &Arc<ApiServer>, definition: &Value) -> Result<Value
     server.call(UserInfo::loopback(), Method::PUT, &path, Some(definition)).await
 }
 
-/// Deletes every object of one definition, then lets go of it.
+/// Deletes every object of one CRD, then removes the finalizer.
 struct Cleanup {
     server: Arc<ApiServer>,
     crds: &'static Resource,
@@ -162,10 +166,10 @@ struct Cleanup {
 }
 
 impl Cleanup {
-    /// `going` has the uids of all that run.
+    /// `going` holds the UIDs of the CRDs whose cleanup is running.
     async fn run(self, going: Arc<Mutex<BTreeSet<String>>>) {
         while let Some(error) = self.attempt().await.err().filter(|error| !error.is_not_found()) {
-            tracing::warn!(name = self.name, %error, "deleting the objects of a custom resource definition");
+            tracing::warn!(name = self.name, %error, "failed to delete the objects of a CRD");
             tokio::select! {
                 biased;
                 () = self.server.shutdown.cancelled() => break,
@@ -175,7 +179,8 @@ impl Cleanup {
         going.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.uid);
     }
 
-    /// Not found once somebody has let it go by hand: the objects may be those of its successor by now.
+    /// Returns NotFound once the finalizer has been removed by hand: the objects may now belong to a new CRD
+    /// of the same name.
     fn definition(&self) -> Result<Value, Status> {
         let found = self.server.storage.read(self.crds, "", &self.name)?;
         let ours = found.filter(|it| meta::text(it, "uid") == self.uid && waits_for_us(it));
@@ -194,7 +199,7 @@ impl Cleanup {
         }
         self.say(Deletion::Running).await?;
         let resource = self.server.catalog.stored(group, plural);
-        let resource = resource.ok_or_else(|| Status::internal("the definition cannot be read"))?;
+        let resource = resource.ok_or_else(|| Status::internal("the CRD cannot be decoded"))?;
         let began = tokio::time::Instant::now();
         while self.server.storage.has_any(&resource, "") {
             let late =
@@ -208,7 +213,7 @@ impl Cleanup {
         self.say(Deletion::Done).await
     }
 
-    /// Says how far the deletion has come, and lets go at its end.
+    /// Writes the progress to the CRD's status, and removes the finalizer at the end.
     async fn say(&self, progress: Deletion) -> Result<(), Status> {
         let mut definition = self.definition()?;
         let now = apimachinery::time::format(self.server.clock.now());
@@ -221,8 +226,8 @@ impl Cleanup {
         put_status(&self.server, &definition).await.map(drop)
     }
 
-    /// Deletes every object, and tells the first that failed. Nobody is asked, as upstream: the operator whose webhook
-    /// would be has often gone before its definitions.
+    /// Deletes every object, and returns the first error. Admission is skipped, as upstream: the operator
+    /// that serves the webhook is often removed before its CRDs.
     async fn delete_all(&self, resource: &Resource) -> Result<Option<String>, Status> {
         let (user, all) = (UserInfo::loopback(), self.server.storage.all(resource, ""));
         self.definition()?;

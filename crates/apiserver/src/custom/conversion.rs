@@ -1,6 +1,7 @@
-//! Conversion by webhook: stored objects are brought into the version of a resource before anything else looks at them
-//! (upstream's `apiserver/conversion/webhook_converter.go`). Without a webhook nothing is done here: only apiVersion
-//! differs, and [`Custom::decode`] sees to that.
+//! CRD conversion webhooks (upstream's `apiserver/conversion/webhook_converter.go`). Stored objects are
+//! converted to the requested version before anything else reads them.
+//!
+//! Without a webhook this module does nothing: only apiVersion differs, and [`Custom::decode`] sets it.
 
 use std::sync::Arc;
 
@@ -22,16 +23,18 @@ use crate::{
     webhook::{Limits, credentials::Credentials},
 };
 
-/// How long a conversion may take, and how large its answer may be.
+/// Timeout and response size limit of a conversion.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 const LARGEST: usize = 16 << 20;
-/// A review has one object, or no more than so many bytes of stored ones: its answer is read within the memory of one.
+/// A ConversionReview holds one object, or at most this many stored bytes, which bounds the memory for its
+/// response.
 const FULL: usize = 1 << 20;
 
-/// Reviews on their way, by [`Custom::tag`] and the objects' revisions and values: all watchers want an event at the same moment.
+/// In-flight conversions, keyed by [`Custom::tag`] and the objects' revisions and values. All watchers need
+/// the same event at the same time.
 pub(crate) type Conversions = Errands<(u64, Vec<(i64, Bytes)>), Result<Vec<Arc<KeyValue>>, Status>>;
 
-/// A resource whose objects a webhook converts, and the webhook.
+/// The custom resource and its conversion webhook, if it has one.
 fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
     let custom = of(resource)?;
     match &custom.definition.conversion {
@@ -40,16 +43,16 @@ fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
     }
 }
 
-/// Whether stored objects of a resource may have to be converted by somebody else.
+/// Whether stored objects of a resource may need a conversion webhook.
 pub fn needs_webhook(resource: &Resource) -> bool {
     webhook_of(resource).is_some()
 }
 
 impl ApiServer {
-    /// A stored object in the resource's version.
+    /// Converts a stored object to the resource's version.
     ///
     /// # Errors
-    /// 500 for a webhook that fails.
+    /// 500 if the webhook fails.
     pub(crate) async fn in_version(
         &self,
         resource: &Resource,
@@ -59,13 +62,13 @@ impl ApiServer {
             return Ok(kv);
         }
         let mut one = apart(|| self.all_in_version(resource, vec![kv])).await?;
-        one.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
+        one.pop().ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
-    /// [`ApiServer::in_version`] of many, asked for together.
+    /// Like [`ApiServer::in_version`], for many objects in batches.
     ///
     /// # Errors
-    /// 500 for a webhook that fails.
+    /// 500 if the webhook fails.
     pub(crate) async fn all_in_version(
         &self,
         resource: &Resource,
@@ -79,7 +82,7 @@ impl ApiServer {
         Ok(kvs)
     }
 
-    /// Converts as many as one review takes, and says how many are behind it then.
+    /// Converts as many objects as fit into one review, and returns how many leading entries are done.
     async fn first_in_version(
         &self,
         custom: &Custom,
@@ -116,7 +119,7 @@ impl ApiServer {
         Ok(done)
     }
 
-    /// By one review, and kept for others.
+    /// Converts with one review, and caches the results.
     async fn convert_stored(
         &self,
         custom: &Custom,
@@ -134,7 +137,7 @@ impl ApiServer {
         let converted = self.convert(custom, webhook, &custom.api_version(), objects.into()).await?;
         for (kv, mut object) in kvs.iter_mut().zip(converted) {
             meta::set(&mut object, "resourceVersion", None);
-            // It has its defaults, and is not to get those of this version, too.
+            // Without apiVersion, the object does not also get this version's defaults.
             if let Some(fields) = object.as_object_mut() {
                 fields.remove("apiVersion");
             }
@@ -155,10 +158,10 @@ impl ApiServer {
         Ok(kvs)
     }
 
-    /// The events of a watch, as [`ApiServer::all_in_version`].
+    /// Like [`ApiServer::all_in_version`], for a batch of watch events.
     ///
     /// # Errors
-    /// 500 for a webhook that fails.
+    /// 500 if the webhook fails.
     pub(crate) async fn events_in_version(
         &self,
         resource: &Resource,
@@ -176,11 +179,10 @@ impl ApiServer {
         Ok(Arc::new(Batch { revision: batch.revision, events }))
     }
 
-    /// An object in another version of its kind, for whoever wants to be shown it so; as it is, but for apiVersion, if
-    /// no webhook has to be asked.
+    /// Converts an object to another version of its kind. Without a webhook, only apiVersion changes.
     ///
     /// # Errors
-    /// 500 for a webhook that fails.
+    /// 500 if the webhook fails.
     pub(crate) async fn shown_in(
         &self,
         resource: &Resource,
@@ -192,13 +194,13 @@ impl ApiServer {
             return Ok(object);
         };
         let one = self.convert(custom, webhook, api_version, vec![object].into()).await?.pop();
-        one.ok_or_else(|| Status::internal("a conversion lost its object"))
+        one.ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
-    /// An object as it is to be stored, its resourceVersion taken out.
+    /// Encodes an object for storage, and removes its resourceVersion.
     ///
     /// # Errors
-    /// It cannot be encoded, or a webhook fails.
+    /// Encoding or the webhook fails.
     pub(crate) async fn encode(
         &self,
         resource: &Resource,
@@ -214,7 +216,8 @@ impl ApiServer {
             let api_version = stored.api_version();
             let mut one =
                 apart(|| self.convert(custom, webhook, &api_version, vec![object.clone()].into())).await?;
-            let mut converted = one.pop().ok_or_else(|| Status::internal("a conversion lost its object"))?;
+            let mut converted =
+                one.pop().ok_or_else(|| Status::internal("the conversion returned no object"))?;
             stored.coerce(&mut converted).map_err(Status::internal)?;
             let value = stored.encode(&converted)?;
             return crate::storage::check_readable(resource, &converted, value.len()).map(|()| value);
@@ -244,7 +247,7 @@ impl ApiServer {
         })
     }
 
-    /// `Err`: what went wrong, in upstream's words but for their beginning.
+    /// Calls the webhook. The error is upstream's message without its prefix.
     async fn ask_for_conversion(
         &self,
         definition: &str,
@@ -256,7 +259,7 @@ impl ApiServer {
         let accepted = webhook["conversionReviewVersions"].as_array().into_iter().flatten();
         let version = accepted.filter_map(Value::as_str).find(|version| matches!(*version, "v1" | "v1beta1"));
         let version = version.ok_or_else(|| {
-            let why = format!("crd {definition} does not accept a ConversionReview version that is known");
+            let why = format!("crd {definition} does not accept any supported ConversionReview version");
             failed(Failure::Call)(why)
         })?;
         let uid = meta::uid(&*self.entropy);
@@ -270,7 +273,7 @@ impl ApiServer {
         let answer = answer.map_err(|why| {
             failed(Failure::Call)(why.to_string().trim_start_matches("failed to call webhook: ").to_owned())
         })?;
-        // Not serde's reader, which takes fewer levels than an object may have.
+        // serde's parser allows less nesting than an object may have.
         let (answer, _) = json::parse(&answer).map_err(|why| failed(Failure::Call)(why.to_string()))?;
         let converted = read(&answer, &review_version, &uid).map_err(failed(Failure::Malformed))?;
         if converted.len() != objects.len() {
@@ -290,7 +293,8 @@ impl ApiServer {
     }
 }
 
-/// What a webhook is sent. Some fill in the empty `response` and send the review back, without looking whether there is one.
+/// Builds the ConversionReview. It has an empty `response`, because some webhooks fill that in without
+/// checking that it exists.
 fn question(api_version: &str, uid: &str, desired: &str, objects: &[Value]) -> Value {
     json!({
         "kind": "ConversionReview",
@@ -300,7 +304,7 @@ fn question(api_version: &str, uid: &str, desired: &str, objects: &[Value]) -> V
     })
 }
 
-/// The objects in a webhook's answer.
+/// Extracts the objects from a webhook's response.
 fn read(answer: &Value, api_version: &str, uid: &str) -> Result<tree::List, String> {
     let response = &answer["response"];
     if api_version.ends_with("/v1") {
@@ -332,7 +336,7 @@ fn read(answer: &Value, api_version: &str, uid: &str) -> Result<tree::List, Stri
     Ok(response["convertedObjects"].as_array().cloned().unwrap_or_default())
 }
 
-/// A converted object with the metadata of the original, but for labels and annotations.
+/// Restores the original's metadata on a converted object, except for labels and annotations.
 fn restore(original: &Value, mut converted: Value, api_version: &str) -> Result<Value, String> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let given = text(&converted["apiVersion"]);
@@ -366,7 +370,7 @@ fn restore(original: &Value, mut converted: Value, api_version: &str) -> Result<
             Some(Value::Object(texts)) if texts.values().all(Value::is_string) => {
                 all.insert(field.into(), Value::Object(texts.clone()));
             }
-            Some(_) => return Err(format!("metadata.{field} is no map of texts")),
+            Some(_) => return Err(format!("metadata.{field} must be a map of strings")),
         }
     }
     if metadata != original["metadata"] {
@@ -436,7 +440,7 @@ mod tests {
         );
         check(
             json!({"apiVersion": "g/v2", "kind": "K", "metadata": {"name": "n", "uid": "u", "labels": {"a": 1}}}),
-            Err("metadata.labels is no map of texts"),
+            Err("metadata.labels must be a map of strings"),
         );
     }
 }

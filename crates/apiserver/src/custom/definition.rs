@@ -1,5 +1,5 @@
-//! What is read of a stored CustomResourceDefinition at once: names, versions, what discovery and routing need. Its
-//! schemas stay where they are, in the stored bytes, until somebody uses the version.
+//! The parsed form of a stored CRD: the names and versions that discovery and routing need. Schemas stay in
+//! the stored bytes until a version is used.
 
 use std::{
     fmt,
@@ -26,10 +26,10 @@ use crate::{registry::meta, storage};
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 
-/// Tells records apart; 0 is for built-in resources.
+/// Source of unique tags for custom resources; 0 is reserved for built-in ones.
 static TAGS: AtomicU64 = AtomicU64::new(1);
 
-/// A definition as it is stored at one revision.
+/// A CRD at one revision.
 pub struct Definition {
     pub name: Box<str>,
     pub group: Box<str>,
@@ -37,30 +37,30 @@ pub struct Definition {
     pub list_kind: Box<str>,
     pub plural: Box<str>,
     pub namespaced: bool,
-    /// The names are its own: it is served, and shown to clients.
+    /// Its names are accepted, so it is served and listed in discovery.
     pub established: bool,
-    /// It is going, and its objects with it: no new ones.
+    /// It is being deleted with its objects, so creates are rejected.
     pub terminating: bool,
     /// How objects are converted between versions.
     pub conversion: Conversion,
-    /// In the definition's order.
+    /// In the CRD's order.
     pub versions: Vec<Version>,
-    /// Which of them is stored.
+    /// Index of the storage version.
     pub storage: usize,
-    /// Ends when what the definition says of its objects is no longer so. Its status may change meanwhile.
+    /// Cancelled when the CRD's spec or accepted names change. Other status changes do not cancel it.
     pub current: CancellationToken,
     said: Arc<Said>,
     kv: Arc<KeyValue>,
 }
 
-/// What stays as long as only the status of a definition changes.
+/// The data that is shared between revisions of a CRD that differ only in status.
 #[derive(Default)]
 struct Said {
-    /// Of the spec and the names.
+    /// Hash of the spec and the accepted names.
     sum: Vec<u8>,
-    /// For each version, what its records are told apart by.
+    /// The tag of each version.
     tags: Vec<u64>,
-    /// One for each version, made together, since most of their schemas is alike and shared.
+    /// One per version. They are compiled together, because their schemas are mostly equal and can be shared.
     compiled: OnceLock<Vec<Compiled>>,
     types: OnceLock<Types>,
 }
@@ -70,11 +70,12 @@ struct Said {
 pub enum Conversion {
     /// Only apiVersion changes.
     None,
-    /// A webhook does it: `spec.conversion.webhook`.
+    /// `spec.conversion.webhook`.
     Webhook(Value),
 }
 
-/// Old manifests have a line end in place of the authorities. To a call that is none, and the machine's are believed.
+/// Old manifests have a newline as a placeholder for `caBundle`. It is treated as absent, so the system roots
+/// are used.
 fn without_blank_bundle(mut webhook: Value) -> Value {
     let bundle = webhook["clientConfig"]["caBundle"].as_str().and_then(|packed| STANDARD.decode(packed).ok());
     if bundle.is_some_and(|bundle| bundle.trim_ascii().is_empty()) {
@@ -87,7 +88,7 @@ fn without_blank_bundle(mut webhook: Value) -> Value {
 pub struct Version {
     pub name: Box<str>,
     pub served: bool,
-    /// What clients of the version are told.
+    /// The deprecation warning for clients of this version.
     pub warning: Option<String>,
     pub has_status: bool,
     pub has_scale: bool,
@@ -104,15 +105,16 @@ fn text(value: &Value, field: &str) -> Box<str> {
 }
 
 fn names(value: &Value) -> Vec<Name> {
-    // A status, or what upstream has stored, may have more.
+    // A status, or an object that upstream stored, may exceed the limit.
     let all = value.as_array().into_iter().flatten().take(kinds::apiextensions::MOST_LISTED);
     all.filter_map(Value::as_str).map(Name::from).collect()
 }
 
 impl Definition {
-    /// Reads a stored definition and makes the records of its served versions, in the order in which clients prefer
-    /// them. `None` for one that says nothing useful, or whose names are not accepted yet. `before`: what it was;
-    /// `shutdown`: what ends everything.
+    /// Parses a stored CRD, and builds the resources of its served versions in order of preference. Returns
+    /// `None` if it is unusable or its names are not accepted yet.
+    ///
+    /// `before` is its previous state, and `shutdown` the server's token.
     pub fn read(
         crds: &Resource,
         kv: &Arc<KeyValue>,
@@ -147,8 +149,8 @@ impl Definition {
             kind,
             namespaced: spec["scope"] == "Namespaced",
             established,
-            // Upstream goes by the condition alone, which ends when the objects are gone. What is made then, while another
-            // finalizer holds the definition, would stay in the store without one.
+            // Upstream checks only the condition, which is cleared when the objects are gone. An object
+            // created then, while another finalizer holds the CRD, would be orphaned in the store.
             terminating: is_true(status, "Terminating") || meta::is_being_deleted(&object),
             conversion: match &spec["conversion"]["strategy"] {
                 Value::String(strategy) if strategy == "Webhook" => {
@@ -164,7 +166,7 @@ impl Definition {
             group,
         });
         let mut order: Vec<usize> = (0..definition.versions.len()).collect();
-        // A version that is built in is nobody else's to add to.
+        // A CRD cannot add resources to a built-in group version.
         let built_in = |name: &str| {
             api::resources()
                 .iter()
@@ -183,22 +185,23 @@ impl Definition {
         gvk::api_version(&self.group, &self.versions[version].name)
     }
 
-    /// Says the same of its objects.
+    /// Whether both have the same spec and accepted names.
     pub fn is_as(&self, other: &Definition) -> bool {
         Arc::ptr_eq(&self.said, &other.said)
     }
 
-    /// Is the same object in the store, at whatever revision: not a successor of its name.
+    /// Whether both are revisions of one stored object, rather than a CRD that was recreated under the same
+    /// name.
     pub fn is_same_object(&self, other: &Definition) -> bool {
         self.kv.create_revision == other.kv.create_revision
     }
 
-    /// The revision at which it is stored as this.
+    /// The revision at which this state was stored.
     pub fn revision(&self) -> i64 {
         self.kv.mod_revision
     }
 
-    /// Which version this is; `None`: none of ours.
+    /// The index of a version, if the CRD has it.
     pub fn position(&self, version: &str) -> Option<usize> {
         self.versions.iter().position(|v| &*v.name == version)
     }
@@ -218,13 +221,13 @@ impl Definition {
         self.said.types.get_or_init(|| Types::new(self))
     }
 
-    /// What the definition says of a version, read anew.
+    /// Decodes one entry of `spec.versions` again.
     pub fn said(&self, version: usize) -> Value {
         let mut object = self.read_again();
         object["spec"]["versions"].get_mut(version).map(Value::take).unwrap_or_default()
     }
 
-    /// The definition, decoded from what is stored; it could be when this was made.
+    /// Decodes the stored CRD again. That succeeded when `self` was built.
     fn read_again(&self) -> Value {
         let crds = api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         crds.and_then(|crds| storage::decode(crds, &self.kv.value).ok()).unwrap_or_default()
@@ -244,7 +247,7 @@ impl Version {
     }
 }
 
-/// What is said of a deprecated version: its own words, or upstream's.
+/// The warning for a deprecated version: the CRD's own text, or upstream's default.
 fn warning(version: &Value, all: &[Value], group: &str, kind: &str) -> String {
     if let Some(own) = version["deprecationWarning"].as_str() {
         return own.to_owned();
@@ -263,7 +266,7 @@ fn warning(version: &Value, all: &[Value], group: &str, kind: &str) -> String {
     said
 }
 
-/// The record of one version.
+/// Builds the [`Resource`] of one version.
 pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Value) -> Resource {
     let owned = |text: &str| Name::from(text);
     let facts = &definition.versions[version];
@@ -289,7 +292,7 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
         subresources.push(sub("scale", scale, api::object_type("autoscaling", "v1", "Scale")));
     }
     let prefix = format!("{}/{}", definition.group, definition.plural);
-    // Upstream tells none while the version that is stored is not served.
+    // Upstream reports no hash while the storage version is not served.
     let hash = Some(&definition.versions[definition.storage]).filter(|stored| stored.served).map(|stored| {
         let hashed = Sha256::digest(format!("{}/{}/{}", kind.group, stored.name, kind.kind));
         STANDARD.encode(&hashed[..8])
@@ -309,7 +312,7 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
         storage: Some(Storage {
             prefix: prefix.into(),
             group: kind.group.clone(),
-            // Never a version that is served: what is stored is looked at before it is shown.
+            // Never equal to a served version, so stored bytes are always decoded before they are returned.
             version: "".into(),
             object,
             converts: true,

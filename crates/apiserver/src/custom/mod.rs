@@ -1,10 +1,14 @@
-//! Custom resources: what a CustomResourceDefinition says becomes a [`Resource`] like any built-in one, and the engine
-//! treats it alike. What only custom ones have (a schema made at run time, objects stored as JSON, columns and scale
-//! by paths) hangs on [`Resource::custom`] and is asked for with [`of`].
+//! CustomResourceDefinitions and custom resources (upstream's `apiextensions-apiserver`).
 //!
-//! [`Catalog`] follows the definitions; [`definition`] is what is read of one at once, [`compiled`] what is worked out
-//! when a version is first used (most never are), [`object`] how objects are read and written, [`validate`] what is
-//! asked of them, [`controller`] keeps the definitions' status and cleans up behind them.
+//! Each CRD version becomes a [`Resource`], which the engine treats like a built-in one. The extras (a schema
+//! compiled at run time, JSON storage, JSONPath columns and scale) are in [`Resource::custom`], and [`of`]
+//! returns them.
+//!
+//! - [`Catalog`] tracks the stored CRDs.
+//! - [`definition`] is the part of a CRD that is parsed eagerly, and [`compiled`] the part that is compiled
+//!   when a version is first used. Most never are.
+//! - [`object`] decodes and encodes custom objects, and [`validate`] validates them.
+//! - [`controller`] maintains the CRDs' status, and deletes the objects of a terminating CRD.
 
 mod catalog;
 mod columns;
@@ -28,12 +32,12 @@ pub use self::{
     object::write,
 };
 
-/// What a custom resource is, in one version; `None` for built-in ones.
+/// The CRD version behind a resource; `None` for built-in resources.
 pub fn of(resource: &Resource) -> Option<&Custom> {
     resource.custom.as_deref()?.downcast_ref()
 }
 
-/// The type of a resource's objects, and the schema it is of.
+/// The type of a resource's objects, and the schema that contains it.
 pub fn schema_of(resource: &Resource) -> (&Schema, TypeId) {
     match of(resource) {
         Some(custom) => custom.definition.types().of(custom.version),
@@ -41,7 +45,7 @@ pub fn schema_of(resource: &Resource) -> (&Schema, TypeId) {
     }
 }
 
-/// The verbs that clients are told of: nothing new comes into what is going.
+/// The verbs that discovery lists. A terminating CRD accepts no new objects.
 pub fn shown_verbs(resource: &Resource) -> Vec<Name> {
     let mut verbs = resource.verbs.clone();
     if of(resource).is_some_and(|custom| custom.definition.terminating) {
@@ -50,7 +54,7 @@ pub fn shown_verbs(resource: &Resource) -> Vec<Name> {
     verbs
 }
 
-/// The kind of lists of a resource.
+/// The list kind of a resource.
 pub fn list_kind(resource: &Resource) -> String {
     match of(resource) {
         Some(custom) => custom.definition.list_kind.to_string(),
@@ -58,18 +62,18 @@ pub fn list_kind(resource: &Resource) -> String {
     }
 }
 
-/// One version of a definition, as its [`Resource`] carries it.
+/// One version of a CRD, as attached to its [`Resource`].
 #[derive(Debug)]
 pub struct Custom {
     pub definition: std::sync::Arc<Definition>,
-    /// Which of [`Definition::versions`].
+    /// Index into [`Definition::versions`].
     pub version: usize,
-    /// No other record has it: what was made of objects for this one is not taken for another's.
+    /// Unique to this CRD version. Cached encodings are keyed by it.
     pub tag: u64,
 }
 
 impl Custom {
-    /// What the version says.
+    /// This version's entry in the CRD.
     pub fn facts(&self) -> &Version {
         &self.definition.versions[self.version]
     }

@@ -1,5 +1,5 @@
-//! Custom objects as they are read, stored and written: JSON, in what upstream calls the unstructured form, kept to
-//! its schema (`schemaCoercingDecoder` of upstream's `customresource_handler.go`).
+//! Decoding and encoding of custom objects: unstructured JSON, coerced to the CRD's schema (upstream's
+//! `schemaCoercingDecoder` in `customresource_handler.go`).
 
 use apiextensions::structural::{defaults, defaults::Nulls, metadata, prune};
 use apimachinery::{
@@ -14,19 +14,19 @@ use tree::{Map, Value, json};
 use super::{Custom, metadata_type};
 
 impl Custom {
-    /// Keeps an object to the version's schema: metadata in normal form, unknown fields gone, nulls that may not be
-    /// gone. Returns what strict reading says of it (`unknown field "spec.x"`).
+    /// Coerces an object to the version's schema: normalizes metadata, and prunes unknown fields and
+    /// non-nullable nulls. Returns the strict decoding errors (`unknown field "spec.x"`).
     ///
     /// # Errors
-    /// Metadata, or that of a resource inside, of the wrong shape, in words.
+    /// The metadata of the object or of an embedded resource is malformed.
     pub fn coerce(&self, object: &mut Value) -> Result<Vec<String>, String> {
         self.coerce_with(object, Nulls::All)
     }
 
-    /// [`Custom::coerce`] that removes only some nulls.
+    /// Like [`Custom::coerce`], but prunes only the nulls that `nulls` selects.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Custom::coerce`].
     pub fn coerce_with(&self, object: &mut Value, nulls: Nulls) -> Result<Vec<String>, String> {
         let schema = &self.compiled().structural;
         whole::numbers(object, &Value::Null);
@@ -38,18 +38,18 @@ impl Custom {
         Ok(unknown.into_iter().map(|path| format!("unknown field {path:?}")).collect())
     }
 
-    /// Fills in what the schema has defaults for.
+    /// Applies the schema's defaults.
     ///
     /// # Errors
-    /// 413 if that is far too much.
+    /// 413 if the defaults make the object far too large.
     pub fn default(&self, object: &mut Value) -> Result<(), Status> {
         defaults::default(object, &self.compiled().structural).map_err(Status::request_entity_too_large)
     }
 
-    /// A stored object in this version, without a resourceVersion.
+    /// Decodes a stored object into this version, without a resourceVersion.
     ///
     /// # Errors
-    /// What is stored is no object.
+    /// The stored bytes are not a JSON object.
     pub fn decode(&self, bytes: &[u8]) -> Result<Value, Status> {
         let broken = |why: &dyn std::fmt::Display| {
             Status::internal(format_args!("unable to decode a stored object: {why}"))
@@ -66,7 +66,7 @@ impl Custom {
             self.keep_to_schema(&mut object);
         }
         object["apiVersion"] = self.api_version().into();
-        // What an earlier definition of this name has left behind must not fail the lists that it is in.
+        // An object left by an earlier CRD of the same name must not make lists fail.
         if object["kind"].as_str() != Some(&*self.definition.kind) {
             object["kind"] = Value::from(&*self.definition.kind);
         }
@@ -77,9 +77,9 @@ impl Custom {
         Ok(object)
     }
 
-    /// What is read gets the defaults of the version that it was stored in, whichever is asked for (page "Extend the
-    /// Kubernetes API with CustomResourceDefinitions", "Defaulting"). The object that `read` gives, and that version's
-    /// place, if it names one.
+    /// Reads an object, and applies the defaults of the version that it was stored in, whichever version was
+    /// requested (Kubernetes docs, "Extend the Kubernetes API with CustomResourceDefinitions", "Defaulting").
+    /// Also returns the index of that version, if the object names one.
     pub(super) fn read_as_stored(
         &self,
         read: impl Fn() -> Result<Value, Status>,
@@ -90,7 +90,8 @@ impl Custom {
         if let Some(version) = place {
             let stored = Custom { definition: self.definition.clone(), version, tag: 0 };
             stored.keep_to_schema(&mut object);
-            // It came in another version, or before the defaults. Rather without them than failing every list, and its deletion.
+            // It was written in another version, or before the defaults existed. Skipping them is better than
+            // failing every list and its deletion.
             if stored.default(&mut object).is_err() {
                 object = read()?;
                 stored.keep_to_schema(&mut object);
@@ -99,7 +100,7 @@ impl Custom {
         Ok((object, place))
     }
 
-    /// [`Custom::coerce`] of what is stored, which cannot be refused any more.
+    /// Like [`Custom::coerce`], for stored objects, which cannot be rejected.
     fn keep_to_schema(&self, object: &mut Value) {
         let schema = &self.compiled().structural;
         prune::prune(object, schema);
@@ -107,10 +108,10 @@ impl Custom {
         metadata::drop_malformed(object, schema, metadata_type());
     }
 
-    /// An object as it is stored: in the definition's storage version, without a resourceVersion.
+    /// Encodes an object in the CRD's storage version, without a resourceVersion.
     ///
     /// # Errors
-    /// It does not fit that version, or its managed fields are too deep to be read again.
+    /// It does not fit that version, or its managed fields are nested too deeply to be decoded again.
     pub fn encode(&self, object: &Value) -> Result<Bytes, Status> {
         let stored = self.definition.storage;
         if stored == self.version {
@@ -123,7 +124,7 @@ impl Custom {
         to_store(&object)
     }
 
-    /// Whether bytes are stored in this version, or have been converted to it, after which they name none.
+    /// Whether the bytes are in this version. Converted objects have no apiVersion, and count as such.
     pub fn is_stored_as(&self, bytes: &[u8]) -> bool {
         let stored = json::type_meta(bytes).ok();
         let stored = stored.as_ref().and_then(|(api_version, _)| gvk::split(api_version).ok());
@@ -131,12 +132,12 @@ impl Custom {
     }
 }
 
-/// A schema that says no more than that it is a resource.
+/// The schema of a resource with arbitrary fields.
 fn resource() -> apiextensions::structural::Structural {
     apiextensions::structural::Structural { preserve_unknown: true, ..Default::default() }.as_root()
 }
 
-/// Brings the object's own metadata into normal form; the paths of what is unknown in it.
+/// Normalizes the object's own metadata, and returns the paths of its unknown fields.
 fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, String> {
     let Some(fields) = object.as_object_mut() else { return Err("not an object".into()) };
     for field in ["apiVersion", "kind"] {
@@ -161,13 +162,14 @@ fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, String> {
     Ok(decoded.unknown.iter().map(path).collect())
 }
 
-/// The very bytes that upstream stores: keys in order, and a line's end. Servers tell by the bytes whether a write changes anything,
-/// so over one etcd each would else store anew what the other has stored.
+/// Produces exactly the bytes that upstream stores: sorted keys and a trailing newline. Servers detect no-op
+/// writes by comparing bytes, so with a shared etcd each would otherwise rewrite the other's objects.
 fn to_store(object: &Value) -> Result<Bytes, Status> {
     let object = managed_fields::unfolded(object);
-    // Whoever has looked at the object so far saw them as texts. Around them are a list, its items, the object and its metadata.
+    // Earlier checks saw the managed fields folded into strings. Four levels enclose them: the list, its
+    // items, the object and its metadata.
     if is_deeper(&object["metadata"]["managedFields"], MAX_DEPTH - 4) {
-        return Err(Status::request_entity_too_large("the managed fields have too many levels"));
+        return Err(Status::request_entity_too_large("metadata.managedFields is nested too deeply"));
     }
     let mut out = Vec::with_capacity(512);
     json::write_value(&object, &mut out);
@@ -175,7 +177,7 @@ fn to_store(object: &Value) -> Result<Bytes, Status> {
     Ok(out.into())
 }
 
-/// Whether a value has more than so many levels of objects and lists.
+/// Whether a value is nested more than `levels` deep.
 fn is_deeper(value: &Value, levels: usize) -> bool {
     match value {
         Value::Object(map) => levels == 0 || map.values().any(|inner| is_deeper(inner, levels - 1)),
@@ -184,7 +186,8 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// An object as it is answered: apiVersion and kind first, where frames expect them; then by name.
+/// Writes an object for a response: apiVersion and kind first, where frames expect them, then the other
+/// fields by name.
 pub fn write(object: &Value, out: &mut Vec<u8>) {
     let object = &*managed_fields::unfolded(object);
     let none = Map::new();

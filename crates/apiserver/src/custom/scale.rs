@@ -1,9 +1,9 @@
-//! The scale subresource of a custom resource: where it keeps its replicas (upstream's `scaleFromCustomResource`).
+//! The scale subresource of custom resources (upstream's `scaleFromCustomResource`).
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::{Map, Value};
 
-/// `subresources.scale`, each path as the names on it.
+/// The paths in `subresources.scale`, each split into field names.
 #[derive(Debug, PartialEq)]
 pub struct Paths {
     spec: Box<str>,
@@ -21,17 +21,17 @@ impl Paths {
         })
     }
 
-    /// The names on the way to the replicas wanted.
+    /// The field names in `specReplicasPath`.
     pub fn place(&self) -> Vec<&str> {
         names(&self.spec).collect()
     }
 
-    /// The path of the replicas wanted, if the object has nothing there.
+    /// `specReplicasPath`, if the object has no value there.
     pub fn missing(&self, object: &Value) -> Option<&str> {
         find(object, &self.spec).and_then(Value::as_i64).is_none().then_some(&*self.spec)
     }
 
-    /// Replicas wanted, replicas there, and the selector of what is counted.
+    /// The desired replicas, the observed replicas and the label selector.
     pub fn read(&self, object: &Value) -> (i64, i64, String) {
         let wanted = find(object, &self.spec).and_then(Value::as_i64).unwrap_or(0);
         let there = find(object, &self.status).and_then(Value::as_i64).unwrap_or(0);
@@ -39,7 +39,7 @@ impl Paths {
         (wanted, there, selector.unwrap_or_default().to_owned())
     }
 
-    /// Sets the replicas wanted.
+    /// Sets the desired replicas.
     pub fn write(&self, object: &mut Value, replicas: i64) {
         let mut at = object;
         for name in names(&self.spec) {
@@ -52,7 +52,7 @@ impl Paths {
         *at = replicas.into();
     }
 
-    /// What is wrong with the numbers of an object; of the wanted ones only if `spec`.
+    /// Validates an object's replica counts; the desired count only if `spec`.
     pub fn faults(&self, object: &Value, spec: bool, errors: &mut ErrorList) {
         if spec {
             replicas(object, &self.spec, errors);

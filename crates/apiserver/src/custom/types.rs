@@ -1,5 +1,5 @@
-//! A definition's schemas as types of the field plan: what managed fields are worked out by (upstream's
-//! `controller/openapi/builder` and kube-openapi's `schemaconv`).
+//! Converts a CRD's schemas into the types that managed fields use (upstream's `controller/openapi/builder`
+//! and kube-openapi's `schemaconv`).
 
 use std::sync::LazyLock;
 
@@ -8,14 +8,15 @@ use apimachinery::schema::{Field, List, ListType, Map, Member, Name, Schema, Sha
 
 use super::{Definition, metadata_type};
 
-/// The first type of any schema that extends the built-in one: what a record names without having made its types.
+/// The first type ID of any schema that extends the built-in one. A resource can refer to it before its types
+/// are built.
 static ROOT: LazyLock<TypeId> = LazyLock::new(|| Schema::extending(api::schema()).reserve("root"));
 
 pub(super) fn root() -> TypeId {
     *ROOT
 }
 
-/// The types of all versions of a definition.
+/// The types of all versions of a CRD.
 #[derive(Debug)]
 pub struct Types {
     schema: Schema,
@@ -79,13 +80,13 @@ impl Maker {
         field
     }
 
-    /// Of a map's values. Only a field or a message can say that it is atomic.
+    /// The shape of a map's values. Only a field or a message can be marked atomic.
     fn entry(&mut self, schema: &Structural) -> Shape {
         if schema.atomic_map { Shape::Message(self.message(schema, false)) } else { self.shape(schema) }
     }
 
     fn shape(&mut self, schema: &Structural) -> Shape {
-        // Upstream's plan has no type for it, so that it is validation that refuses a list or a map.
+        // Upstream leaves it untyped, so a list or a map is rejected by validation instead.
         if schema.int_or_string {
             return Shape::Json;
         }

@@ -1,5 +1,5 @@
-//! What is asked of a custom object before it is written: its schema, its lists, resources inside it (upstream's
-//! `registry/customresource/{strategy,validator}.go`). The metadata is the engine's matter.
+//! Validation of custom objects: schema, list types and embedded resources (upstream's
+//! `registry/customresource/{strategy,validator}.go`). The registry validates the metadata.
 
 use apiextensions::{
     expressions::{Rules, is_blocking, unchecked},
@@ -17,7 +17,7 @@ use tree::Value;
 use super::{Compiled, Custom};
 
 impl Custom {
-    /// Every fault of a new object, its metadata aside. `times` is told how long the rules took.
+    /// Validates a new object, except for its metadata. `times` records the duration of the CEL rules.
     pub fn validate(&self, object: &Value, times: &Histogram, errors: &mut ErrorList) {
         let compiled = self.compiled();
         let schema = &compiled.structural;
@@ -30,7 +30,7 @@ impl Custom {
         let _ = self.rules(object, None, times, errors);
     }
 
-    /// Every fault of a change of the object, or of its status. Returns what the client is to be warned of.
+    /// Validates an update of the object or its status. Returns warnings for the client.
     pub fn validate_update(
         &self,
         new: &Value,
@@ -64,7 +64,7 @@ impl Custom {
         self.rules(new, Some(old), times, errors)
     }
 
-    /// Resources inside the object.
+    /// Validates embedded resources.
     fn inside(&self, object: &Value, errors: &mut ErrorList) {
         let schema = &self.compiled().structural;
         if schema.any(&|node| node.embedded) {
@@ -73,8 +73,8 @@ impl Custom {
         }
     }
 
-    /// `x-kubernetes-validations`, unless the object is so wrong that they could not be trusted. Returns what was wrong
-    /// before and has not changed.
+    /// Runs `x-kubernetes-validations`, unless earlier errors make their results unreliable. Returns the
+    /// ratcheted errors: those in unchanged fields.
     fn rules(
         &self,
         object: &Value,

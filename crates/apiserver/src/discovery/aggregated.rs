@@ -1,4 +1,4 @@
-//! Everything of `/api` or `/apis` in one document: `APIGroupDiscoveryList` (KEP-3352).
+//! Aggregated discovery: all of `/api` or `/apis` in one `APIGroupDiscoveryList` (KEP-3352).
 
 use apimachinery::schema::{Name, Resource, ResourceRef};
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -10,7 +10,7 @@ use crate::negotiation::{Format, Output};
 use crate::response;
 use crate::server::Body;
 
-/// The answer, or 304 for a client that has it already.
+/// The response, or 304 if the client's ETag matches.
 pub fn answer(document: &Value, format: Format, headers: &HeaderMap) -> Response<Body> {
     let mut json = Vec::new();
     response::write_json(document, &mut json);
@@ -41,7 +41,7 @@ pub fn answer(document: &Value, format: Format, headers: &HeaderMap) -> Response
 /// The versions of a group, each with its resources.
 type Versions<'a> = Vec<(&'a str, List)>;
 
-/// The list, of the core group or of all others.
+/// The list for the core group, or for all other groups.
 pub fn document(core: bool, served: &[ResourceRef]) -> Value {
     let mut groups: Vec<(&str, Versions<'_>)> = Vec::new();
     for resource in served.iter().filter(|r| r.group.is_empty() == core) {
@@ -83,7 +83,7 @@ fn strings(list: &[Name]) -> Value {
     list.iter().map(|s| Value::from(&**s)).collect()
 }
 
-/// Of built-in kinds the parent's group and version are left out, also of subresources.
+/// For built-in kinds, including subresources, a group and version equal to the parent's are omitted.
 fn kind(r: &Resource, group: &str, version: &str, kind: &str) -> Value {
     let (group, version) = if (group, version) == (&*r.group, &*r.version) && custom::of(r).is_none() {
         ("", "")

@@ -1,4 +1,5 @@
-//! One document per group and version: `APIVersions`, `APIGroupList`, `APIGroup`, `APIResourceList`.
+//! Unaggregated discovery, with one document per group and version: `APIVersions`, `APIGroupList`, `APIGroup`
+//! and `APIResourceList`.
 
 use apimachinery::gvk::api_version;
 use apimachinery::schema::{Resource, ResourceRef, Subresource};
@@ -56,7 +57,7 @@ pub fn resources(served: &[ResourceRef], group: &str, version: &str) -> Option<V
     for resource in served.iter().filter(|r| r.group == group && r.version == version) {
         list.push((resource.plural.to_string(), resource_entry(resource)));
         for sub in &resource.subresources {
-            // Those of a custom resource stay in their order: status, then scale.
+            // A custom resource's subresources keep their order: status, then scale.
             let place = if custom::of(resource).is_some() { "" } else { &*sub.name };
             list.push((format!("{}/{place}", resource.plural), subresource_entry(resource, sub)));
         }
@@ -108,7 +109,7 @@ fn subresource_entry(r: &Resource, sub: &Subresource) -> Value {
         "kind": &*sub.kind.kind,
         "verbs": strings(&sub.verbs),
     });
-    // Only where it is not the parent's.
+    // Set only if they differ from the parent's.
     if (&*sub.kind.group, &*sub.kind.version) != (&*r.group, &*r.version) {
         if !sub.kind.group.is_empty() {
             out["group"] = (&*sub.kind.group).into();

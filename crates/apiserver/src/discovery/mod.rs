@@ -1,7 +1,7 @@
-//! What the server serves: `/api`, `/apis` and below, in the old form (one document per version) and the
-//! aggregated one; `/version`; the list of paths at `/`.
+//! Discovery endpoints: `/api`, `/apis` and below (unaggregated and aggregated), `/version`, and the list of
+//! paths at `/`.
 //!
-//! Everything comes from [`Served`](crate::server::Served); nothing is kept between requests.
+//! The documents are built from [`Served`](crate::server::Served) on each request; nothing is cached.
 
 mod aggregated;
 mod legacy;
@@ -18,10 +18,10 @@ use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body};
 
-/// `/` and `/version` come in lines whoever asks: scripts pick one out with `grep`.
+/// `/` and `/version` are always indented, because scripts extract lines with `grep`.
 const INDENTED: Output = Output { pretty: true, ..Output::JSON };
 
-/// Answers discovery paths; `None` for others.
+/// Handles discovery paths; `None` for other paths.
 pub fn handle(
     server: &ApiServer,
     info: &RequestInfo,
@@ -35,7 +35,7 @@ pub fn handle(
     let served = &all[..];
     let refused = |status: &Status| Some(response::status(status, negotiation::for_error(headers, query)));
     let is_get = *request.method() == Method::GET;
-    // Routes take GET and nothing else; the lists of groups take any method.
+    // Routes accept only GET; the group lists accept any method.
     let route =
         |forms| if is_get { negotiation::route(headers, forms) } else { Err(response::wrong_method()) };
     let mut document = match parts.as_slice() {
@@ -94,7 +94,7 @@ pub fn handle(
     Some(match negotiation::output(headers, query) {
         Ok(output) => {
             if output.format == Format::Protobuf && document.get("apiVersion").is_none() {
-                // The oldest documents leave it out in JSON; the envelope needs it.
+                // The oldest documents omit it in JSON, but the protobuf envelope needs it.
                 document["apiVersion"] = "v1".into();
             }
             response::value(200, &document, output)
@@ -118,7 +118,8 @@ fn open_id(server: &ApiServer, headers: &HeaderMap) -> Option<Response<Body>> {
     public(server, "application/json", &document)
 }
 
-/// A page for relying parties, who may keep it while the keys hold. There is none if a signer has no key for them.
+/// A response for OIDC relying parties, which may cache it while the keys are valid. `None` if the external
+/// signer has no key for them.
 fn public(server: &ApiServer, media_type: &'static str, document: &Value) -> Option<Response<Body>> {
     let keys = server.authenticator.service_accounts()?.keys();
     if keys.published.is_empty() {
@@ -154,7 +155,7 @@ fn version() -> Vec<u8> {
     serde_json::to_vec(&info).unwrap_or_default()
 }
 
-/// `version.Info`, in its order.
+/// `version.Info`, in Go's field order.
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Info<'a> {
@@ -208,11 +209,11 @@ enum Form {
     Legacy,
     /// `apidiscovery.k8s.io/v2`, the only version since v1.36.
     Aggregated(Format),
-    /// The same without what only other API servers serve: `profile=nopeer`.
+    /// The same, without the resources that only peers serve: `profile=nopeer`.
     Own(Format),
 }
 
-/// The aggregated form if `Accept` has it, in whatever place.
+/// Selects the aggregated form if `Accept` lists it anywhere.
 fn wanted(headers: &HeaderMap) -> Form {
     let accept = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
     for clause in accept.flat_map(|v| v.split(',')) {
@@ -240,7 +241,7 @@ fn wanted(headers: &HeaderMap) -> Form {
     Form::Legacy
 }
 
-/// The quoted tag of a document, as upstream: a SHA-512 sum in capitals.
+/// The quoted ETag of a document: an upper-case SHA-512 hash, as upstream.
 fn etag(document: &[u8]) -> String {
     let sum: String = Sha512::digest(document).iter().map(|b| format!("{b:02X}")).collect();
     format!("\"{sum}\"")

@@ -1,4 +1,4 @@
-//! Against the reference data where it is there.
+//! Compares discovery with upstream's reference data, if that is present.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ fn all(served: &Served) -> Vec<ResourceRef> {
 fn aggregated_as_upstream() {
     let Some(reference) = reference() else { return };
     let all = flatten(&reference["aggregated_apis"]);
-    // Upstream's file lists alpha and beta versions, too, which nobody serves unasked.
+    // Upstream's file also lists alpha and beta versions, which are off by default.
     let stable = |key: &str| {
         let version = key.split('/').nth(1).unwrap();
         !version.contains("alpha") && !version.contains("beta")

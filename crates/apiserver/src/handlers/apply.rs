@@ -1,4 +1,4 @@
-//! Server-side apply: the PATCH whose body is a configuration.
+//! Server-side apply: a PATCH whose body is an applied configuration.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,7 +24,7 @@ use crate::{
     storage::{LastApplied, keeps_written},
 };
 
-/// What comes of an apply, and whether it has created the object.
+/// Returns the outcome, and whether the object was created.
 pub(super) async fn apply(
     call: &Call<'_>,
     bytes: &[u8],
@@ -37,7 +37,7 @@ pub(super) async fn apply(
     if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
         return Ok((outcome, false));
     }
-    // A new object shares nothing with its configuration, which would take as much memory again.
+    // A new object shares no memory with its configuration, so caching that would double its size.
     let keeps = live.is_some() && keeps_written(call.resource);
     let last = live.as_ref().and_then(|live| storage.known(call.resource, live).applied).unwrap_or_default();
     let (text, fields) = (keeps.then_some(&last.text), last.fields.as_ref());
@@ -76,18 +76,18 @@ pub(super) async fn apply(
     Ok((outcome, created))
 }
 
-/// What a client applies, as it wrote it.
+/// An applied configuration, as the client sent it.
 pub(super) struct Configuration {
     pub value: Value,
-    /// What is to be said of a key that is there twice.
+    /// The error for a duplicate key.
     duplicate: Option<String>,
-    /// For reading the next one.
+    /// Speeds up parsing of the next configuration.
     parts: Parts,
 }
 
 impl Configuration {
-    /// Reads YAML, of which JSON is a part. Most of a configuration is as the object that it is applied to has it, `live`,
-    /// and as an `earlier` one had it: see [`codec::json::parse_like`].
+    /// Parses YAML or JSON. Parts that equal the `live` object or an `earlier` configuration are shared with
+    /// them: see [`codec::json::parse_like`].
     pub(super) fn parse(bytes: &[u8], live: Option<&Value>, earlier: Option<&Parts>) -> Result<Self, Status> {
         let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
             Some(b'{') => codec::json::parse_like(bytes, live, earlier).ok(),

@@ -1,4 +1,4 @@
-//! Reading the object out of a request's body. Texts of upstream's `handlers/rest.go`.
+//! Decodes the object in a request body. Messages follow upstream's `handlers/rest.go`.
 
 use apimachinery::{
     codec::{self, Decoded},
@@ -29,7 +29,7 @@ pub(super) struct Expected<'a> {
 }
 
 impl Expected<'_> {
-    /// The resource's own kind, not that of a subresource.
+    /// Whether this is the resource's own kind, rather than a subresource's.
     pub(super) fn is_of(&self, resource: &Resource) -> bool {
         self.kind == resource.kind && self.group == resource.group
     }
@@ -41,10 +41,10 @@ pub(super) async fn read(call: &Call<'_>, body: Body) -> Result<Bytes, Status> {
 }
 
 impl Call<'_> {
-    /// The kind of this request's bodies.
+    /// The kind that this request's body must have.
     pub(super) fn expected(&self) -> Result<Expected<'_>, Status> {
         if let Some(sub) = self.subresource {
-            let object = sub.object.ok_or_else(|| Status::internal("a subresource without a type"))?;
+            let object = sub.object.ok_or_else(|| Status::internal("the subresource has no type"))?;
             return Ok(Expected {
                 group: &sub.kind.group,
                 version: &sub.kind.version,
@@ -60,7 +60,7 @@ impl Call<'_> {
         })
     }
 
-    /// The object in a body, in normal form and with defaults.
+    /// Decodes the body into normal form, and applies defaults.
     pub(super) fn decode(
         &self,
         bytes: &Bytes,
@@ -85,8 +85,8 @@ impl Call<'_> {
     }
 }
 
-/// Whether the body has an empty list of managed fields, which normal form drops and which says that they are to
-/// be forgotten. Protobuf cannot say so.
+/// Whether the body has an empty `managedFields` list, which asks to reset them. Normal form drops that list,
+/// and protobuf cannot express it.
 fn resets_owners(bytes: &[u8], format: Format) -> bool {
     let parsed = match format {
         Format::Json if memchr::memmem::find(bytes, b"managedFields").is_some() => {
@@ -100,7 +100,7 @@ fn resets_owners(bytes: &[u8], format: Format) -> bool {
     parsed.is_some_and(|value| value["metadata"]["managedFields"].as_array().is_some_and(List::is_empty))
 }
 
-/// The same for a custom object: its schema says what is unknown.
+/// The same for a custom object, whose schema defines the known fields.
 fn decode_custom(
     custom: &Custom,
     bytes: &[u8],
@@ -157,7 +157,7 @@ fn decode_custom(
     Ok(value)
 }
 
-/// Decodes and checks what it is.
+/// Decodes a body, and checks its kind and apiVersion.
 pub(super) fn decode(
     bytes: &[u8],
     format: Format,
@@ -166,7 +166,7 @@ pub(super) fn decode(
     warnings: &Warnings,
 ) -> Result<Value, Status> {
     let schema = api::schema();
-    // What the body calls itself decides the words of any complaint.
+    // The wording of errors depends on the kind that the body declares.
     let (api_version, kind) = own_kind(bytes, format).map_err(|why| unrecognized(expected, bytes, why))?;
     let ours = gvk::api_version(expected.group, expected.version);
     let api_version = if api_version.is_empty() { ours.clone() } else { api_version };
@@ -217,7 +217,7 @@ pub(super) fn decode(
     Ok(value)
 }
 
-/// Out of the envelope. Protobuf has no names, so nothing in it is unknown or there twice.
+/// Decodes a protobuf envelope. Protobuf has no field names, so it reports no unknown or duplicate fields.
 pub(super) fn from_protobuf(ty: TypeId, bytes: &[u8]) -> Result<Decoded, codec::Error> {
     let broken = |e: codec::protobuf::Error| codec::Error::Type(e.to_string());
     let envelope = codec::protobuf::envelope::unwrap(bytes).map_err(broken)?;
@@ -225,7 +225,7 @@ pub(super) fn from_protobuf(ty: TypeId, bytes: &[u8]) -> Result<Decoded, codec::
     Ok(Decoded { value, ..Decoded::default() })
 }
 
-/// What becomes of unknown and duplicate fields.
+/// Applies `fieldValidation` to unknown and duplicate fields.
 pub(super) fn strict(
     decoded: Decoded,
     validation: FieldValidation,
@@ -248,7 +248,7 @@ pub(super) fn strict(
     Ok(decoded.value)
 }
 
-/// `(apiVersion, kind)` as the body says, empty where it does not.
+/// The body's `(apiVersion, kind)`; each is empty if absent.
 fn own_kind(bytes: &[u8], format: Format) -> Result<(String, String), String> {
     let of_json = |json: &[u8]| {
         codec::json::type_meta(json)
@@ -272,7 +272,7 @@ fn own_kind(bytes: &[u8], format: Format) -> Result<(String, String), String> {
     }
 }
 
-/// The answer to a body of which not even the kind can be made out.
+/// The error for a body whose kind cannot be determined.
 fn unrecognized(expected: Expected<'_>, bytes: &[u8], why: impl std::fmt::Display) -> Status {
     let (kind, shown) = (expected.kind, summary(bytes));
     Status::bad_request(format!(
@@ -280,7 +280,7 @@ fn unrecognized(expected: Expected<'_>, bytes: &[u8], why: impl std::fmt::Displa
     ))
 }
 
-/// The first bytes of a body, for a complaint.
+/// The first bytes of a body, for an error message.
 fn summary(bytes: &[u8]) -> String {
     const LENGTH: usize = 30;
     let Some(first) = bytes.first() else { return "<empty>".into() };

@@ -1,4 +1,5 @@
-//! ComponentStatus: nothing of it is stored, the components are asked (upstream's `registry/core/componentstatus`).
+//! ComponentStatus, which is not stored: each request probes the components (upstream's
+//! `registry/core/componentstatus`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +24,10 @@ use crate::{
 };
 
 const ETCD: &str = "etcd-0";
-/// Where the others have their `/healthz` on this machine, unless they run in this very process.
+/// The local `/healthz` ports of the components, used unless they run in this process.
 const PORTS: [(&str, u16); 2] = [("controller-manager", 10257), ("scheduler", 10259)];
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Of an answer, as upstream's prober reads it.
+/// Response size limit, as in upstream's prober.
 const LARGEST: usize = 10 << 10;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
@@ -80,7 +81,7 @@ async fn status(server: &ApiServer, name: &str) -> Value {
             let (well, said) = ask(port).await;
             (if well { "True" } else { "False" }, said, String::new())
         }
-        // It would not answer this request if they were not there.
+        // They run in this process, which is evidently alive.
         Some(_) => ("True", "ok".to_owned(), String::new()),
         None => match health::etcd(server).await {
             Ok(()) => ("True", "ok".to_owned(), String::new()),
@@ -96,7 +97,8 @@ async fn status(server: &ApiServer, name: &str) -> Value {
     json!({"kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name}, "conditions": [condition]})
 }
 
-/// Whether it says that it is well, and what it says. Whoever answers on this machine is believed.
+/// Probes a component, and returns whether it is healthy, with its message. The local server's certificate is
+/// not verified.
 async fn ask(port: u16) -> (bool, String) {
     let to = Address { host: "127.0.0.1".to_owned(), port };
     let url = format!("https://{}/healthz", to.authority());

@@ -1,4 +1,5 @@
-//! Requests that a node answers: `pods/{log,exec,attach,portforward}`; what is proxied is in [`super::proxied`].
+//! Handlers for the subresources that a kubelet serves: `pods/{log,exec,attach,portforward}`. The `proxy`
+//! subresources are in [`super::proxied`].
 
 use ::streaming::{NODE_SPEAKS_WEBSOCKET, remote_command, tunnel, websocket};
 use apimachinery::status::Status;
@@ -22,7 +23,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     }
     let subresource = &*call.info.subresource;
     if matches!(subresource, "exec" | "attach" | "portforward") {
-        // A WebSocket comes as a GET; it does what a POST does (kubernetes issue 133515).
+        // A WebSocket request is a GET, but has the effect of a POST (kubernetes issue 133515).
         let attributes =
             authorization::Attributes { verb: "create", ..authorization::Attributes::from(call.info) };
         call.server.authorize(call.user, &attributes)?;
@@ -38,7 +39,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     let pod = pod.ok_or_else(|| call.not_found())?;
     let Some(path_and_query) = location::of_pod(&pod, subresource, changed.as_ref().unwrap_or(call.query))?
     else {
-        // No node, no log: an empty answer, as upstream's.
+        // An unscheduled pod has no log. Upstream's response is empty too.
         return Ok(response::empty(204));
     };
     let node = node(call, location::node_of(&pod))?;
@@ -50,7 +51,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     stream(call, &node, route, request).await
 }
 
-/// Asks admission. The query that holds instead, if it has changed what is asked for.
+/// Runs admission. Returns the new query if admission changed the options.
 async fn admit(call: &Call<'_>) -> Result<Option<Query>, Status> {
     let (scope, asked) = (call.scope(), connect_options(call)?);
     let mut options = asked.clone();
@@ -72,7 +73,7 @@ async fn admit(call: &Call<'_>) -> Result<Option<Query>, Status> {
     Ok(Some(pairs.collect()))
 }
 
-/// What is asked of the connection, as the object that admission looks at: `PodExecOptions` and the like.
+/// The request's options as the object that admission sees, such as `PodExecOptions`.
 fn connect_options(call: &Call<'_>) -> Result<Value, Status> {
     let Some(sub) = call.subresource else { return Ok(Value::Null) };
     let mut options = json!({"kind": *sub.kind.kind, "apiVersion": sub.kind.group_version().to_string()});
@@ -81,7 +82,8 @@ fn connect_options(call: &Call<'_>) -> Result<Value, Status> {
             options[key] = value;
         }
     };
-    // Each must be what is acted on, or a client could show admission one thing and get another.
+    // Each value must be the one that takes effect, or a client could show admission one thing and get
+    // another.
     match &*sub.name {
         "proxy" => set("path", super::proxied::path(call).1.into()),
         "portforward" => set("ports", json!(location::ports(call.query)?)),
@@ -96,8 +98,8 @@ fn connect_options(call: &Call<'_>) -> Result<Value, Status> {
     Ok(options)
 }
 
-/// exec, attach and port-forward. Newer clients' WebSockets are turned into SPDY here, unless the kubelet says that
-/// it does that (KEP-4006); everything older goes on as it is.
+/// Handles exec, attach and port-forward. The WebSocket protocols of newer clients are translated to SPDY,
+/// unless the kubelet declares that it translates them (KEP-4006). Older protocols are passed through.
 async fn stream(
     call: &Call<'_>,
     node: &Value,
@@ -136,11 +138,12 @@ async fn stream(
     kubelet.forward(&route, request).await
 }
 
-/// A container's log, over WebSocket if that is asked for.
+/// Streams a container's log, over WebSocket if requested.
 async fn log(call: &Call<'_>, route: &Route, mut request: Request<Body>) -> Result<Response<Body>, Status> {
     let is_websocket = websocket::is_request(request.headers());
     let upgrade = is_websocket.then(|| Upgrade::of(request.extensions_mut()));
-    // Neither way does a header get through: a node is to see no cookie, and to show no page under this server's name.
+    // No header is forwarded in either direction: a node must not see cookies, or serve a page under this
+    // server's origin.
     let request = Request::new(crate::server::body(""));
     let (kubelets, unverified) = (&call.server.kubelets, call.query.flag("insecureSkipTLSVerifyBackend"));
     let unverified = unverified.then(|| kubelets.unverified());
@@ -167,14 +170,14 @@ fn kubelet_at(call: &Call<'_>, node: &Value) -> Result<(String, u16), Status> {
     location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port)
 }
 
-/// The kubelet's complaint as a Status.
+/// Converts the kubelet's error response into a Status.
 async fn log_failure(call: &Call<'_>, answer: Response<Body>) -> Status {
     let code = answer.status().as_u16();
     let text = response::read(answer.into_body(), 50 * 1024).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let about = (&*call.resource.group, "pods/log", &*call.info.name);
     match code {
-        // Why a container has no log yet, which is what the user wants to know.
+        // The text explains why the container has no log yet.
         400 => Status::bad_request(text.trim()),
         500 => Status::internal(text.trim()),
         _ => Status::generic_server_response(code, call.method.as_str(), about, text.trim(), 0, false),

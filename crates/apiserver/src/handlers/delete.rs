@@ -37,7 +37,8 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     let output = call.output()?;
     let mut wanted = ListOptions::parse(call.query, false)?;
     wanted.fields = strategy::resolve_fields(call.resource, wanted.fields)?;
-    // Upstream goes through pages, and a first page is of the given version exactly: what came later stays.
+    // Upstream paginates, and a first page is read at exactly the given version. So newer objects are not
+    // deleted.
     if wanted.resource_version.is_some_and(|version| version > 0) {
         wanted.resource_version_match = wanted.resource_version_match.or(Some(Match::Exact));
     }
@@ -48,7 +49,8 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     let found = list::find(call, name.as_deref(), &wanted).await?;
     let (mut waiting, mut running, mut refusal) = (found.items.iter(), FuturesUnordered::new(), None);
     loop {
-        // After a refusal no more are begun, and those that are come to their end: half of one would leak what it holds.
+        // After an error, start no more deletions, but finish those in progress: a half-done one would leak
+        // its allocations.
         let room = if refusal.is_none() { AT_ONCE - running.len() } else { 0 };
         running.extend(waiting.by_ref().take(room).map(|kv| delete_found(call, &options, kv)));
         let Some(done) = running.next().await else { break };
@@ -58,11 +60,11 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     if let Some(status) = refusal {
         return Err(status);
     }
-    // As they were listed, which is what upstream answers.
+    // Like upstream, return the objects as they were listed.
     list::respond(call, shape, output, found)
 }
 
-/// Deletes what a list has found, unless somebody was faster.
+/// Deletes a listed object, ignoring NotFound.
 async fn delete_found(call: &Call<'_>, options: &DeleteOptions, kv: &KeyValue) -> Result<(), Status> {
     let (namespace, name) = storage::name_in(call.resource, &kv.key);
     let scope = Scope { namespace, ..call.scope_of(name) };
@@ -72,7 +74,7 @@ async fn delete_found(call: &Call<'_>, options: &DeleteOptions, kv: &KeyValue) -
     }
 }
 
-/// From the body if there is one, else from the query.
+/// Reads the options from the body if there is one, otherwise from the query.
 async fn options(call: &Call<'_>, body: Body) -> Result<DeleteOptions, Status> {
     let bytes = body::read(call, body).await?;
     if bytes.is_empty() {
@@ -82,7 +84,7 @@ async fn options(call: &Call<'_>, body: Body) -> Result<DeleteOptions, Status> {
     DeleteOptions::from_value(&decode_options(&bytes, format, call)?)
 }
 
-/// `DeleteOptions` of `v1`, of `meta.k8s.io/v1`, or of any group, as old clients send it.
+/// Accepts `DeleteOptions` of `v1`, of `meta.k8s.io/v1`, or of any group, as old clients send it.
 fn decode_options(bytes: &[u8], format: negotiation::Format, call: &Call<'_>) -> Result<Value, Status> {
     let object = api::object_type("", "v1", "DeleteOptions")
         .ok_or_else(|| Status::internal("the type of DeleteOptions is missing"))?;
@@ -100,7 +102,7 @@ fn decode_options(bytes: &[u8], format: negotiation::Format, call: &Call<'_>) ->
     Ok(decoded.value)
 }
 
-/// Some kinds leave what they own unless told otherwise, which surprises people.
+/// Some kinds orphan their dependents by default, which surprises users.
 fn warn_of_orphans(call: &Call<'_>, options: &DeleteOptions) {
     let silent = options.orphan_dependents.is_some() || options.propagation_policy.is_some();
     if !silent && let Some(warning) = strategy::of(call.resource).deletion_warning {

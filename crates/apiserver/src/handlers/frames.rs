@@ -1,5 +1,4 @@
-//! What a watcher sees of the store: which events are its, and their frames, most of them bytes that are there
-//! already.
+//! Filters store events for one watcher, and turns them into watch frames. Most frames are cached bytes.
 
 use std::sync::Arc;
 
@@ -16,13 +15,13 @@ use crate::{
     storage::{self, Selection, Storage, codec, encoding::Form, splice},
 };
 
-/// How objects are shown to one watcher.
+/// The output format of one watch.
 #[derive(Clone, Copy)]
 enum Shape {
     Json,
-    /// Anything else that is made of the stored bytes.
+    /// Any other format that is built from the stored bytes.
     Other(Form),
-    /// Rows. The columns are told once.
+    /// Table rows. Column definitions are sent only once.
     Table(&'static str, table::Options),
 }
 
@@ -71,24 +70,24 @@ impl View {
         self.selection.has(&self.storage, &self.resource, kv)
     }
 
-    /// An object that is there when the watch begins.
+    /// The frame for an object that exists when the watch starts.
     pub(super) fn initial(&mut self, kv: &KeyValue) -> Result<Bytes, Status> {
         self.frame("ADDED", kv, kv)
     }
 
-    /// The frame of an event, if the watcher is to see it: an object that comes to match is added, one that
-    /// ceases to match is deleted, with its last matching state and the version of what changed it.
+    /// The frame for an event, if the watcher should see it. An object that starts to match is ADDED. One
+    /// that stops matching is DELETED, with its last matching state and the resourceVersion of the change.
     pub(super) fn event(&mut self, event: &Event) -> Result<Option<Bytes>, Status> {
         let before = event.prev.as_ref().filter(|prev| self.selects(prev));
         let now = event.kind == EventKind::Put && self.selects(&event.kv);
-        // A version whose predecessor is no longer known.
+        // The object's previous revision is no longer available.
         let orphan = event.prev.is_none() && (event.kv.version > 1 || event.kind == EventKind::Delete);
         match (before, now) {
             (Some(_), true) => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) if orphan => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) => self.frame("ADDED", &event.kv, &event.kv).map(Some),
             (Some(last), false) => self.frame("DELETED", last, &event.kv).map(Some),
-            // The watcher may have the object, and would keep it.
+            // The watcher may have the object, and would never remove it.
             (None, false) if orphan => Err(too_old(event.kv.mod_revision - 1, event.kv.mod_revision)),
             (None, false) => Ok(None),
         }
@@ -107,7 +106,7 @@ impl View {
         }
     }
 
-    /// An object that is not stored.
+    /// The frame for a decoded or synthetic object.
     fn made(&mut self, event: &str, object: Value) -> Bytes {
         let json = match &mut self.shape {
             Shape::Json => object,
@@ -140,7 +139,7 @@ impl View {
         line(event, &json)
     }
 
-    /// Says how far the watcher has come; `initial`: that the state at the start is complete (KEP-3157).
+    /// A BOOKMARK event. `initial` marks the end of the initial events (KEP-3157).
     pub(super) fn bookmark(&mut self, revision: i64, initial: bool) -> Bytes {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial {
@@ -151,14 +150,14 @@ impl View {
             "apiVersion": self.resource.api_version(),
             "metadata": metadata,
         });
-        // The rest of the object as Go writes an empty one. The schema always fits a value this small.
+        // Fill in the other fields as Go writes an empty object. This cannot fail for so small a value.
         if custom::of(&self.resource).is_none() {
             let _ = codec::normalize(self.resource.object, &mut object);
         }
         self.made("BOOKMARK", object)
     }
 
-    /// What ends a watch that cannot go on. A Status is never transformed.
+    /// The ERROR event that ends a watch. A Status is never transformed.
     pub(super) fn error(&self, status: &Status) -> Bytes {
         let status = tree::to_value(status).unwrap_or_default();
         match self.format {
@@ -168,12 +167,12 @@ impl View {
     }
 }
 
-/// A frame of JSON around an object.
+/// Wraps an object in a JSON frame.
 fn line(event: &str, object: &Value) -> Bytes {
     storage::encoding::frame(event, |out| response::write_json(object, out)).into()
 }
 
-/// A frame of protobuf around an object by what it calls itself. Only called with kinds of ours.
+/// Wraps an object in a protobuf frame, by its declared kind. Only called for built-in kinds.
 fn packed(event: &str, object: &Value) -> Bytes {
     splice::frame(event, &response::protobuf(object).unwrap_or_default()).into()
 }

@@ -1,4 +1,4 @@
-//! GET of one object, or of a subresource that shows the object.
+//! GET of one object, or of a subresource that returns the object.
 
 use apimachinery::{field, status::Status};
 use http::Response;

@@ -1,11 +1,13 @@
-//! A list as YAML or indented, item by item: the same bytes as if the whole had been laid out at once.
+//! Streams a list as YAML or indented JSON, item by item. The output equals that of formatting the whole list
+//! at once.
 
 use crate::{
     negotiation::{Format, Output},
     response,
 };
 
-/// Stands for all items while what is around them is laid out. Nothing else there is a list's bare number.
+/// Placeholder for the items while the enclosing list is formatted. No other array there contains a bare
+/// number.
 const MARK: &[u8] = b"0";
 
 #[derive(Clone, Copy)]
@@ -15,7 +17,7 @@ pub(super) enum Layout {
 }
 
 impl Layout {
-    /// `None` for what goes out as it is kept.
+    /// `None` for output that needs no reformatting.
     pub(super) fn of(output: Output) -> Option<Self> {
         match output.format {
             Format::Yaml => Some(Self::Yaml),
@@ -24,7 +26,7 @@ impl Layout {
         }
     }
 
-    /// A whole document, from its JSON.
+    /// Formats a whole JSON document.
     fn whole(self, json: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Indented => Some(response::indent(json, 0)),
@@ -32,7 +34,8 @@ impl Layout {
         }
     }
 
-    /// What comes before and after the items, of which there must be some; `head` and `end` are that in JSON.
+    /// Formats the text before and after the items of a non-empty list. `head` and `end` are that text in
+    /// JSON.
     pub(super) fn around(self, head: &[u8], end: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let whole = String::from_utf8(self.whole(&[head, MARK, end].concat())?).ok()?;
         let (before, after) = match self {
@@ -42,7 +45,7 @@ impl Layout {
         Some(([before, "\n"].concat().into(), after.into()))
     }
 
-    /// Adds an item, from its JSON.
+    /// Formats one item from its JSON, and appends it.
     pub(super) fn item(self, json: &[u8], is_first: bool, out: &mut Vec<u8>) {
         match self {
             Self::Indented => {

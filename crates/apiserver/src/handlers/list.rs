@@ -1,4 +1,4 @@
-//! GET of a collection: the kept bytes of its objects, strung together.
+//! GET of a collection. The response concatenates the cached encodings of the objects.
 
 use std::{
     collections::VecDeque,
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// How much of a list is put together at once. Large lists never lie in memory as a whole.
+/// Size of one response chunk. A large list is never in memory as a whole.
 const CHUNK: usize = 128 * 1024;
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
@@ -52,7 +52,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     respond(call, shape, output, found)
 }
 
-/// The objects of a list, in the resource's version.
+/// Lists the matching objects, in the resource's version.
 pub(super) async fn find(
     call: &Call<'_>,
     name: Option<&str>,
@@ -62,8 +62,8 @@ pub(super) async fn find(
     if !custom::needs_webhook(call.resource) {
         return storage.list(call.resource, call.namespace(), name, options).await;
     }
-    // Labels and fields are those of the converted objects, so they are looked at behind the conversion; a list by them
-    // comes in one piece.
+    // Selectors apply to the converted objects, so they are evaluated after conversion. Such a list is not
+    // paginated.
     let mut wanted = options.clone();
     let fields = std::mem::take(&mut wanted.fields);
     let labels = std::mem::replace(&mut wanted.labels, labels::Selector::new(Vec::new()));
@@ -77,7 +77,7 @@ pub(super) async fn find(
     Ok(found)
 }
 
-/// What was found, in the form that was asked for.
+/// Builds the response in the negotiated format.
 pub(super) fn respond(
     call: &Call<'_>,
     shape: Shape,
@@ -128,10 +128,10 @@ pub(super) fn respond(
     Ok(response)
 }
 
-/// So many pieces of a protobuf list are made at once.
+/// How many chunks of a protobuf list are built in advance.
 const MADE: usize = 32;
 
-/// What a list is made of.
+/// The output format of a list.
 pub(super) enum Shape {
     Json,
     /// `PartialObjectMetadataList`.
@@ -172,7 +172,7 @@ impl Shape {
         })
     }
 
-    /// Of the objects' JSON.
+    /// Whether only the metadata of each object's JSON is needed.
     fn has_only_metadata(&self) -> bool {
         match self {
             Self::Table { options, .. } => options.include == table::Include::Metadata,
@@ -181,23 +181,23 @@ impl Shape {
     }
 }
 
-/// A list that is written as it is read.
+/// A list response that is encoded as the client reads it.
 struct ListBody {
     reader: ItemReader,
     shape: Shape,
     items: vec::IntoIter<Arc<KeyValue>>,
     head: Option<Vec<u8>>,
-    /// What follows the items, but for protobuf.
+    /// The text after the items; unused for protobuf.
     end: Vec<u8>,
     layout: Option<Layout>,
     first: bool,
     done: bool,
-    /// Made already, to be sent first.
+    /// A chunk that is already built, and is sent first.
     pending: Option<Bytes>,
-    /// Pieces that were made to know their length, before those that are still to be made.
+    /// Chunks that were built to learn their length. They precede the remaining items.
     made: VecDeque<Vec<u8>>,
     gzip: Option<Gzip>,
-    /// A piece that is dear to make has just been made, and more are to come.
+    /// An expensive chunk was just built, and more follow.
     has_worked: bool,
     _busy: Option<DropGuard>,
 }
@@ -223,7 +223,7 @@ impl ListBody {
         Ok(body)
     }
 
-    /// Everything before the first item. A protobuf envelope says first how long it is.
+    /// Builds everything before the first item. A protobuf envelope starts with its total length.
     fn make_head(&mut self, meta: &ListMeta) -> Result<Vec<u8>, Status> {
         let resource = self.reader.resource();
         let kind = &resource.kind;
@@ -234,7 +234,7 @@ impl ListBody {
         };
         let of_meta = |version: &str| format!("meta.k8s.io/{version}");
         let (kind, api_version, metadata_only) = match &self.shape {
-            // Upstream has no struct for these, so that their keys are sorted.
+            // Upstream has no struct for these lists, so their keys are sorted.
             Shape::Json if custom::of(resource).is_some() => {
                 let (kind, metadata) = (custom::list_kind(resource), meta.of_custom_objects());
                 self.end = format!("],\"kind\":\"{kind}\",\"metadata\":{metadata}}}\n").into();
@@ -246,7 +246,7 @@ impl ListBody {
             }
             Shape::Metadata(version) => {
                 let mut head = json(&format!("{METADATA_ONLY}List"), &of_meta(version), "\"items\"");
-                // Of all lists only this one has `null` for no items.
+                // Only this list kind has `null` instead of an empty array.
                 if self.items.len() == 0 {
                     head.pop();
                     self.end = b"null}\n".into();
@@ -263,8 +263,8 @@ impl ListBody {
         };
         let meta = meta.to_message();
         let mut length = splice::field_length(meta.len());
-        // What is small enough is put together at once; of the rest only the length is found out first, since
-        // going through thousands of objects twice costs as much again.
+        // Build the first chunks now, since a second pass over thousands of objects doubles the cost. For the
+        // remaining items, only compute the length.
         while self.items.len() > 0 && self.made.len() < MADE {
             let piece = self.piece(Vec::new())?;
             length += piece.len();
@@ -282,10 +282,10 @@ impl ListBody {
         Ok(out)
     }
 
-    /// Before the first piece, of a list in JSON that has items.
+    /// Sets the layout of a non-empty JSON list. Must be called before the first chunk.
     fn lay_out(&mut self, layout: Layout) -> Result<(), Status> {
         let around = self.head.as_ref().and_then(|head| layout.around(head, &self.end));
-        let (head, end) = around.ok_or_else(|| Status::internal("the list cannot be laid out"))?;
+        let (head, end) = around.ok_or_else(|| Status::internal("failed to format the list"))?;
         (self.head, self.end, self.layout) = (Some(head), end, Some(layout));
         Ok(())
     }
@@ -294,14 +294,14 @@ impl ListBody {
         self.done
     }
 
-    /// The next piece; `None` after the last.
+    /// The next chunk; `None` after the last.
     fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
         if self.done {
             return Ok(None);
         }
         let mut out = self.head.take().unwrap_or_default();
         match self.made.pop_front() {
-            // A whole piece, or the last.
+            // It is a full chunk, or the last one.
             Some(made) if out.is_empty() => out = made,
             Some(made) => out.extend_from_slice(&made),
             None => out = self.piece(out)?,
@@ -317,9 +317,9 @@ impl ListBody {
         Ok(Some(out.into()))
     }
 
-    /// Adds items up to the size of a piece.
+    /// Appends items until the chunk is full.
     fn piece(&mut self, mut out: Vec<u8>) -> Result<Vec<u8>, Status> {
-        // Lists of little are made in a buffer of little.
+        // Small lists do not need a full-size buffer.
         if self.items.len() > 64 {
             out.reserve(CHUNK + CHUNK / 8);
         }
@@ -371,12 +371,12 @@ impl ListBody {
             .row(kv, &rows, |row, frame| table::write_row(row, version, options.include, frame, *now, out))
     }
 
-    /// An item that is the object's JSON, or a part of it.
+    /// Appends the object's JSON, or only its metadata.
     fn object(&self, kv: &KeyValue, out: &mut Vec<u8>) -> Result<(), Status> {
         self.reader.json(kv, |frame| match &self.shape {
-            // Upstream's items carry their kind, unlike those of other lists.
+            // Upstream's items carry their kind here, unlike those of other lists.
             Shape::Metadata(version) => metadata_only(frame, version, out),
-            // As do custom objects.
+            // So do custom objects.
             _ if custom::of(self.reader.resource()).is_some() => out.extend_from_slice(&frame.object()),
             _ => {
                 out.push(b'{');
@@ -396,7 +396,8 @@ impl http_body::Body for ListBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
         loop {
-            // Others run in between, and the runtime looks for new requests. Its first poll is all that a yield does.
+            // Yield, so that other tasks run and the runtime polls for new requests. One poll of `yield_now`
+            // is enough for that.
             if std::mem::take(&mut this.has_worked) && pin!(tokio::task::yield_now()).poll(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -406,7 +407,7 @@ impl http_body::Body for ListBody {
             };
             this.has_worked = !this.done && (this.layout.is_some() || this.gzip.is_some());
             return Poll::Ready(match chunk {
-                // The answer has begun: breaking off is all that is left.
+                // The response has started, so it can only be aborted.
                 Err(status) => Some(Err(Box::new(status))),
                 Ok(Some(chunk)) => match &mut this.gzip {
                     None => Some(Ok(Frame::data(chunk))),

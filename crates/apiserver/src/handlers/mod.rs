@@ -1,4 +1,4 @@
-//! Requests about resources: which handler answers, one file per verb.
+//! Handlers for resource requests, one file per verb (upstream's `endpoints/handlers`).
 
 mod apply;
 mod body;
@@ -46,7 +46,7 @@ use crate::{
     streaming,
 };
 
-/// A request about a resource, all but its body.
+/// A resource request, without its body.
 pub(crate) struct Call<'a> {
     pub server: &'a Arc<ApiServer>,
     pub user: &'a Arc<UserInfo>,
@@ -60,7 +60,7 @@ pub(crate) struct Call<'a> {
     pub versions: Versions,
     pub trail: Option<audit::Trail>,
     pub deadline: Option<Instant>,
-    /// Whoever asks only wants to know whether it went well.
+    /// The client only needs the status code, not the response body.
     pub unread: bool,
 }
 
@@ -69,7 +69,7 @@ impl Call<'_> {
         self.headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
-    /// The form of an answer with the resource's objects.
+    /// Negotiates the format of a response that has the resource's objects.
     fn output(&self) -> Result<negotiation::Output, Status> {
         match custom::of(self.resource) {
             Some(_) => negotiation::custom(&self.headers, self.query),
@@ -77,7 +77,7 @@ impl Call<'_> {
         }
     }
 
-    /// The request's scope for the engine.
+    /// The request's scope for the registry.
     fn scope(&self) -> Scope<'_> {
         self.scope_of(&self.info.name)
     }
@@ -100,12 +100,12 @@ impl Call<'_> {
         }
     }
 
-    /// The namespace of the object: a Namespace itself has none.
+    /// The object's namespace; empty for cluster-scoped resources, including Namespaces.
     fn namespace(&self) -> &str {
         if self.resource.namespaced { &self.info.namespace } else { "" }
     }
 
-    /// An answer, or a refusal, with the warnings that have been gathered.
+    /// Adds the collected warnings to a response or an error.
     fn warned(&self, answer: Result<Response<Body>, Status>) -> Result<Response<Body>, Status> {
         let warnings = self.warnings.take();
         if warnings.is_empty() {
@@ -122,22 +122,22 @@ impl Call<'_> {
     }
 }
 
-/// The resource that a request is about, if it is served here.
+/// The resource that a request refers to, if this server serves it.
 pub(crate) fn find(server: &ApiServer, info: &RequestInfo) -> Option<ResourceRef> {
     let found = api::resource(&info.api_group, &info.api_version, &info.resource);
     let found = found.filter(|r| server.served.has(r)).map(ResourceRef::from);
     found.or_else(|| server.catalog.find(&info.api_group, &info.api_version, &info.resource))
 }
 
-/// The answer if nobody serves it.
+/// The response for a resource that no server serves.
 pub(crate) fn unknown(server: &ApiServer, info: &RequestInfo) -> Result<Response<Body>, Status> {
-    // Only built-in groups have routes to look for.
+    // Upstream has routes only for built-in groups.
     let group = &info.api_group;
     let known = group.is_empty() || server.served.iter().any(|r| *r.group == **group);
     if known { Err(response::no_route()) } else { Ok(response::not_found()) }
 }
 
-/// Lets the verb's handler answer.
+/// Dispatches a request to the handler for its verb.
 pub(crate) async fn resource(
     server: &Arc<ApiServer>,
     resource: &ResourceRef,
@@ -160,7 +160,7 @@ pub(crate) async fn resource(
     let headers = if connects { parts.headers.clone() } else { std::mem::take(&mut parts.headers) };
     let method = parts.method.clone();
     let trail = parts.extensions.get::<audit::Trail>().cloned();
-    // An audit may want to have the answer.
+    // The audit event may need the response body.
     let unread = trail.is_none() && parts.extensions.get::<client::Unread>().is_some();
     let warnings = Warnings::default();
     if let Some(Deprecation { warning, removal }) = Deprecation::of(resource) {
@@ -191,10 +191,10 @@ pub(crate) async fn resource(
     if connects {
         return call.warned(apart(|| connect::connect(&call, Request::from_parts(parts, body))).await);
     }
-    // Apart, or every request would carry the room that the largest of them needs.
+    // The futures are boxed, or every request would need as much memory as the largest of them.
     let response = match (&*info.verb, &*info.subresource) {
         ("get", "scale") => apart(|| subresource::get_scale(&call)).await,
-        // The one kind that is read and not stored.
+        // ComponentStatus is the only kind that is readable but not stored.
         ("get", "") if resource.storage.is_none() => apart(|| component_status::get(&call)).await,
         ("get", _) => get::get(&call).await,
         ("list", "") if resource.storage.is_none() => apart(|| component_status::list(&call)).await,

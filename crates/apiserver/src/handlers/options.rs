@@ -1,5 +1,5 @@
-//! The options that requests carry in their query, or for deletions in their body: parsed and held to
-//! upstream's rules (`ValidateListOptions`, `ValidateCreateOptions`, `ValidateDeleteOptions`, …).
+//! Request options, parsed from the query or from the body of a DELETE, and validated by upstream's rules
+//! (`ValidateListOptions`, `ValidateCreateOptions`, `ValidateDeleteOptions`, …).
 
 use apimachinery::{
     field::{self, ErrorList, Path, quote},
@@ -26,7 +26,7 @@ pub struct WriteOptions {
     /// Empty when not given.
     pub field_manager: String,
     pub field_validation: FieldValidation,
-    /// An apply takes what others own.
+    /// An apply takes ownership of conflicting fields.
     pub force: bool,
 }
 
@@ -44,7 +44,7 @@ impl WriteOptions {
         Self::read(query, kind, errors)
     }
 
-    /// Options of an apply, which has to say who applies.
+    /// Parses the options of an apply, which requires `fieldManager`.
     pub fn parse_apply(query: &Query) -> Result<Self, Status> {
         let mut errors = ErrorList::new();
         if query.get("fieldManager").unwrap_or_default().is_empty() {
@@ -74,7 +74,7 @@ impl WriteOptions {
         Ok(Self { dry_run, field_manager, field_validation, force: false })
     }
 
-    /// As an object of `meta.k8s.io/v1`, without what is as usual.
+    /// The options as a `meta.k8s.io/v1` object, without default values.
     pub fn describe(&self, kind: &str) -> Value {
         let mut options = described(kind, self.dry_run);
         if !self.field_manager.is_empty() {
@@ -116,7 +116,7 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    /// From the query, when there is no body.
+    /// Parses the options from the query, for a request without a body.
     pub fn from_query(query: &Query) -> Result<Self, Status> {
         let mut errors = ErrorList::new();
         let options = Self {
@@ -146,7 +146,7 @@ impl DeleteOptions {
         options.validate(errors)
     }
 
-    /// As an object of `meta.k8s.io/v1`.
+    /// The options as a `meta.k8s.io/v1` object.
     pub fn describe(&self) -> Value {
         let mut options = described("DeleteOptions", self.dry_run);
         if let Some(seconds) = self.grace_period_seconds {
@@ -231,7 +231,8 @@ impl ListOptions {
         let match_path = Path::new("resourceVersionMatch");
         let mut forbid = |path: &Path<'_>, why: &str| errors.push(field::Error::forbidden(path, why));
         if watch {
-            // Upstream's defaults give such a watch a `resourceVersionMatch`. Others ignore the token.
+            // Upstream's defaulting gives such a watch a `resourceVersionMatch`. Other watches ignore the
+            // continue token.
             let is_defaulted = matching.is_empty() && send.is_none() && matches!(version, "" | "0");
             if !continue_token.is_empty() && is_defaulted {
                 forbid(&match_path, "resourceVersionMatch is forbidden when continue is provided");
@@ -317,7 +318,7 @@ impl ListOptions {
             timeout_seconds: integer(query, "timeoutSeconds")?,
             limit: integer(query, "limit")?.map_or(0, |l| usize::try_from(l).unwrap_or(0)),
             continue_token: continue_token.to_owned(),
-            // A watch from any version begins with the state, as it always did.
+            // A watch without a specific version starts with the initial events, for backward compatibility.
             send_initial_events: match send {
                 None if watch && matches!(version, "" | "0") => Some(true),
                 send => send.map(|_| query.flag("sendInitialEvents")),
@@ -325,10 +326,11 @@ impl ListOptions {
         })
     }
 
-    /// A request whose path names an object selects that one. The name may have come from the field selector.
+    /// Restricts the selection to the object that the path names. The name may have come from the field
+    /// selector.
     ///
     /// # Errors
-    /// 400 when the field selector selects another.
+    /// 400 if the field selector selects another name.
     pub fn select_name(&mut self, name: &str) -> Result<(), Status> {
         if name.is_empty() {
             return Ok(());

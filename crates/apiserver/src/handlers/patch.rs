@@ -1,5 +1,5 @@
-//! PATCH: JSON patch, merge patch and strategic merge patch; [`super::apply`] is the fourth. Texts of upstream's
-//! `handlers/patch.go`.
+//! PATCH with a JSON patch, merge patch or strategic merge patch. Apply patches are in [`super::apply`].
+//! Messages follow upstream's `handlers/patch.go`.
 
 use apimachinery::{
     codec, field,
@@ -71,10 +71,10 @@ pub(super) enum PatchType {
     Apply,
 }
 
-/// The patch's form.
+/// The patch type, from `Content-Type`.
 ///
 /// # Errors
-/// 415 with the forms that there are.
+/// 415, with the supported media types.
 pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     let raw = call.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let given = negotiation::media_type(raw);
@@ -97,7 +97,7 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     }
 }
 
-/// Reads a patch that is an object, and what strict reading has to say about it.
+/// Parses a patch that is a JSON object. Also returns its strict decoding errors.
 fn object_patch(bytes: &[u8], prefix: &str) -> Result<(Value, Vec<String>), Status> {
     let bad = |why: String| Status::bad_request(format!("{prefix}{why}"));
     let (value, duplicates) = codec::json::parse(bytes).map_err(|e| bad(e.to_string()))?;
@@ -110,14 +110,14 @@ fn object_patch(bytes: &[u8], prefix: &str) -> Result<(Value, Vec<String>), Stat
     }
 }
 
-/// What strict reading of a JSON patch has to say.
+/// The strict decoding errors of a JSON patch.
 fn json_patch_complaints(bytes: &[u8], patch: &json::Patch) -> Vec<String> {
     let duplicates = codec::json::parse(bytes).map(|(_, duplicates)| duplicates).unwrap_or_default();
     let duplicates = duplicates.into_iter().map(|text| format!("json patch {text}"));
     patch.unknown_fields().into_iter().chain(duplicates).collect()
 }
 
-/// The object after the patch, in normal form and with defaults.
+/// Applies the patch, then normalizes and defaults the result.
 pub(super) fn apply(
     patch_type: PatchType,
     bytes: &Bytes,
@@ -130,11 +130,12 @@ pub(super) fn apply(
     let schema = api::schema();
     let lenient = validation == FieldValidation::Ignore;
     let (patched, mut complaints) = patched(patch_type, bytes, old, expected, lenient)?;
-    // Of a custom object upstream drops the empty list before it looks for owners: only `[{}]` forgets them.
+    // For custom objects, upstream drops an empty list before it reads the managed fields, so only `[{}]`
+    // resets them.
     let resets =
         custom.is_none() && patched["metadata"]["managedFields"].as_array().is_some_and(List::is_empty);
     let invalid = |why: String| {
-        // made again rather than kept: nearly always nobody asks
+        // Recomputed rather than kept, since errors are rare.
         let shown = if patch_type == PatchType::Strategic {
             object_patch(bytes, "").map(|(patch, _)| strategic::go_print(&patch))
         } else {
@@ -162,14 +163,15 @@ pub(super) fn apply(
     let top = |key: &str| value[key].as_str().unwrap_or_default();
     let (given, kind) = (top("apiVersion"), top("kind"));
     let same = given == api_version && kind == expected.kind;
-    // Upstream knows what a built-in object is: after a strategic patch it does not look, after others it fills in the kind.
+    // For built-in kinds, upstream ignores the kind after a strategic patch, and fills in a missing one after
+    // other patches.
     let is_unsaid = kind.is_empty() && (given.is_empty() || given == api_version);
     let is_known = custom.is_none() && (patch_type == PatchType::Strategic || is_unsaid);
     if !same && is_known {
         value["apiVersion"] = json!(api_version);
         value["kind"] = json!(expected.kind);
     } else if !same {
-        // Upstream reads the result as what it says it is.
+        // Upstream decodes the result as the kind that it declares.
         return Err(invalid(match kind == expected.kind {
             true => format!("no kind {kind:?} is registered for version {given:?}"),
             false => format!("{given}, Kind={kind} is not {api_version}, Kind={}", expected.kind),
@@ -182,8 +184,8 @@ pub(super) fn apply(
     Ok(value)
 }
 
-/// What is said of a value that does not fit its field. Of a strategic patch upstream says only that it "cannot restore" a map
-/// or a list; here that comes before the field is named.
+/// The error for a value of the wrong type. For a strategic patch, upstream says only that it "cannot
+/// restore" a map or a slice; we add the field's name after that.
 fn mismatch(patch_type: PatchType, error: &codec::Error) -> String {
     let (PatchType::Strategic, codec::Error::Mismatch { found, target, .. }) = (patch_type, error) else {
         return error.to_string();
@@ -202,7 +204,7 @@ fn mismatch(patch_type: PatchType, error: &codec::Error) -> String {
     format!("cannot restore {wanted} from {found}: {error}")
 }
 
-/// The object after the patch, as the patch leaves it, and what strict reading has to say of the patch.
+/// Returns the raw result of the patch, and the patch's strict decoding errors.
 fn patched(
     patch_type: PatchType,
     bytes: &Bytes,
@@ -241,11 +243,12 @@ fn patched(
                 complaints = duplicates;
             }
             let mut patch = if patch.is_null() { json!({}) } else { patch };
-            // Upstream makes its types of the result without JSON between, and takes `2.0` for an integer there.
+            // Upstream converts the result to its types without going through JSON, and accepts `2.0` as an
+            // integer there.
             codec::whole::numbers(&mut patch, &Value::Null);
             strategic::apply(api::schema(), expected.object, old.clone(), patch).map_err(fault)?
         }
-        PatchType::Apply => return Err(Status::internal("an apply is no patch of this kind")),
+        PatchType::Apply => return Err(Status::internal("an apply patch is not supported here")),
     };
     Ok((patched, complaints))
 }

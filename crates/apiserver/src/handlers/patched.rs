@@ -1,4 +1,4 @@
-//! What all four forms of a patch have in common.
+//! The final steps that all four patch types share.
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -9,7 +9,7 @@ use crate::{
     registry::{conversion, meta},
 };
 
-/// What follows from the fields of a changed object. `done`: see [`kinds::defaults::apply_after`].
+/// Applies defaults to a patched object. For `done`, see [`kinds::defaults::apply_after`].
 pub(super) fn settle(
     custom: Option<&Custom>,
     expected: Expected<'_>,
@@ -26,7 +26,7 @@ pub(super) fn settle(
     }
 }
 
-/// The patched object if it is still the one that the request names.
+/// Checks that the patched object still has the name and namespace of the request.
 pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
     meta::match_namespace(&mut object, call.namespace())?;
     meta::match_name(&object, &call.info.name)?;

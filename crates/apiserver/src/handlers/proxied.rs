@@ -1,5 +1,5 @@
-//! `pods/proxy`, `services/proxy`, `nodes/proxy`: the request goes on to an address of the pod, of an endpoint, or
-//! of the node (upstream's `UpgradeAwareHandler` around each kind's `ResourceLocation`).
+//! Handlers for `pods/proxy`, `services/proxy` and `nodes/proxy`, which forward a request to a pod, an
+//! endpoint or a node (upstream's `UpgradeAwareHandler` with each kind's `ResourceLocation`).
 
 use std::io::{Read, Write};
 
@@ -22,10 +22,11 @@ use crate::{
     server::{Body, BoxError, body},
 };
 
-/// A page larger than this is not looked through for links.
+/// Links are not rewritten in pages larger than this.
 const LARGEST_PAGE: usize = 16 << 20;
 
-/// The path up to `/proxy`, and what is asked of the other side: decoded, and without dots. A `path` in the query means nothing.
+/// Splits the path into the prefix up to `/proxy` and the backend's path, which is decoded and has no dot
+/// segments. A `path` query parameter is ignored.
 pub(super) fn path<'a>(call: &Call<'a>) -> (&'a str, String) {
     // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
     let (whole, segments) = (&*call.info.path, if call.resource.namespaced { 7 } else { 5 });
@@ -46,7 +47,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let (prefix, rest) = (&*percent::encode_path(prefix), &*percent::encode_path(&rest));
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     if rest.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
-        // Links of the page would lead elsewhere (kubernetes issue 4958).
+        // Without the trailing slash, the page's relative links would break (kubernetes issue 4958).
         return redirect(&format!("{prefix}/{query}"));
     }
     let path = if rest.is_empty() { "/" } else { rest };
@@ -58,7 +59,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let host = call.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let host = host.or(uri.authority().map(|a| a.as_str())).unwrap_or_default().to_owned();
     if let (false, Ok(host)) = (request.headers().contains_key(header::HOST), host.parse()) {
-        // HTTP/2 has no such header; what we speak on has.
+        // HTTP/2 has no `Host` header, but the backend connection needs one.
         request.headers_mut().insert(header::HOST, host);
     }
     let answer = backend.forward(&route, request).await?;
@@ -73,7 +74,7 @@ fn redirect(location: &str) -> Result<Response<Body>, Status> {
     Ok(response)
 }
 
-/// Links and redirects in the answer come back through the proxy.
+/// Rewrites links and redirects in the response so that they go through the proxy.
 async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Response<Body>, Status> {
     if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
         return Ok(answer);
@@ -107,20 +108,21 @@ async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Res
         }
     }
     if let Some(new) = rewritten(&content, &encoding, page) {
-        // Of an answer to HEAD the length is not ours to know.
+        // For HEAD, the length of the rewritten page is unknown.
         parts.headers.remove(header::CONTENT_LENGTH);
         return Ok(Response::from_parts(parts, body(new)));
     }
     Ok(Response::from_parts(parts, body(content)))
 }
 
-/// What has been read of a body, and the rest of it.
+/// Prepends the bytes that were already read to the rest of a body.
 fn joined(begin: Vec<u8>, rest: Body) -> Body {
     let begin = stream::iter([Ok::<_, BoxError>(Frame::data(Bytes::from(begin)))]);
     StreamBody::new(begin.chain(BodyStream::new(rest))).boxed_unsync()
 }
 
-/// The page with its links mended, packed as it came; `None` for what cannot be read, or would be too large.
+/// Rewrites a page's links, keeping its content encoding. `None` if it cannot be decoded, or would be too
+/// large.
 fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<Vec<u8>> {
     if content.is_empty() {
         return None;

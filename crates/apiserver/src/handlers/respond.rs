@@ -1,4 +1,4 @@
-//! Turning what the engine found into an answer.
+//! Builds responses from the registry's results.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Call<'_> {
         }
     }
 
-    /// An object as it is stored; in plain JSON from the kept bytes.
+    /// Responds with a stored object. Plain JSON comes from the encoding cache.
     pub(super) fn respond_stored(
         &self,
         code: u16,
@@ -97,7 +97,7 @@ impl Call<'_> {
                     resource_version: metadata["resourceVersion"].as_str().unwrap_or_default().to_owned(),
                     ..transform::ListMeta::default()
                 };
-                // A subresource may be of another kind than its resource.
+                // A subresource may have a different kind than its resource.
                 let shown = match &value["kind"] {
                     Value::String(kind) if *kind != *self.resource.kind => {
                         table::Shown::of_other(self.resource, kind)
@@ -120,7 +120,7 @@ impl Call<'_> {
     }
 }
 
-/// The type of an object by what it calls itself.
+/// The type of an object, from its apiVersion and kind.
 fn api_type(value: &Value) -> Option<apimachinery::schema::TypeId> {
     let (group, version) = apimachinery::gvk::split(value["apiVersion"].as_str()?).ok()?;
     api::object_type(group, version, value["kind"].as_str()?)

@@ -1,5 +1,5 @@
-//! Whether a resource takes a method at a path. Upstream has a table of routes for built-in kinds and goes by the verb
-//! for custom ones, so the two are refused in different words.
+//! Checks that a resource supports a method at a path. Upstream uses a route table for built-in kinds and the
+//! verb for custom ones, so their errors differ.
 
 use apimachinery::{
     schema::{Resource, Subresource},
@@ -9,7 +9,7 @@ use http::{Method, Request};
 
 use crate::{negotiation, request::RequestInfo, response, server::Body};
 
-/// The subresource that a request for a built-in kind is about.
+/// Routes a request for a built-in kind, and returns its subresource.
 pub(super) fn built_in<'a>(
     resource: &'a Resource,
     info: &RequestInfo,
@@ -26,7 +26,7 @@ pub(super) fn built_in<'a>(
         return Err(response::no_route());
     }
     let verbs = subresource.map_or(&resource.verbs, |s| &s.verbs);
-    // What is proxied may be asked with any of these; OPTIONS is no verb of ours.
+    // The proxy subresource also accepts OPTIONS, which maps to no verb.
     let proxied =
         &*info.subresource == "proxy" && *request.method() == Method::OPTIONS && info.verb.is_empty();
     let named = info.parts.len() > 1;
@@ -35,7 +35,7 @@ pub(super) fn built_in<'a>(
         "create" => named && subresource.is_none() || everywhere,
         "update" | "patch" => !named,
         "deletecollection" => everywhere,
-        // Routes are there for GET, and HEAD is another method to them.
+        // Upstream registers routes for GET, which do not match HEAD.
         _ => *request.method() == Method::HEAD && info.subresource != "proxy",
     };
     if !proxied && (misplaced || !verbs.iter().any(|verb| *verb == info.verb)) {
@@ -47,7 +47,7 @@ pub(super) fn built_in<'a>(
     Ok(subresource)
 }
 
-/// Whether the path of a custom kind has a namespace just where one is needed.
+/// Whether the path of a custom resource has a namespace exactly when it needs one.
 pub(super) fn is_in_scope(resource: &Resource, info: &RequestInfo) -> bool {
     match info.namespace.is_empty() {
         true => !resource.namespaced || matches!(&*info.verb, "list" | "watch"),
@@ -55,7 +55,7 @@ pub(super) fn is_in_scope(resource: &Resource, info: &RequestInfo) -> bool {
     }
 }
 
-/// The subresource that a request for a custom kind is about.
+/// Routes a request for a custom resource, and returns its subresource.
 pub(super) fn custom<'a>(
     resource: &'a Resource,
     info: &RequestInfo,
@@ -70,13 +70,13 @@ pub(super) fn custom<'a>(
     }
     match (&*info.verb, info.name.is_empty()) {
         ("update" | "patch", true) => Err(Status::bad_request("name must be provided")),
-        // It would be authorized for one name and could make an object of another.
+        // The request would be authorized for one name, and could create an object with another.
         ("create", false) => Err(response::wrong_method()),
         _ => Ok(subresource),
     }
 }
 
-/// The forms that a path's answers may have besides the usual ones.
+/// The route's class, which determines its additional media types.
 fn streams(info: &RequestInfo) -> negotiation::Route {
     match (&*info.verb, &*info.subresource) {
         (_, "exec" | "attach" | "portforward" | "proxy") => negotiation::Route::Anything,
@@ -92,11 +92,11 @@ fn path_exists(resource: &Resource, info: &RequestInfo) -> bool {
     if info.parts.len() > 3 && !proxies {
         return false;
     }
-    // What can only be created has no names.
+    // Create-only resources have no paths with a name.
     if info.parts.len() == 2 && resource.verbs.iter().all(|verb| *verb == "create") {
         return false;
     }
-    // `/api/v1/namespaces/x` names the object x, not a namespace for it.
+    // In `/api/v1/namespaces/x`, x is the object's name, not its namespace.
     let itself = resource.plural == "namespaces"
         && resource.group.is_empty()
         && info.parts.get(1).is_some_and(|name| *name == info.namespace);

@@ -1,5 +1,4 @@
-//! Where a watch gets its events: from the store, or, for custom resources that a webhook converts, from a task that
-//! has them converted.
+//! The event source of a watch: the store, or a task that runs events through a CRD's conversion webhook.
 
 use std::{
     sync::{
@@ -18,12 +17,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{custom, server::ApiServer};
 
-/// Batches that are converted ahead of a watcher.
+/// How many batches are converted ahead of the watcher.
 const AHEAD: usize = 16;
-/// How often the task of an idle watch says how far the store has come.
+/// How often the task of an idle watch publishes the store's progress.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// What ends a watch.
+/// An error that ends a watch.
 pub(super) enum Fault {
     Store(etcd::Error),
     Conversion(Box<Status>),
@@ -58,7 +57,7 @@ impl Source {
         }
     }
 
-    /// The next poll yields a batch without looking further.
+    /// Whether the next poll yields a batch immediately.
     pub(super) fn has_more(&self) -> bool {
         match self {
             Self::Store(stream) => stream.has_more(),
@@ -71,7 +70,7 @@ impl Source {
         match self {
             Self::Store(stream) => stream.progress(),
             Self::Converted { batches, seen, .. } => {
-                // What was sent before it was said is in the queue.
+                // Batches that were sent before this progress was published are in the channel.
                 let seen = seen.load(Ordering::Acquire);
                 if batches.is_empty() { seen } else { 0 }
             }

@@ -1,4 +1,4 @@
-//! Subresources with a kind of their own: scale, binding, eviction, token.
+//! Handlers for subresources that have their own kind: scale, binding, eviction and token.
 
 use apimachinery::status::Status;
 use http::Response;

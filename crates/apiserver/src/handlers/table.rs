@@ -1,4 +1,4 @@
-//! Objects as rows of a Table, which is what kubectl prints.
+//! Converts objects into the `Table` that kubectl prints.
 
 use std::cmp::Ordering;
 
@@ -45,7 +45,7 @@ impl Options {
     }
 }
 
-/// How a kind is shown: built-in ones by what `kinds` says, custom ones by their definition.
+/// The columns of a kind: from crate `kinds` for built-in ones, from the CRD for custom ones.
 pub(super) enum Shown {
     BuiltIn(&'static Columns),
     Custom(ResourceRef),
@@ -59,7 +59,7 @@ impl Shown {
         }
     }
 
-    /// An answer of another kind than the resource's own.
+    /// The columns for a response whose kind differs from the resource's.
     pub(super) fn of_other(resource: &ResourceRef, kind: &str) -> Self {
         match custom::of(resource) {
             Some(_) if kind == "Scale" => Self::BuiltIn(&kinds::columns::CUSTOM_SCALE),
@@ -74,7 +74,7 @@ impl Shown {
         }
     }
 
-    /// Null without headers, as Go writes a list that is not there.
+    /// Null if headers are off, as Go writes a nil slice.
     fn definitions(&self, options: Options) -> Value {
         let all: List = match self {
             _ if !options.headers => return Value::Null,
@@ -113,7 +113,7 @@ impl Shown {
         }
     }
 
-    /// The order of rows where it is not that of the list.
+    /// The row order, if it differs from the list's order.
     pub(super) fn order(&self) -> Option<fn(&Value, &Value) -> Ordering> {
         match self {
             Self::BuiltIn(columns) => columns.order,
@@ -122,7 +122,7 @@ impl Shown {
     }
 }
 
-/// A Table of these objects.
+/// Builds a Table of these objects.
 pub(super) fn build(
     shown: &Shown,
     version: &str,
@@ -146,16 +146,16 @@ pub(super) fn build(
     })
 }
 
-/// The columns' definitions as JSON.
+/// The column definitions as JSON.
 pub(super) fn definitions(shown: &Shown, options: Options) -> String {
     shown.definitions(options).to_string()
 }
 
-/// When a second look at the cells is taken, to see which of them move with time.
+/// The cells are computed a second time at this offset, to find those that depend on the clock.
 const LATER: SignedDuration = SignedDuration::from_hours(24 * 5000);
 
-/// An object's row, and whether it can be kept: nothing in it moves with time but the time since the object's
-/// creation, which is filled in by [`write_row`].
+/// Builds an object's row, and returns whether it is cacheable. It is if only the age depends on the clock;
+/// [`write_row`] fills that in.
 pub(super) fn make_row(shown: &Shown, object: &Value, now: Timestamp) -> (Row, bool) {
     let cells = shown.cells(object, now);
     let later = now.saturating_add(LATER).unwrap_or(now);
@@ -189,7 +189,7 @@ pub(super) fn make_row(shown: &Shown, object: &Value, now: Timestamp) -> (Row, b
     (row, keepable)
 }
 
-/// A row with what is included of the object, whose JSON is `frame`.
+/// Writes a row, with the requested part of the object. `frame` has the object's JSON.
 pub(super) fn write_row(
     row: &Row,
     version: &str,

@@ -1,4 +1,4 @@
-//! Objects and lists reduced to their metadata.
+//! List metadata, and the conversion of objects to `PartialObjectMetadata`.
 
 use apimachinery::managed_fields;
 use tree::{Value, json};
@@ -14,7 +14,7 @@ pub(super) struct ListMeta {
 }
 
 impl ListMeta {
-    /// As JSON, in Go's order. Nothing in it needs escaping.
+    /// As JSON, in Go's field order. No value needs escaping.
     pub(super) fn to_json(&self) -> String {
         let mut out = format!("{{\"resourceVersion\":\"{}\"", self.resource_version);
         if !self.continue_token.is_empty() {
@@ -26,7 +26,7 @@ impl ListMeta {
         out + "}"
     }
 
-    /// A list of custom objects also says that nothing follows.
+    /// For lists of custom objects, which include an empty `continue`.
     pub(super) fn of_custom_objects(&self) -> Value {
         let mut value = self.to_value();
         value["continue"] = json!(self.continue_token);

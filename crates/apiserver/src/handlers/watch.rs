@@ -1,4 +1,4 @@
-//! Watches: the state at the start if it is wanted, then the store's events, as frames.
+//! Watch requests: streams the initial events if requested, then the store's events.
 
 use std::{
     future::Future,
@@ -40,15 +40,15 @@ use crate::{
     },
 };
 
-/// About how often a watcher that wants bookmarks gets one while nothing happens.
+/// The approximate interval between bookmarks on an idle watch.
 const BOOKMARK: Duration = Duration::from_secs(60);
-/// Frames that are there at the same time go out together up to this many bytes.
+/// Frames that are ready together are sent in one chunk of up to this size.
 const CHUNK: usize = 16 << 10;
-/// A state of so few objects is not worth keeping a seat for.
+/// A watch with at most this many initial events releases its seat at once.
 const FEW: usize = 64;
-/// After so many chunks without a pause a watcher looks whether its time is over.
+/// After this many consecutive chunks, a watch checks its deadline.
 const UNBROKEN: u32 = 64;
-/// A `timeoutSeconds` beyond this is no limit; a timer cannot be set for any time.
+/// Upper bound for `timeoutSeconds`, since a timer cannot be set arbitrarily far ahead.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
@@ -70,11 +70,11 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let mut out = Out::default();
     let mut initial = Vec::new();
     let mut initial_end = None;
-    // There must be a revision after it.
+    // `start + 1` must not overflow.
     let mut start = i64::try_from(from).unwrap_or(i64::MAX).min(i64::MAX - 1);
     let mut ended = false;
     if with_state {
-        // "Not older than".
+        // The semantics of `NotOlderThan`.
         if let Err(status) = storage.wait_for(from).await {
             out.push(view.error(&status));
             ended = true;
@@ -102,7 +102,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         initial: initial.into_iter(),
         initial_end,
         stream: (!ended).then(|| {
-            // Without bookmarks a client comes back with the version of its last event, however old that is.
+            // Without bookmarks, a client resumes from the version of its last event, however old that is.
             let stream = store.watch(Watch::new(keys).start_revision(start + 1).beyond_compaction());
             Source::new(call.server, call.resource, stream)
         }),
@@ -117,13 +117,13 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     Ok(response)
 }
 
-/// What ends a watch besides its own time: the server's end, and that of a custom resource's definition as it is.
+/// The token that ends a watch early: on server shutdown, or when a custom resource's CRD changes.
 fn end_of(call: &Call<'_>) -> CancellationToken {
     let custom = custom::of(call.resource);
     custom.map_or_else(|| call.server.shutdown.clone(), |custom| custom.definition.current.clone())
 }
 
-/// Between once and twice the configured time, so that watchers do not come back all at once.
+/// Between once and twice the configured timeout, so that watchers do not all reconnect together.
 fn random_lifetime(call: &Call<'_>) -> Duration {
     let mut bytes = [0; 4];
     call.server.entropy.fill(&mut bytes);
@@ -131,16 +131,17 @@ fn random_lifetime(call: &Call<'_>) -> Duration {
     least_lifetime(call.server.settings.min_watch).mul_f64(1.0 + part)
 }
 
-/// Zero is no limit.
+/// Zero means no limit.
 fn least_lifetime(configured: Duration) -> Duration {
     if configured.is_zero() { LONGEST } else { configured.min(LONGEST) }
 }
 
-/// Frames to be sent. One alone is sent as it is, shared with the other watchers; several are put together, but for long ones.
+/// Frames waiting to be sent. A single frame is sent without a copy, shared with other watchers. Several are
+/// concatenated, except for large ones.
 #[derive(Default)]
 struct Out {
     one: Bytes,
-    /// With the first.
+    /// All frames, including the first, if there is more than one.
     several: Vec<Bytes>,
     length: usize,
 }
@@ -167,7 +168,7 @@ impl Out {
         self.length
     }
 
-    /// The next piece; frames may be left.
+    /// Takes the next chunk; frames may remain.
     fn take(&mut self) -> Bytes {
         let Out { one, mut several, .. } = std::mem::take(self);
         if several.is_empty() {
@@ -183,15 +184,15 @@ impl Out {
     }
 }
 
-/// What may happen to a watcher besides events.
+/// A reason to wake a watch, other than an event.
 enum Occasion {
-    /// Of its time, of the server, or of its definition as it is.
+    /// The deadline has passed, the server is stopping, or the CRD has changed.
     End,
     Bookmark,
 }
 
-/// One timer for the deadline and the bookmarks, and the server's end. An event comes a thousand times more often
-/// than any of these, so after an event they are only looked at: who waits is registered once.
+/// One timer for the deadline and the bookmarks, plus the shutdown token. Events are far more frequent than
+/// these, so the waker is registered once, and later polls only check flags.
 struct Idle {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
@@ -220,7 +221,8 @@ impl Idle {
             (self.shutdown.is_cancelled(), self.timer.is_elapsed())
         } else {
             self.registered = Some(cx.waker().clone());
-            // In a task that has used up its budget the timer would not be set, and it is not asked again.
+            // In a task that has used up its Tokio budget the timer would not be registered, and it is not
+            // polled again.
             let timer = pin!(unconstrained(self.timer.as_mut()));
             (self.shut_down.as_mut().poll(cx).is_ready(), timer.poll(cx).is_ready())
         };
@@ -247,28 +249,28 @@ fn next(deadline: Instant, bookmarks: bool) -> Instant {
 struct WatchBody {
     view: View,
     out: Out,
-    /// The state at the start, as far as it is not sent yet.
+    /// The initial objects that are not sent yet.
     initial: vec::IntoIter<Arc<KeyValue>>,
-    /// Until that is sent.
+    /// Holds the seat until the initial objects are sent.
     busy: Option<DropGuard>,
-    /// The end of the state is to be told, and the time since the beginning to be counted.
+    /// Set if the initial events end with a bookmark: the histogram for their duration, and the start time.
     initial_end: Option<(Histogram, Instant)>,
-    /// `None`: over, once everything before is sent.
+    /// `None` once the watch has ended; pending frames are still sent.
     stream: Option<Source>,
     start: i64,
-    /// The newest version that the client knows of.
+    /// The newest resourceVersion that the client has seen.
     sent: i64,
     idle: Idle,
-    /// Looked at only when all is sent.
+    /// Polled only after everything is sent.
     place: Option<Place>,
-    /// Sent since anything but the stream was looked at.
+    /// Chunks sent since the timer and the shutdown token were last checked.
     unbroken: u32,
-    /// How many went out, of all watches of the resource.
+    /// Counts the events sent by all watches of the resource.
     events: Counter,
 }
 
 impl WatchBody {
-    /// Ends the watch with what went wrong.
+    /// Ends the watch with an ERROR event.
     fn fail(&mut self, status: &Status) {
         self.out.push(self.view.error(status));
         self.stream = None;
@@ -280,10 +282,10 @@ impl WatchBody {
         self.out.push(self.view.bookmark(self.sent, false));
     }
 
-    /// Puts the next object of the initial state into `out`, or what tells of its end.
+    /// Queues the next initial object, or the bookmark that ends them.
     ///
     /// # Returns
-    /// False when that is behind.
+    /// False once the initial events are complete.
     fn start(&mut self) -> bool {
         if let Some(kv) = self.initial.next() {
             if self.view.selects(&kv) {
@@ -302,7 +304,7 @@ impl WatchBody {
             return true;
         }
         if self.busy.take().is_some() {
-            // Used up, it still has room for every object, selected or not.
+            // The exhausted iterator still holds an allocation sized for every object, selected or not.
             self.initial = Vec::new().into_iter();
         }
         if let Some((durations, began)) = self.initial_end.take() {
@@ -315,7 +317,7 @@ impl WatchBody {
 
     fn take(&mut self, batch: &etcd::Batch) {
         for event in &batch.events {
-            // A client may name a version that is still to come.
+            // A client may start from a future version.
             if event.kv.mod_revision <= self.start {
                 continue;
             }
@@ -323,7 +325,8 @@ impl WatchBody {
                 Ok(Some(frame)) => {
                     self.sent = event.kv.mod_revision;
                     self.events.inc();
-                    // Who reads the event from the log later finds the frame only while its version lives.
+                    // Keep the revision alive, so that watchers that read the event from the log later can
+                    // share the frame.
                     self.out.push(if frame.len() >= LONG { holding(frame, event.kv.clone()) } else { frame });
                 }
                 Ok(None) => {}
@@ -332,14 +335,14 @@ impl WatchBody {
         }
     }
 
-    /// Looks at everything but the stream.
+    /// Polls the timer and the shutdown token.
     fn look_up(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.unbroken = 0;
         match ready!(self.idle.poll(cx)) {
             Occasion::Bookmark => self.bookmark(),
             Occasion::End => {
-                // The last word tells where to go on from. Without one, client-go takes a watch that ends in its
-                // first second for broken, and lists anew.
+                // A final bookmark tells the client where to resume. Without one, client-go treats a watch
+                // that ends within a second as failed, and relists.
                 if self.idle.bookmarks {
                     self.bookmark();
                 }
@@ -349,10 +352,10 @@ impl WatchBody {
         Poll::Ready(())
     }
 
-    /// Takes from the stream what it has at hand.
+    /// Takes the events that the stream has ready.
     ///
     /// # Returns
-    /// Pending when nothing is there and `out` is empty.
+    /// Pending if there are none and `out` is empty.
     fn follow(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(stream) = &mut self.stream {
             match stream.poll_next(cx) {
@@ -384,7 +387,7 @@ impl http_body::Body for WatchBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
         while this.out.length() < CHUNK && this.start() {}
-        // A watcher with a backlog ends in time, too.
+        // A watcher with a backlog must also end at its deadline.
         if this.out.is_empty() && this.unbroken >= UNBROKEN {
             let _ = this.look_up(cx);
         }

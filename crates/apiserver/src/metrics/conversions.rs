@@ -1,4 +1,4 @@
-//! Conversions of custom objects by webhooks, under upstream's names
+//! Metrics of CRD conversion webhooks, under upstream's names
 //! (`apiextensions-apiserver/pkg/apiserver/conversion/metrics.go`).
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 use super::{Durations, Labels, Series};
 
-/// Upstream's buckets of one request, in seconds.
+/// Upstream's buckets for request durations, in seconds.
 const REQUEST: [f64; 15] =
     [0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 45.0, 60.0];
 
@@ -16,23 +16,23 @@ fn request() -> Histogram {
     Histogram::new(REQUEST)
 }
 
-/// From a millisecond on, each twice the one before.
+/// Exponential buckets that start at 1 ms and double.
 fn conversion() -> Histogram {
     Histogram::new(std::iter::successors(Some(0.001), |last| Some(last * 2.0)).take(15))
 }
 
-/// Why a webhook's answer was of no use.
+/// Why a conversion failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// There was none.
+    /// The call failed.
     Call,
-    /// It is no review, or says no.
+    /// The response is not a ConversionReview, or reports a failure.
     Malformed,
-    /// It has too few or too many objects.
+    /// The response has too few or too many objects.
     Partial,
-    /// It has none.
+    /// The response has no objects.
     Nothing,
-    /// It has an object that is not what was sent.
+    /// An object in the response does not match the one that was sent.
     Invalid,
 }
 
@@ -49,7 +49,7 @@ impl Failure {
 }
 
 pub struct Conversions {
-    /// By definition and versions.
+    /// By CRD and versions.
     conversions: Series<Histogram>,
     requests: Family<Labels, Counter>,
     durations: Durations,
@@ -64,17 +64,17 @@ impl Conversions {
         };
         registry.register(
             "apiserver_crd_conversion_webhook_duration_seconds",
-            "How long a webhook took to convert, by definition and versions",
+            "Duration of conversion webhook calls in seconds, by CRD and versions",
             this.conversions.family(),
         );
         registry.register(
             "apiserver_conversion_webhook_request",
-            "Requests to conversion webhooks, by how they ended",
+            "Number of conversion webhook requests, by result",
             this.requests.clone(),
         );
         registry.register(
             "apiserver_conversion_webhook_duration_seconds",
-            "How long they took",
+            "Duration of conversion webhook requests in seconds",
             this.durations.clone(),
         );
         this
@@ -84,7 +84,7 @@ impl Conversions {
         self.conversions.retain(stays);
     }
 
-    /// A webhook was asked for objects of a definition.
+    /// Records one webhook call for a CRD.
     pub fn observe(
         &self,
         definition: &str,

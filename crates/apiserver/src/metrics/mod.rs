@@ -1,6 +1,8 @@
-//! `/metrics`: what this server really measures, under upstream's names.
+//! The `/metrics` endpoint. It has only what this server actually measures, under upstream's names.
 //!
-//! What is a state and not an event (objects stored, the process) is read when somebody asks.
+//! Gauges of current state, such as object counts and process figures, are computed on each scrape.
+//!
+//! **Invariant:** label values never come from a client.
 
 pub mod conversions;
 mod key_fetches;
@@ -43,27 +45,27 @@ use crate::server::{ApiServer, Body};
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
-/// Counters whose names are older than the rule that they end in `_total`.
+/// Counters whose names predate the `_total` convention.
 const WITHOUT_TOTAL: [&str; 2] = ["authentication_attempts", "authenticated_user_requests"];
 
-/// Upstream's buckets of streaming lists, in seconds.
+/// Upstream's buckets for streaming lists, in seconds.
 const WATCH_LISTS: [f64; 17] =
     [0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
 
-/// Those of a definition's rules.
+/// Buckets for the CEL rules of CRDs.
 const RULES: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// How a health check went last, and how often well and badly.
+/// A health check's last result, and its numbers of successes and failures.
 type Checked = (bool, u64, u64);
 
-/// Everything that is counted.
+/// All metrics of the server.
 pub struct Metrics {
     registry: Registry,
     requests: requests::Requests,
     deprecated: Series<Gauge>,
     watch_events: Series<Counter>,
     watch_lists: Series<Histogram>,
-    /// By code: commands that were translated, and port-forwards that were tunnelled.
+    /// By status code: commands that were translated, and port-forwards that were tunnelled.
     translated: Family<Labels, Counter>,
     tunnelled: Family<Labels, Counter>,
     websockets: Family<Labels, Counter>,
@@ -72,20 +74,20 @@ pub struct Metrics {
     authorizations: [Counter; 2],
     store: StoreTimes,
     pub failed_handshakes: Counter,
-    /// Seconds that the rules of a definition took for an object.
+    /// Seconds spent in a CRD's CEL rules per object.
     pub rules: Histogram,
     pub policies: crate::admission::policy::metrics::Metrics,
     pub webhooks: webhooks::Webhooks,
     pub conversions: conversions::Conversions,
     pub pod_security: PodSecurity,
-    /// Of `--authentication-config` and `--authorization-config`.
+    /// Reloads of `--authentication-config` and `--authorization-config`.
     pub authentication_config: Reloads,
     pub authorization_config: Reloads,
-    /// By page and check: how it went last, and how often well and badly.
+    /// Health check results, by endpoint and check.
     checks: Mutex<BTreeMap<(String, String), Checked>>,
 }
 
-/// A counter for each of these values of the label `result`.
+/// Registers a counter for each value of the `result` label.
 fn results<const N: usize>(
     name: &str,
     help: &str,
@@ -104,26 +106,30 @@ impl Default for Metrics {
         let deprecated = Series::<Gauge>::new(Gauge::default);
         registry.register(
             "apiserver_requested_deprecated_apis",
-            "1 for what is deprecated and was asked for",
+            "Set to 1 for each deprecated API that has been requested",
             deprecated.family(),
         );
         let watch_events = Series::<Counter>::new(Counter::default);
-        registry.register("apiserver_watch_events", "Events that watches have sent", watch_events.family());
+        registry.register(
+            "apiserver_watch_events",
+            "Number of events sent to watchers",
+            watch_events.family(),
+        );
         let watch_lists = Series::<Histogram>::new(|| Histogram::new(WATCH_LISTS));
         registry.register(
             "apiserver_watch_list_duration_seconds",
-            "How long it took until a streaming list had sent its objects",
+            "Time until a streaming list has sent its initial events, in seconds",
             watch_lists.family(),
         );
         let [translated, tunnelled, websockets] = [
             (
                 "apiserver_stream_translator_requests",
-                "Commands that came over WebSocket and went on over SPDY",
+                "Number of exec and attach requests translated from WebSocket to SPDY",
             ),
-            ("apiserver_stream_tunnel_requests", "Port-forwards that came inside a WebSocket"),
+            ("apiserver_stream_tunnel_requests", "Number of port-forward requests tunnelled over WebSocket"),
             (
                 "apiserver_websocket_streaming_requests",
-                "Streams over WebSocket, by whether they were translated",
+                "Number of WebSocket streaming requests, by subresource and proxy type",
             ),
         ]
         .map(|(name, help)| {
@@ -133,20 +139,20 @@ impl Default for Metrics {
         });
         let authentications = results(
             "authentication_attempts",
-            "Tries to say who one is",
+            "Number of authentication attempts, by result",
             ["success", "failure", "error"],
             &mut registry,
         );
         let authorizations = results(
             "authorization_attempts",
-            "Questions whether somebody may do something",
+            "Number of authorization attempts, by result",
             ["allowed", "no-opinion"],
             &mut registry,
         );
         let users = Family::<[(&str, &str); 1], Counter>::default();
         registry.register(
             "authenticated_user_requests",
-            "Requests by user; only the system's own are told apart",
+            "Number of authenticated requests by user; only well-known system users are named",
             users.clone(),
         );
         let store = StoreTimes::default();
@@ -154,13 +160,13 @@ impl Default for Metrics {
         let failed_handshakes: Counter = Counter::default();
         registry.register(
             "apiserver_tls_handshake_errors",
-            "Connections that ended before TLS was set up",
+            "Number of failed TLS handshakes",
             failed_handshakes.clone(),
         );
         let rules = Histogram::new(RULES);
         registry.register(
             "apiserver_cel_evaluation_duration_seconds",
-            "How long the rules of a definition took for an object",
+            "Time to evaluate the CEL rules of a CRD for one object, in seconds",
             rules.clone(),
         );
         let policies = crate::admission::policy::metrics::Metrics::default();
@@ -194,12 +200,12 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// What the store's times are counted with.
+    /// The metrics of store operations.
     pub fn store_times(&self) -> StoreTimes {
         self.store.clone()
     }
 
-    /// What counts the events that watches of a resource send.
+    /// The counter of watch events sent for a resource.
     pub fn watch_events(&self, resource: &Resource) -> Counter {
         let labels = vec![
             ("group", resource.group.to_string()),
@@ -209,7 +215,7 @@ impl Metrics {
         self.watch_events.of(&labels)
     }
 
-    /// What takes the seconds of streaming lists like this one.
+    /// The duration histogram for streaming lists like this one.
     pub fn watch_lists(&self, resource: &Resource, info: &RequestInfo) -> Histogram {
         let scope = match () {
             () if !info.name.is_empty() => "resource",
@@ -225,7 +231,7 @@ impl Metrics {
         self.watch_lists.of(&labels)
     }
 
-    /// Something deprecated was asked for.
+    /// Records a request for a deprecated API.
     pub fn deprecated(&self, resource: &Resource, subresource: &str, removal: Option<&str>) {
         let labels = vec![
             ("group", resource.group.to_string()),
@@ -237,24 +243,24 @@ impl Metrics {
         self.deprecated.of(&labels).set(1);
     }
 
-    /// A command over WebSocket ended with this code.
+    /// Records the status code of a translated WebSocket command.
     pub fn translated(&self, code: u16) {
         self.translated.get_or_create(&vec![("code", code.to_string())]).inc();
     }
 
-    /// A port-forward inside a WebSocket was answered with this code.
+    /// Records the status code of a port-forward tunnelled over WebSocket.
     pub fn tunnelled(&self, code: u16) {
         self.tunnelled.get_or_create(&vec![("code", code.to_string())]).inc();
     }
 
-    /// A WebSocket is passed on to the kubelet as it is, or not.
+    /// Records whether a WebSocket was passed through to the kubelet or translated.
     pub fn websocket(&self, subresource: &str, passed_on: bool) {
         let how = if passed_on { "proxied_to_kubelet" } else { "translated_at_apiserver" };
         let labels = vec![("proxy_type", how.to_owned()), ("subresource", subresource.to_owned())];
         self.websockets.get_or_create(&labels).inc();
     }
 
-    /// Somebody proved who they are, or could not.
+    /// Records an authentication attempt.
     pub fn authenticated(&self, sender: &Sender) {
         let [good, nothing, bad] = &self.authentications;
         match &sender.user {
@@ -275,7 +281,7 @@ impl Metrics {
         }
     }
 
-    /// Somebody may do something, or not.
+    /// Records an authorization decision.
     pub fn authorized(&self, allowed: bool) {
         let [yes, no] = &self.authorizations;
         if allowed {
@@ -285,7 +291,7 @@ impl Metrics {
         };
     }
 
-    /// A health check was made.
+    /// Records the result of a health check.
     pub fn checked(&self, page: &str, name: &str, good: bool) {
         let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, well, badly) = checks.entry((page.to_owned(), name.to_owned())).or_default();
@@ -297,12 +303,15 @@ impl Metrics {
     fn indicators(&self) -> String {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let mut out = String::new();
-        let mut family =
-            Samples::gauge(&mut out, "kubernetes_healthcheck", "[STABLE] How a health check went last.");
+        let mut family = Samples::gauge(
+            &mut out,
+            "kubernetes_healthcheck",
+            "[STABLE] Result of the last run of each health check.",
+        );
         for ((page, name), (last, ..)) in &*checks {
             family.sample(&[("name", name), ("type", page)], u8::from(*last));
         }
-        let help = "[STABLE] How often it went well, and badly.";
+        let help = "[STABLE] Number of health check runs, by result.";
         let mut family = Samples::counter(&mut out, "kubernetes_healthchecks_total", help);
         for ((page, name), (_, well, badly)) in &*checks {
             for (status, count) in [("error", badly), ("success", well)].into_iter().filter(|(_, n)| **n > 0)
@@ -315,7 +324,7 @@ impl Metrics {
     }
 }
 
-/// Answers `/metrics`; `None` for other paths.
+/// Handles `/metrics` and `/metrics/slis`; `None` for other paths.
 pub fn handle(
     server: &ApiServer,
     info: &RequestInfo,
@@ -351,7 +360,7 @@ pub fn handle(
     }
     stored(server, &mut out);
     crate::registry::core::service::metrics::write(server, &mut out);
-    let help = "Encodings made of stored objects; readers share those that are kept.";
+    let help = "Number of encodings built from stored objects; cache hits are not counted.";
     Samples::counter(&mut out, "corten_object_encodings_total", help)
         .sample(&[], server.storage.encodings_made());
     server.admission.write_metrics(&mut out);
@@ -365,18 +374,21 @@ pub fn handle(
     Some(answer)
 }
 
-/// What runs here.
+/// Writes the build information.
 fn build(out: &mut String) {
     use apimachinery::version::{GIT_VERSION, MINOR};
     let labels = [("compiler", "rustc"), ("git_version", GIT_VERSION), ("major", "1"), ("minor", MINOR)];
-    Samples::gauge(out, "kubernetes_build_info", "[BETA] 1, with what runs here as labels.")
+    Samples::gauge(out, "kubernetes_build_info", "[BETA] Always 1, with the build information as labels.")
         .sample(&labels, 1);
 }
 
-/// Which features are on.
+/// Writes the state of the feature gates.
 fn features(server: &ApiServer, out: &mut String) {
-    let mut family =
-        Samples::gauge(out, "kubernetes_feature_enabled", "[BETA] 1 for a feature that is on, else 0.");
+    let mut family = Samples::gauge(
+        out,
+        "kubernetes_feature_enabled",
+        "[BETA] 1 if the feature gate is enabled, otherwise 0.",
+    );
     for feature in crate::server::features::all() {
         let stage = match feature.stage {
             "alpha" => "ALPHA",
@@ -391,7 +403,7 @@ fn features(server: &ApiServer, out: &mut String) {
     }
 }
 
-/// How many objects of each kind there are.
+/// Writes the object count of each resource.
 fn stored(server: &ApiServer, out: &mut String) {
     let custom = server.catalog.all();
     let built_in = api::resources().iter().filter(|resource| server.served.has(resource));
@@ -405,15 +417,19 @@ fn stored(server: &ApiServer, out: &mut String) {
         let range = etcd::Range { count_only: true, ..etcd::Range::prefix(prefix) };
         counts.extend(server.storage.store().range(&range).map(|found| (resource, found.count)));
     }
-    let mut family = Samples::gauge(out, "apiserver_storage_objects", "How many objects are stored.");
+    let mut family =
+        Samples::gauge(out, "apiserver_storage_objects", "Number of stored objects, by resource.");
     for (resource, count) in &counts {
         family.sample(&[("resource", &resource.qualified())], count);
     }
-    let mut family =
-        Samples::gauge(out, "apiserver_resource_objects", "[ALPHA] How many objects are stored.");
+    let mut family = Samples::gauge(
+        out,
+        "apiserver_resource_objects",
+        "[ALPHA] Number of stored objects, by group and resource.",
+    );
     for (resource, count) in &counts {
         family.sample(&[("group", &resource.group), ("resource", &resource.plural)], count);
     }
-    Samples::gauge(out, "apiserver_storage_size_bytes", "Bytes of all revisions that the store has.")
+    Samples::gauge(out, "apiserver_storage_size_bytes", "Size of all revisions in the store, in bytes.")
         .sample(&[("storage_cluster_id", "etcd-0")], server.storage.store().size());
 }

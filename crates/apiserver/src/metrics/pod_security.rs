@@ -1,4 +1,4 @@
-//! What Pod Security has judged, under upstream's names (KEP-2579, "Monitoring").
+//! Metrics of Pod Security admission, under upstream's names (KEP-2579, "Monitoring").
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,20 +8,20 @@ use kinds::pod_security::{Level, Standard, Version};
 
 use crate::request::{AdmissionAttributes, Operation};
 
-/// Later versions, of which a label may name any, count together.
+/// A namespace label may name any later version, so those share one series.
 const OWN: Version = Version::Minor(36);
 
 /// Operation, resource and subresource, as labels.
 type Request = [&'static str; 3];
 
-/// Mode, whether it allows, level, and version unless that is a later one.
+/// Mode, decision, level, and version (`None` for a future one).
 type Evaluation = (&'static str, bool, Level, Option<Version>);
 
 /// Counts by request, and by evaluation unless the request was exempt.
 pub struct PodSecurity(Mutex<BTreeMap<(Option<Evaluation>, Request), u64>>);
 
 impl Default for PodSecurity {
-    /// The usual exemptions are there from the start, so that the first shows as a rise.
+    /// The usual exemption series start at zero, so that the first exemption shows as an increase.
     fn default() -> Self {
         let requests =
             ["create", "update"].into_iter().flat_map(|to| [[to, "pod", ""], [to, "controller", ""]]);
@@ -30,7 +30,7 @@ impl Default for PodSecurity {
 }
 
 impl PodSecurity {
-    /// `mode`: `enforce`, `audit` or `warn`. Of the last two, upstream counts only what they do not allow.
+    /// `mode` is `enforce`, `audit` or `warn`. For the last two, upstream counts only denials.
     pub fn evaluated(&self, a: &AdmissionAttributes<'_>, mode: &'static str, by: Standard, allowed: bool) {
         let version = if by.level == Level::Privileged { Version::Latest } else { by.version };
         let version = Some(version).filter(|version| *version <= OWN || *version == Version::Latest);
@@ -55,8 +55,11 @@ impl PodSecurity {
         let labels = |[operation, resource, subresource]: Request| {
             [("request_operation", operation), ("resource", resource), ("subresource", subresource)]
         };
-        let mut family =
-            Samples::counter(out, "pod_security_evaluations_total", "Pods and templates that were judged.");
+        let mut family = Samples::counter(
+            out,
+            "pod_security_evaluations_total",
+            "Number of Pod Security evaluations of pods and pod templates.",
+        );
         for ((evaluation, request), count) in &*counts {
             let Some((mode, allowed, level, version)) = *evaluation else { continue };
             let (level, version) =
@@ -70,8 +73,11 @@ impl PodSecurity {
             ];
             family.sample(&[&policy[..], &labels(*request)].concat(), count);
         }
-        let mut family =
-            Samples::counter(out, "pod_security_exemptions_total", "Pods and templates that were exempt.");
+        let mut family = Samples::counter(
+            out,
+            "pod_security_exemptions_total",
+            "Number of requests that were exempt from Pod Security.",
+        );
         for ((_, request), count) in counts.iter().filter(|((evaluation, _), _)| evaluation.is_none()) {
             family.sample(&labels(*request), count);
         }

@@ -1,5 +1,5 @@
-//! A configuration file that is read again while the server runs. A bad one leaves things as they were, so only these
-//! figures and a line of the log tell that servers differ.
+//! Metrics of configuration files that are reloaded at run time. An invalid file leaves the old configuration
+//! in place, so only these metrics and a log line show that servers differ.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -7,15 +7,15 @@ use exposition::Samples;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 
-/// Which text is in use, and how the tries to take another have ended.
+/// The hash of the active configuration, and the results of reloads.
 #[derive(Default)]
 pub struct Reloads(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None` without such a file.
+    /// `None` if there is no such file.
     hash: Option<String>,
-    /// Of texts that were taken, and that were not: how many, and when the last, in seconds since 1970.
+    /// For successful and for failed reloads: the count, and the Unix time of the last one.
     tries: [(u64, i64); 2],
 }
 
@@ -28,7 +28,7 @@ impl Reloads {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The server starts with this text.
+    /// Records the configuration that the server starts with.
     pub fn begin(&self, text: &str) {
         self.state().hash = Some(hash(text));
     }
@@ -37,7 +37,7 @@ impl Reloads {
         self.state().hash == Some(hash(text))
     }
 
-    /// The file had changed. `taken`: its text, unless that was refused.
+    /// Records a reload. `taken` is the new text, or `None` if it was rejected.
     pub fn tried(&self, taken: Option<&str>, now: Timestamp) {
         let mut state = self.state();
         let (count, last) = &mut state.tries[usize::from(taken.is_none())];
@@ -45,21 +45,24 @@ impl Reloads {
         state.hash = taken.map(hash).or(state.hash.take());
     }
 
-    /// `of`: `authentication`, `authorization` or `encryption`. `server`: the name of the server's Lease.
+    /// `of` is `authentication`, `authorization` or `encryption`. `server` is the name of this server's
+    /// Lease.
     pub(crate) fn write(&self, of: &str, server: &str, out: &mut String) {
         let state = self.state();
         let Some(in_use) = &state.hash else { return };
         let (name, server) = (|end| format!("apiserver_{of}_config_controller_{end}"), hash(server));
         let server = ("apiserver_id_hash", &*server);
-        Samples::gauge(out, &name("last_config_info"), "The configuration in use, by its hash.")
+        Samples::gauge(out, &name("last_config_info"), "Hash of the configuration in use.")
             .sample(&[server, ("hash", in_use)], 1);
         let tries =
             || ["success", "failure"].into_iter().zip(state.tries).filter(|(_, (count, _))| *count > 0);
         let (total, last) =
             (name("automatic_reloads_total"), name("automatic_reload_last_timestamp_seconds"));
-        let mut family = Samples::counter(out, &total, "Tries to take a changed configuration.");
+        let mut family =
+            Samples::counter(out, &total, "Number of automatic configuration reloads, by status.");
         tries().for_each(|(status, (count, _))| family.sample(&[server, ("status", status)], count));
-        let mut family = Samples::gauge(out, &last, "When the last of these was.");
+        let mut family =
+            Samples::gauge(out, &last, "Unix time of the last automatic configuration reload, by status.");
         tries().for_each(|(status, (_, at))| family.sample(&[server, ("status", status)], at));
     }
 }

@@ -1,6 +1,7 @@
-//! Requests: how many, how long they took, how large their answers were. [`start`] and [`finish`] stand around each.
+//! Request metrics: counts, durations and response sizes. [`start`] and [`finish`] bracket each request.
 //!
-//! A series stays as long as its resource, and anybody may ask for any path. So what a client has made up is never a label.
+//! A series lives as long as its resource, and any client can request any path. So a name that a client
+//! invented never becomes a label.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -25,45 +26,46 @@ pub(super) const SECONDS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
     20.0, 30.0, 45.0, 60.0,
 ];
-/// Those of the service level indicator begin at 50 ms.
+/// The SLI buckets start at 50 ms.
 const SLI_SECONDS: &[f64] = SECONDS.split_at(2).1;
 const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
-/// So many sorts of requests are told apart by their resources: an extension server may answer to any name.
+/// Limit on series with resource labels, since an extension server may accept any resource name.
 const MOST: usize = 16_384;
 
-/// Marks an answer that the server gave for itself: it had no room for the request, or no more time.
+/// Marks a response that the server generated because it was overloaded or the request timed out.
 #[derive(Clone, Copy)]
 pub struct Terminated;
 
-/// Marks the refusal of a sender, or the authorizer's. Upstream counts requests behind both, so these are only among the attempts.
+/// Marks an authentication or authorization failure. Upstream's request metrics come after both filters, so
+/// these count only as attempts.
 #[derive(Clone, Copy)]
 pub struct NotLetIn;
 
-/// What requests are counted by.
+/// The label values of a request.
 #[derive(Clone, Copy, Default, Hash)]
 struct Sort<'a> {
     code: u16,
     verb: &'static str,
     dry_run: bool,
-    /// Empty for what is no resource.
+    /// Empty for non-resource requests.
     scope: &'static str,
     group: &'a str,
     version: &'a str,
     resource: &'a str,
-    /// Of what is no resource, the path.
+    /// The path, for non-resource requests.
     subresource: &'a str,
     long_running: bool,
 }
 
-/// The series of one sort.
+/// The series for one set of label values.
 struct Counters {
     requests: Counter,
-    /// Durations and sizes. What stays open has none.
+    /// Durations and sizes; `None` for long-running requests.
     served: Option<(Histogram, Histogram)>,
-    /// The durations without [waits](super::waits). A dry run has none.
+    /// Durations without [waits](super::waits); `None` for dry runs.
     sli: Option<Histogram>,
-    /// Of what stays open: how many are.
+    /// The number of open long-running requests.
     open: Gauge,
 }
 
@@ -76,16 +78,17 @@ pub(super) struct Requests {
     open: Series<Gauge>,
     mutating: Gauge,
     read_only: Gauge,
-    /// By the hash of the sort, so that a request makes no labels.
+    /// Keyed by the hash of the label values, so that a request allocates no labels.
     known: RwLock<HashMap<u64, Arc<Counters>>>,
     hasher: RandomState,
 }
 
-/// A request that has begun. One that is dropped without an answer counts as a 504, as upstream's: clients give up on the slowest.
+/// Measures one request. If it is dropped without a response, it counts as a 504, as upstream: clients
+/// abandon the slowest requests.
 pub struct Measured<'a> {
     server: &'a ApiServer,
     pub info: &'a RequestInfo,
-    /// Its sender has been let in, and has no answer yet.
+    /// The client is authenticated, and has no response yet.
     is_owed: bool,
     began: Instant,
     verb: &'static str,
@@ -93,7 +96,8 @@ pub struct Measured<'a> {
 }
 
 impl Measured<'_> {
-    /// It counts from now on. Who is not let in makes no series, not by hanging up either.
+    /// Starts counting the request. A client that fails authentication creates no series, even by
+    /// disconnecting.
     pub fn let_in(&mut self) {
         self.is_owed = true;
     }
@@ -116,7 +120,7 @@ impl Drop for Measured<'_> {
         if !self.is_owed || self.info.is_long_running() || std::thread::panicking() {
             return;
         }
-        // Not for the service level indicator: how much of the time was waiting is not known here.
+        // Left out of the SLI, because the time spent waiting is unknown here.
         let counters = self.count(504, true);
         if let Some((durations, _)) = &counters.served {
             durations.observe(self.began.elapsed().as_secs_f64());
@@ -124,7 +128,7 @@ impl Drop for Measured<'_> {
     }
 }
 
-/// Counts while it lives.
+/// Increments a gauge until it is dropped.
 pub struct Raised(Gauge);
 
 impl Raised {
@@ -140,7 +144,7 @@ impl Drop for Raised {
     }
 }
 
-/// A request begins.
+/// Starts measuring a request.
 pub fn start<'a>(
     server: &'a ApiServer,
     info: &'a RequestInfo,
@@ -157,7 +161,7 @@ pub fn start<'a>(
     }
 }
 
-/// It has been given room, and is in flight while this lives. What waits in a queue is not.
+/// Counts a request as in flight until the guard is dropped. Queued requests are not in flight.
 pub fn in_flight(server: &ApiServer, info: &RequestInfo) -> Option<Raised> {
     let all = &server.metrics.requests;
     (!info.is_long_running()).then(|| Raised::new(if reads(info) { &all.read_only } else { &all.mutating }))
@@ -167,8 +171,8 @@ fn reads(info: &RequestInfo) -> bool {
     matches!(info.verb.as_str(), "get" | "list" | "watch" | "head")
 }
 
-/// Its answer is known (of a watch: has begun). What stays open counts as open for as long as its body lives.
-/// `waited` is of [`super::with_waits`].
+/// Records the response; for a watch, its start. A long-running request counts as open until its body is
+/// dropped. `waited` comes from [`super::with_waits`].
 pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<Body>) -> Response<Body> {
     measured.is_owed = false;
     if response.extensions().get::<NotLetIn>().is_some() {
@@ -189,11 +193,11 @@ pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<B
     if size.is_some() {
         return response;
     }
-    // A long list is made while it is sent.
+    // A large list is encoded while it is sent, so its size is not known yet.
     response.map(|body| body.map_frame(move |frame| answer.send(frame)).boxed_unsync())
 }
 
-/// Its time and size are counted when it is dropped.
+/// Records a response's duration and size when it is dropped.
 struct Answer {
     counters: Arc<Counters>,
     began: Instant,
@@ -236,31 +240,31 @@ impl Requests {
             known: RwLock::default(),
             hasher: RandomState::new(),
         };
-        registry.register("apiserver_request", "Requests that were answered", this.requests.family());
+        registry.register("apiserver_request", "Number of API requests", this.requests.family());
         registry.register(
             "apiserver_request_terminations",
-            "Requests for which the server had no room, or no more time",
+            "Number of requests that the server terminated because of overload or a timeout",
             this.terminations.family(),
         );
         for (name, help, series) in [
-            ("apiserver_request_duration_seconds", "How long requests took", &this.durations),
+            ("apiserver_request_duration_seconds", "Request duration in seconds", &this.durations),
             (
                 "apiserver_request_sli_duration_seconds",
-                "How long requests took, without the time of admission webhooks and queues",
+                "Request duration in seconds, excluding admission webhooks and queue waits",
                 &this.sli,
             ),
-            ("apiserver_response_sizes", "How many bytes answers had", &this.sizes),
+            ("apiserver_response_sizes", "Response size in bytes", &this.sizes),
         ] {
             registry.register(name, help, series.family());
         }
         registry.register(
             "apiserver_longrunning_requests",
-            "Watches and streams that are open",
+            "Number of active long-running requests, such as watches",
             this.open.family(),
         );
         registry.register(
             "apiserver_current_inflight_requests",
-            "Other requests that are under way",
+            "Number of requests in flight, excluding long-running ones",
             in_flight,
         );
         this
@@ -294,7 +298,7 @@ impl Requests {
         let counters = [&self.requests, &self.terminations].map(|series| series.retain(stays));
         let histograms = [&self.durations, &self.sli, &self.sizes].map(|series| series.retain(stays));
         if self.open.retain(stays) || counters.contains(&true) || histograms.contains(&true) {
-            // What stays is found again by its labels.
+            // The remaining series are looked up again by their labels.
             self.known.write().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
@@ -316,7 +320,7 @@ impl<'a> Sort<'a> {
         Sort { scope, group, version, resource: &info.resource, subresource: &info.subresource, ..any }
     }
 
-    /// Without the names that are not known to mean something.
+    /// Clears the names that do not refer to a known resource.
     fn vouched_for(self, server: &ApiServer, info: &RequestInfo) -> Self {
         let nameless = Sort { group: "", version: "", resource: "", subresource: "", ..self };
         if server.metrics.requests.is_full() && info.is_resource_request {
@@ -353,7 +357,7 @@ impl<'a> Sort<'a> {
     }
 }
 
-/// Upstream's verb label: the HTTP method, or what it really is.
+/// Upstream's `verb` label: the HTTP method, or LIST, WATCH, CONNECT or APPLY.
 fn verb(info: &RequestInfo, headers: &HeaderMap) -> &'static str {
     let applies = || {
         let content_type = headers.get(header::CONTENT_TYPE);
@@ -373,7 +377,7 @@ fn verb(info: &RequestInfo, headers: &HeaderMap) -> &'static str {
     }
 }
 
-/// The paths that are counted by themselves; anything else counts together.
+/// The label for a non-resource path. Unknown paths share one value.
 fn path(path: &str) -> &str {
     match path {
         "/healthz" | "/livez" | "/readyz" | "/metrics" | "/version" | "/api" | "/apis" | "/openapi/v2" => {

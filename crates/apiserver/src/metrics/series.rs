@@ -1,4 +1,5 @@
-//! Series that go when what they are about has gone: definitions and extension servers come and go for as long as a server runs.
+//! Metric families whose series can be removed. CRDs and extension servers come and go for as long as the
+//! server runs.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,7 @@ use super::Labels;
 use crate::metrics_api;
 use crate::server::ApiServer;
 
-/// A family that knows its labels. Cheap to clone; all clones count together.
+/// A metric family that tracks its label sets. Cheap to clone; clones share their series.
 #[derive(Clone)]
 pub(super) struct Series<M> {
     family: Family<Labels, M, fn() -> M>,
@@ -21,12 +22,12 @@ impl<M: Clone> Series<M> {
         Self { family: Family::new_with_constructor(make), made: Arc::default() }
     }
 
-    /// For the registry.
+    /// The family, for registration.
     pub fn family(&self) -> Family<Labels, M, fn() -> M> {
         self.family.clone()
     }
 
-    /// The one with these labels, made if need be.
+    /// The series with these labels, created if necessary.
     pub fn of(&self, labels: &Labels) -> M {
         let found = self.family.get(labels).map(|found| M::clone(&found));
         found.unwrap_or_else(|| {
@@ -40,7 +41,7 @@ impl<M: Clone> Series<M> {
         self.made().len()
     }
 
-    /// Whether any has gone.
+    /// Removes the series that `stays` rejects, and returns whether there were any.
     pub fn retain(&self, stays: &dyn Fn(&Labels) -> bool) -> bool {
         let mut made = self.made();
         let gone: Vec<Labels> = made.iter().filter(|labels| !stays(labels)).cloned().collect();
@@ -56,7 +57,7 @@ impl<M: Clone> Series<M> {
     }
 }
 
-/// Drops the series of resources and versions that are no more.
+/// Removes the series of resources and versions that no longer exist.
 pub fn forget_gone(server: &ApiServer) {
     let stays = |labels: &Labels| is_there(server, labels);
     let all = &server.metrics;
@@ -80,7 +81,7 @@ fn is_there(server: &ApiServer, labels: &Labels) -> bool {
         return is_defined(group, plural, &[label("from_version"), label("to_version")]);
     }
     let (group, version, plural) = (label("group"), label("version"), label("resource"));
-    // Groups of definitions are domains.
+    // A CRD's group always contains a dot.
     if !group.contains('.')
         || api::resources().iter().any(|own| *own.group == *group && *own.plural == *plural)
         || is_defined(group, plural, &[version])

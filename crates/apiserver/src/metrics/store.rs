@@ -1,4 +1,4 @@
-//! How long the store takes, under the names that upstream's client of etcd has.
+//! Metrics of store operations, under the names of upstream's etcd client metrics.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -12,13 +12,14 @@ use tokio::time::Instant;
 use super::waits::{Wait, has_waited};
 use super::{Labels, Series, requests::SECONDS};
 
-/// By operation (`get`, `list`, `create`, `update`, `delete`) and resource. Cheap to clone; all clones count together.
+/// Series by operation (`get`, `list`, `create`, `update`, `delete`) and resource. Cheap to clone; clones
+/// share their series.
 #[derive(Clone)]
 pub struct StoreTimes {
     durations: Series<Histogram>,
     requests: Series<Counter>,
     errors: Series<Counter>,
-    /// By hash, so that an operation makes no labels.
+    /// Keyed by hash, so that an operation allocates no labels.
     known: Arc<RwLock<HashMap<u64, Arc<Known>>>>,
 }
 
@@ -41,7 +42,7 @@ impl Default for StoreTimes {
 }
 
 impl StoreTimes {
-    /// An operation is over.
+    /// Records a finished operation.
     pub fn observe(&self, operation: &'static str, resource: &Resource, began: Instant, good: bool) {
         let known = self.known(operation, resource);
         let now = Instant::now();
@@ -68,7 +69,7 @@ impl StoreTimes {
             ("group", resource.group.to_string()),
             ("resource", resource.plural.to_string()),
         ];
-        // Held from here on, so that nothing is remembered that `retain` has dropped.
+        // Lock first, so that no series is cached after `retain` has removed it.
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let known = Arc::new(Known {
             of: (operation, of.1.into(), of.2.into()),
@@ -90,11 +91,11 @@ impl StoreTimes {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "etcd_request_duration_seconds",
-            "How long the store took",
+            "Duration of store operations in seconds",
             self.durations.family(),
         );
-        registry.register("etcd_requests", "What the store was asked", self.requests.family());
-        registry.register("etcd_request_errors", "What it could not do", self.errors.family());
+        registry.register("etcd_requests", "Number of store operations", self.requests.family());
+        registry.register("etcd_request_errors", "Number of failed store operations", self.errors.family());
     }
 }
 

@@ -1,8 +1,8 @@
-//! A histogram without a lock of its own, for who holds one anyway.
+//! A histogram without its own lock, for callers that already hold one.
 
 use exposition::{Samples, labels};
 
-/// Values counted by `N` upper bounds, which whoever counts knows; the last of them is infinite.
+/// Counts for `N` buckets. The caller supplies the upper bounds, of which the last is infinite.
 #[derive(Clone, Copy)]
 pub struct Tally<const N: usize> {
     counts: [u64; N],
@@ -21,13 +21,13 @@ impl<const N: usize> Tally<N> {
         self.sum += value;
     }
 
-    /// With as many values of zero as it lacks to have `count`.
+    /// Adds observations of zero until there are `count` in total.
     pub fn filled_to(mut self, count: u64) -> Self {
         self.counts[0] += count.saturating_sub(self.counts.iter().sum());
         self
     }
 
-    /// Nothing before the first value.
+    /// Writes nothing before the first observation.
     pub fn write(&self, bounds: &[f64; N], of: &[(&str, &str)], family: &mut Samples<'_>) {
         if self.counts != [0; N] {
             family.spread(&labels(of), bounds.iter().copied().zip(self.counts), self.sum);

@@ -1,25 +1,25 @@
-//! The time in which a request waits for others (upstream's `LatencyTrackers`). The audit event of a slow one tells it, and the
-//! server's service level is judged without a part of it.
+//! Tracks the time that a request spends waiting (upstream's `LatencyTrackers`). The audit event of a slow
+//! request reports it, and the SLI metric excludes part of it.
 
 use std::{cell::RefCell, time::Duration};
 
 use tokio::time::Instant;
 
-/// What is waited for.
+/// What a request waits for.
 #[derive(Clone, Copy)]
 pub enum Wait {
-    /// An issuer of tokens, or a webhook.
+    /// A token issuer or an authentication webhook.
     Authentication,
-    /// A webhook.
+    /// An authorization webhook.
     Authorization,
-    /// Of priority and fairness.
+    /// A priority and fairness queue.
     Queue,
     MutatingWebhook,
     ValidatingWebhook,
     Store,
 }
 
-/// In the order of [`Wait`], as they end the keys of annotations.
+/// The suffixes of the audit annotation keys, in the order of [`Wait`].
 const NAMES: [&str; 6] =
     ["authentication", "authorization", "apf-queue-wait", "mutating-webhook", "validating-webhook", "etcd"];
 
@@ -37,8 +37,8 @@ tokio::task_local! {
     static WAITED: RefCell<Waited>;
 }
 
-/// What comes of a request, and how long it has waited for what the cluster's owner has set up: queues, and webhooks of
-/// admission. What it spawns does not count.
+/// Runs a request. Also returns its wait for what the cluster administrator configured: queues and admission
+/// webhooks. Waits in spawned tasks are not counted.
 pub async fn with_waits<T>(request: impl Future<Output = T>) -> (T, Duration) {
     let excused = |waited: &RefCell<Waited>| {
         let waits = [Wait::Queue, Wait::MutatingWebhook, Wait::ValidatingWebhook];
@@ -47,7 +47,7 @@ pub async fn with_waits<T>(request: impl Future<Output = T>) -> (T, Duration) {
     WAITED.scope(RefCell::default(), async { (request.await, WAITED.with(excused)) }).await
 }
 
-/// The audit annotations of this request, which has taken `total`: none unless it is slow.
+/// The latency annotations for the audit event of a request that took `total`; empty unless it was slow.
 pub fn latencies(total: Duration) -> Vec<(String, String)> {
     let Some(waited) = WAITED.try_with(|waited| *waited.borrow()).ok().filter(|_| total > SLOW) else {
         return Vec::new();
@@ -59,17 +59,17 @@ pub fn latencies(total: Duration) -> Vec<(String, String)> {
     all.map(|(name, took)| (format!("apiserver.latency.k8s.io/{name}"), text(took))).collect()
 }
 
-/// The request has waited from `began` until `now`. No moment counts twice: of waits that begin together, as for validating
+/// Records a wait from `began` to `now`. Overlaps count once: of concurrent waits, as for validating
 /// webhooks, the longest counts.
 pub(super) fn has_waited(wait: Wait, began: Instant, now: Instant) {
-    // It is nobody's if the client has gone.
+    // There is no request scope if the client has disconnected.
     let _ = WAITED.try_with(|waited| {
         let Waited { totals, until } = &mut *waited.borrow_mut();
         totals[wait as usize] += now - until.replace(now).map_or(began, |until| until.max(began));
     });
 }
 
-/// The request waits while this lives.
+/// Records a wait that lasts until it is dropped.
 pub struct Waiting(Wait, Instant);
 
 impl Waiting {

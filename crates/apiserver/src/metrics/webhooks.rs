@@ -1,4 +1,4 @@
-//! What webhooks of admission are counted by, under upstream's names (`apiserver/pkg/admission/metrics`).
+//! Metrics of admission webhooks, under upstream's names (`apiserver/pkg/admission/metrics`).
 
 use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
 use prometheus_client::registry::Registry;
@@ -34,7 +34,7 @@ impl Call<'_> {
     }
 }
 
-/// A call that is under way. It is counted when it is dropped, so that a webhook which outlasts its request shows, too.
+/// A webhook call in progress. It is recorded on drop, so a call that outlasts its request is counted too.
 pub struct Calling<'a> {
     all: &'a Webhooks,
     pub call: Call<'a>,
@@ -44,7 +44,7 @@ pub struct Calling<'a> {
 }
 
 impl Calling<'_> {
-    /// It is over, with the HTTP status that it came to (0 for a fault of ours).
+    /// Records the result, with its HTTP status (0 for an internal error).
     pub fn end(mut self, rejected: bool, code: u16) {
         self.rejected = rejected;
         self.code = code;
@@ -61,7 +61,7 @@ impl Drop for Calling<'_> {
     }
 }
 
-/// Calls of webhooks.
+/// The metrics of webhook calls.
 pub struct Webhooks {
     durations: Durations,
     requests: Family<Labels, Counter>,
@@ -81,33 +81,33 @@ impl Webhooks {
         };
         registry.register(
             "apiserver_admission_webhook_admission_duration_seconds",
-            "How long admission webhooks took",
+            "Duration of admission webhook calls in seconds",
             this.durations.clone(),
         );
         registry.register(
             "apiserver_admission_webhook_request",
-            "Requests to admission webhooks, by how they ended",
+            "Number of admission webhook requests, by result",
             this.requests.clone(),
         );
         registry.register(
             "apiserver_admission_match_condition_exclusions",
-            "Requests that a match condition kept from a webhook",
+            "Number of requests that match conditions excluded from a webhook",
             this.excluded.clone(),
         );
         this
     }
 
-    /// What upstream counts under names without `_total`, which the registry would add.
+    /// Writes the counters whose upstream names lack `_total`, which the registry would add.
     pub(super) fn write(&self, out: &mut String) {
         for (name, help, family) in [
             (
                 "apiserver_admission_webhook_rejection_count",
-                "Requests that failed by an admission webhook.",
+                "Number of requests rejected because of an admission webhook.",
                 &self.rejections,
             ),
             (
                 "apiserver_admission_webhook_fail_open_count",
-                "Requests that passed though their webhook failed.",
+                "Number of admission webhook calls that failed open.",
                 &self.failed_open,
             ),
         ] {
@@ -123,25 +123,25 @@ impl Webhooks {
         }
     }
 
-    /// A call begins. Without an end it counts as one that has failed, and as rejected unless it `may_fail`.
+    /// Starts recording a call. If it never ends, it counts as failed, and as rejected unless it `may_fail`.
     pub fn calling<'a>(&'a self, call: Call<'a>, may_fail: bool) -> Calling<'a> {
         Calling { all: self, call, began: Instant::now(), rejected: !may_fail, code: 503 }
     }
 
-    /// A request was refused because of it; `error` is `calling_webhook_error`, `apiserver_internal_error` or
-    /// `no_error`.
+    /// Records that a webhook caused a request to be rejected. `error` is `calling_webhook_error`,
+    /// `apiserver_internal_error` or `no_error`.
     pub fn rejected(&self, call: Call<'_>, error: &'static str, code: u16) {
         let code = ("rejection_code", code.min(HIGHEST_CODE).to_string());
         self.rejections.get_or_create(&call.labels([("error_type", error.to_owned()), code])).inc();
     }
 
-    /// It failed, and the request went on.
+    /// Records that a webhook failed open.
     pub fn failed_open(&self, call: Call<'_>) {
         let labels = vec![("name", call.name.to_owned()), ("type", call.step.to_owned())];
         self.failed_open.get_or_create(&labels).inc();
     }
 
-    /// Its match conditions did not want the request.
+    /// Records that a webhook's match conditions excluded a request.
     pub fn excluded(&self, call: Call<'_>) {
         self.excluded.get_or_create(&call.labels([("kind", "webhook".to_owned())])).inc();
     }

@@ -1,8 +1,10 @@
-//! `metrics.k8s.io/v1beta1` without anything installed: what nodes and pods use, as `kubectl top` and autoscalers ask
-//! for it. It answers only while there is no APIService `v1beta1.metrics.k8s.io`: whoever registers one, as
-//! metrics-server's manifest does, has it to himself. A server without credentials for kubelets does not have it.
+//! A built-in `metrics.k8s.io/v1beta1`: node and pod usage for `kubectl top` and autoscalers, without
+//! metrics-server.
 //!
-//! Nothing is measured unless somebody asks ([`scrape`]); forms, selectors and texts are metrics-server's.
+//! It is served only while there is no APIService `v1beta1.metrics.k8s.io`, so installing metrics-server
+//! replaces it. A server without kubelet credentials does not serve it.
+//!
+//! Kubelets are scraped only on demand ([`scrape`]). Formats, selectors and messages follow metrics-server.
 
 mod objects;
 mod scrape;
@@ -20,16 +22,16 @@ use crate::server::{ApiServer, Body};
 
 pub const GROUP: &str = "metrics.k8s.io";
 pub const VERSION: &str = "v1beta1";
-/// Of the APIService that takes it elsewhere.
+/// The name of the APIService that replaces the built-in API.
 pub const NAME: &str = "v1beta1.metrics.k8s.io";
-/// Of the group and of the version in lists, as metrics-server's manifest has them.
+/// The group and version priorities, as in metrics-server's manifest.
 pub const PRIORITY: (i64, i64) = (100, 100);
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
-/// Plural, kind, whether in namespaces.
+/// Plural, kind, and whether it is namespaced.
 const RESOURCES: [(&str, &str, bool); 2] = [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
 
-/// In the aggregated form of discovery.
+/// The entry for aggregated discovery.
 pub fn entry() -> Value {
     let resource = |(plural, kind, namespaced): (&str, &str, bool)| {
         json!({"resource": plural, "responseKind": {"group": "", "version": "", "kind": kind},
@@ -50,17 +52,17 @@ fn resources() -> Value {
     json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": resources})
 }
 
-/// Whether a request is answered here.
+/// Whether the built-in API serves this path.
 pub(crate) fn serves(server: &ApiServer, path: &str) -> bool {
     crate::aggregator::service::group_version(path) == Some((GROUP, VERSION))
         && server.aggregator.has_metrics
         && server.aggregator.service(server.storage.store(), NAME).is_none()
 }
 
-/// Answers a request for which [`serves`] holds.
+/// Handles a request for which [`serves`] is true.
 ///
 /// # Errors
-/// As for any resource.
+/// The same as for any resource.
 pub(crate) async fn handle(
     server: &ApiServer,
     info: &RequestInfo,
@@ -112,7 +114,7 @@ pub(crate) async fn handle(
     Ok(answer)
 }
 
-/// What is asked for.
+/// The objects that a request selects.
 pub(crate) struct Selection {
     labels: labels::Selector,
     fields: fields::Selector,
@@ -137,7 +139,7 @@ impl Selection {
         Ok(Self { labels, fields })
     }
 
-    /// Whether an object is among them, by its metadata.
+    /// Whether an object's metadata matches.
     fn takes(&self, object: &Value) -> bool {
         self.labels.matches_object(object)
             && self.fields.matches(|field| match field {

@@ -1,4 +1,4 @@
-//! What a kubelet says it sees (`/stats/summary`) as NodeMetrics and PodMetrics. Pure.
+//! Converts a kubelet's `/stats/summary` into NodeMetrics and PodMetrics. Pure.
 
 use apimachinery::quantity::{Format, Quantity};
 use apimachinery::time;
@@ -6,10 +6,10 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use tree::{Map, Value, json};
 
-/// Over which time kubelets take the average of what is used.
+/// The window over which kubelets average usage.
 const WINDOW: &str = "10s";
 
-/// The parts of a summary that are looked at; what is missing was not measured.
+/// The parts of a summary that are used. A missing value was not measured.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Summary {
@@ -53,7 +53,7 @@ struct PodRef {
 }
 
 impl Usage {
-    /// When, and how much; `None`: not measured (yet).
+    /// The timestamp and usage; `None` if not measured yet.
     fn measured(&self) -> Option<(String, Value)> {
         let (cpu, memory) = (self.cpu.usage_nano_cores?, self.memory.working_set_bytes?);
         let at = self.cpu.time.parse::<Timestamp>().ok().map(time::format)?;
@@ -80,7 +80,7 @@ pub fn node(node: &Value, summary: &Summary, now: &str) -> Option<Value> {
     Some(json!({"metadata": metadata(node, now), "timestamp": at, "window": WINDOW, "usage": usage}))
 }
 
-/// A pod's PodMetrics, without kind; none while nothing of it is measured.
+/// A pod's PodMetrics, without kind; `None` until something is measured.
 pub fn pod(pod: &Value, summary: &Summary, now: &str) -> Option<Value> {
     let of = &pod["metadata"];
     let found = summary
@@ -96,7 +96,7 @@ pub fn pod(pod: &Value, summary: &Summary, now: &str) -> Option<Value> {
     Some(json!({"metadata": metadata(pod, now), "timestamp": at, "window": WINDOW, "containers": containers}))
 }
 
-/// What an object says is used, of all containers together.
+/// The usage in a metrics object, summed over all containers.
 pub fn usage(object: &Value) -> Value {
     if let Some(usage) = object.get("usage") {
         return usage.clone();

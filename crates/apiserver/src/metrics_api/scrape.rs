@@ -1,4 +1,4 @@
-//! Kubelets are asked what they see when somebody wants to know it, and not more often than every fifteen seconds.
+//! Scrapes kubelets on demand, at most once every 15 seconds each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,16 +20,16 @@ use crate::proxy::{Backend, Route, location};
 use crate::response;
 use crate::server::{ApiServer, body};
 
-/// How long an answer is good, and so is none.
+/// How long a result is cached, including a failure.
 const GOOD: Duration = Duration::from_secs(15);
-/// How long a kubelet may take.
+/// Timeout for one scrape.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// So many kubelets are asked at once.
+/// How many kubelets are scraped concurrently.
 const AT_ONCE: usize = 32;
 const LARGEST: usize = 16 << 20;
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 
-/// What kubelets said last, by node. One question at a time to each; who asks meanwhile gets the same answer.
+/// The latest summary per node. Concurrent requests for one node share a single scrape.
 #[derive(Default)]
 pub struct Scrapes {
     last: Arc<Last>,
@@ -98,7 +98,7 @@ fn stored(server: &ApiServer, plural: &str, namespace: &str, named: Option<&str>
     Ok(vec![found.ok_or_else(|| Status::not_found("", plural, name))?].into())
 }
 
-/// What the kubelets of these nodes say, in their order; `None` for one that says nothing.
+/// The summaries of these nodes, in order; `None` where the scrape failed.
 async fn summaries(server: &ApiServer, nodes: &[Value]) -> Vec<Option<Arc<Summary>>> {
     let mut found = Vec::with_capacity(nodes.len());
     for some in nodes.chunks(AT_ONCE) {
@@ -119,7 +119,7 @@ async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
     flights.share(name.to_owned(), scrape).await
 }
 
-/// Asks the kubelet of a node, and remembers what comes of it.
+/// Scrapes a node's kubelet, and caches the result.
 async fn scrape(
     last: Arc<Last>,
     name: String,
@@ -127,10 +127,10 @@ async fn scrape(
     at: Result<(String, u16), Status>,
 ) -> Option<Arc<Summary>> {
     let asked = timeout(PATIENCE, ask(&kubelets, at)).await;
-    let summary = match asked.unwrap_or_else(|_| Err("it did not answer in time".into())) {
+    let summary = match asked.unwrap_or_else(|_| Err("the request timed out".into())) {
         Ok(summary) => Some(Arc::new(summary)),
         Err(why) => {
-            tracing::warn!(node = name.as_str(), %why, "asking a kubelet what is used");
+            tracing::warn!(node = name.as_str(), %why, "failed to scrape resource metrics from a kubelet");
             None
         }
     };

@@ -1,4 +1,4 @@
-//! Carrying a request to a node or a pod and its answer back.
+//! Forwards a request to a node or a pod, and relays the response.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,25 +17,25 @@ use crate::{
     server::{Body, Upgrade},
 };
 
-/// What is read of a kubelet's refusal.
+/// Size limit for a kubelet's error response.
 const LARGEST_ERROR: usize = 64 << 10;
 
-/// Where a request goes: a kubelet's address, and path with query there.
+/// A request's destination: the backend's address, and the path and query there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub to: Address,
     pub path_and_query: String,
 }
 
-/// Connections to kubelets, or to what is proxied.
+/// A transport to kubelets or to proxy targets.
 #[derive(Clone)]
 pub struct Backend {
     way: Way,
-    /// None: in the clear.
+    /// `None` means plain text.
     tls: Option<Arc<rustls::ClientConfig>>,
-    /// What answers speaks for the node, not for itself.
+    /// The backend is a kubelet, rather than an arbitrary proxy target.
     kubelet: bool,
-    /// If there are any, the host is at one of these, and its name is not looked up.
+    /// If not empty, these addresses are dialed, and the host name is not resolved.
     checked: Vec<IpAddr>,
 }
 
@@ -44,12 +44,13 @@ impl Backend {
     /// certificate (through a resolver, if that is rotated).
     pub fn new(way: Way, tls: Arc<rustls::ClientConfig>) -> Self {
         let mut tls = Arc::unwrap_or_clone(tls);
-        // A resumed session goes on with the certificates that it began with: one that was replaced, or never verified.
+        // A resumed session keeps its original certificates, which may have been rotated or never verified.
         tls.resumption = rustls::client::Resumption::disabled();
         Self { way, tls: Some(Arc::new(tls)), kubelet: true, checked: Vec::new() }
     }
 
-    /// The same for who takes any certificate: so that the logs of a node whose own has expired can be read (KEP-1295).
+    /// A copy that skips certificate verification, so that logs can be read from a node whose certificate has
+    /// expired (KEP-1295).
     pub fn unverified(&self) -> Self {
         let tls = self.tls.as_deref().cloned().map(|mut tls| {
             tls.dangerous().set_certificate_verifier(crate::server::tls::any_server());
@@ -58,29 +59,29 @@ impl Backend {
         Self { tls, ..self.clone() }
     }
 
-    /// For pods and the like: nobody vouches for their certificates, if they have any.
+    /// A transport for pods and other proxy targets, whose certificates are not verified.
     ///
     /// # Errors
-    /// 500 when TLS cannot be set up.
+    /// 500 if TLS cannot be set up.
     pub fn proxy(way: Way, tls: bool) -> Result<Self, Status> {
         let config = || Trust { anybody: true, ..Trust::default() }.config(&[]).map(Arc::new);
         let tls = tls.then(config).transpose().map_err(Status::internal)?;
         Ok(Self { way, tls, kubelet: false, checked: Vec::new() })
     }
 
-    /// The same for a host whose addresses have been checked: asked again, its name may have others (CVE-2020-8562).
+    /// Pins the addresses that were checked, since a second lookup may return others (CVE-2020-8562).
     pub(crate) fn only_at(self, checked: Vec<IpAddr>) -> Self {
         Self { checked, ..self }
     }
 
-    /// Sends the request and answers with what the node says. When the node switches protocols, so does the
-    /// answer, and a task carries bytes both ways until either side ends.
+    /// Forwards the request, and returns the backend's response. If the backend switches protocols, so does
+    /// the response, and a task copies bytes in both directions until either side closes.
     pub async fn forward(&self, route: &Route, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         let client_upgrade = is_upgrade(request.headers()).then(|| Upgrade::of(request.extensions_mut()));
         let uri: Uri = route
             .path_and_query
             .parse()
-            .map_err(|e| Status::internal(format_args!("parsing the address on the node: {e}")))?;
+            .map_err(|e| Status::internal(format_args!("invalid URL for the node: {e}")))?;
         let (mut parts, body) = request.into_parts();
         parts.uri = uri;
         parts.version = http::Version::HTTP_11;
@@ -107,7 +108,7 @@ impl Backend {
             return Ok(response.map(|b| b.map_err(Into::into).boxed_unsync()));
         }
         let Some(client_upgrade) = client_upgrade else {
-            return Err(Status::internal("the node switched protocols without being asked"));
+            return Err(Status::internal("the node switched protocols without an upgrade request"));
         };
         let node_upgrade = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
@@ -121,7 +122,7 @@ impl Backend {
         Ok(response.map(|_| crate::server::body(Bytes::new())))
     }
 
-    /// As upstream's proxies answer: the transport's error as it is.
+    /// Like upstream's proxies, returns the transport's error unchanged.
     fn unreachable(&self, route: &Route, upgrade: bool, what: &str) -> Status {
         match (upgrade, self.kubelet) {
             (true, _) => Status::failure(500, "", format!("error dialing backend: {what}")),
@@ -130,10 +131,10 @@ impl Backend {
         }
     }
 
-    /// Asks a kubelet to switch to SPDY/3.1, offering `protocols`, the best first.
+    /// Asks a kubelet to upgrade to SPDY/3.1, offering `protocols` in order of preference.
     ///
     /// # Errors
-    /// What the transport says.
+    /// The transport's error.
     pub(crate) async fn ask_for_spdy(
         &self,
         route: &Route,
@@ -151,10 +152,10 @@ impl Backend {
         self.send(route, request).await
     }
 
-    /// A SPDY connection to a kubelet.
+    /// Opens a SPDY connection to a kubelet.
     ///
     /// # Errors
-    /// 500 with upstream's words.
+    /// 500, in upstream's wording.
     pub(crate) async fn dial_spdy(
         &self,
         route: &Route,
@@ -177,7 +178,7 @@ impl Backend {
         Ok(Upgraded { io: TokioIo::new(io), protocol })
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a dedicated connection.
     async fn send(&self, route: &Route, request: Request<Body>) -> Result<Response<Incoming>, String> {
         let tls = self.tls.clone().map(|tls| (tls, route.to.host.as_str()));
         connection::once_on(self.connect(&route.to).await?, tls, request).await
@@ -195,7 +196,7 @@ impl Backend {
     }
 }
 
-/// Whether an answer has switched to SPDY.
+/// Whether a response has switched to SPDY.
 pub(crate) fn has_switched<B>(answer: &Response<B>) -> bool {
     let header = |name: HeaderName| {
         let value = answer.headers().get(name).and_then(|v| v.to_str().ok());
@@ -207,18 +208,18 @@ pub(crate) fn has_switched<B>(answer: &Response<B>) -> bool {
 }
 
 impl Route {
-    /// Host and port as they stand in an address.
+    /// `host:port` as in a URL.
     pub fn authority(&self) -> String {
         self.to.authority()
     }
 
-    /// As it is told in errors.
+    /// The URL for error messages.
     fn url(&self) -> String {
         format!("https://{}{}", self.authority(), self.path_and_query)
     }
 }
 
-/// `Connection: Upgrade`, however written.
+/// Whether the headers have `Connection: Upgrade`, in any spelling.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     headers
         .get_all(header::CONNECTION)
@@ -228,7 +229,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
         .any(|token| token.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// The node learns nothing of who asked, and hop-by-hop headers stay on their hop.
+/// Removes the client's identity and the hop-by-hop headers.
 pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
     let private: Vec<HeaderName> = headers
         .keys()
@@ -240,7 +241,7 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
     }
     headers.remove(header::AUTHORIZATION);
     headers.remove(header::PROXY_AUTHORIZATION);
-    // A browser's token is among the protocols of its WebSocket.
+    // A browser sends its token as a WebSocket subprotocol.
     if headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL) {
         let protocols = websocket::protocols(headers).join(", ");
         headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
@@ -254,15 +255,15 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, upgrade: bool) {
     }
 }
 
-/// What `Connection` names is for this hop alone. A request loses it before the server adds its own headers, which a client
-/// could else have taken away.
+/// Removes the hop-by-hop headers that `Connection` names. This runs before the server adds its own headers,
+/// so that a client cannot have those removed.
 pub(crate) fn remove_named(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
         .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
-        // To Go it is no header, and HTTP/1.1 cannot do without.
+        // Go does not treat `Host` as a header, and HTTP/1.1 requires it.
         .filter(|name| *name != header::HOST)
         .collect();
     for name in named {
@@ -273,7 +274,7 @@ pub(crate) fn remove_named(headers: &mut HeaderMap) {
 pub(crate) fn clean_response(headers: &mut HeaderMap) {
     remove_named(headers);
     hop_by_hop(headers);
-    // Whoever serves the proxied page does not speak for the API server.
+    // A proxied backend must not set CORS policy for the API server.
     for name in ["origin", "credentials", "headers", "methods"] {
         headers.remove(format!("access-control-allow-{name}"));
     }
@@ -295,7 +296,7 @@ mod tests {
     async fn a_name_that_was_checked_is_not_looked_up_again() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = Address { host: "node.invalid".into(), port: listener.local_addr().unwrap().port() };
-        // Nobody listens at the first.
+        // Nothing listens on the first address.
         let checked = vec!["::1".parse().unwrap(), "127.0.0.1".parse().unwrap()];
         let backend = Backend::proxy(Way::Direct, false).unwrap().only_at(checked);
         assert_eq!(backend.connect(&to).await.err(), None);

@@ -1,4 +1,4 @@
-//! Where on a node a request about a pod belongs. Rules and texts of upstream's
+//! Computes the kubelet address and path for a pod subresource. Rules and messages follow upstream's
 //! `registry/core/pod/strategy.go` and `kubelet/client`.
 
 use apimachinery::percent;
@@ -7,11 +7,11 @@ use tree::Value;
 
 use crate::request::Query;
 
-/// `(path, query)` on the kubelet for `pods/{log,exec,attach,portforward}`.
+/// The path and query on the kubelet for `pods/{log,exec,attach,portforward}`. `None` for the log of an
+/// unscheduled pod.
 ///
 /// # Errors
-/// 400 for a container that is not there or not named, or a pod without a node. `Ok(None)`: a pod without a
-/// node has no logs yet.
+/// 400 if the container is unknown or not specified, or the pod has no node.
 pub fn of_pod(pod: &Value, subresource: &str, query: &Query) -> Result<Option<String>, Status> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
@@ -66,12 +66,13 @@ pub fn of_pod(pod: &Value, subresource: &str, query: &Query) -> Result<Option<St
     Ok(Some(out))
 }
 
-/// The ports of a port-forward; each `ports` of the query may list several.
+/// The ports of a port-forward. Each `ports` parameter may list several.
 ///
 /// # Errors
-/// 400 for what is no port.
+/// 400 for an invalid port.
 pub fn ports(query: &Query) -> Result<Vec<u16>, Status> {
-    let wrong = |port| Status::bad_request(format!("cannot convert to []int32: {port:?} is no port"));
+    let wrong =
+        |port| Status::bad_request(format!("cannot convert to []int32: {port:?} is not a valid port"));
     query
         .all("ports")
         .flat_map(|list| list.split(','))
@@ -107,11 +108,11 @@ fn container(pod: &Value, pod_name: &str, wanted: &str) -> Result<String, Status
     }
 }
 
-/// Address and port of a node's kubelet: its own port, else `default_port`; the first address of the preferred
-/// type.
+/// The address and port of a node's kubelet: the first address of the preferred type, and the node's own port
+/// or else `default_port`.
 ///
 /// # Errors
-/// 500, as upstream, when the node has no such address.
+/// 500, as upstream, if the node has no such address.
 pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<(String, u16), Status> {
     let addresses = node["status"]["addresses"].as_array().map(tree::List::as_slice).unwrap_or_default();
     let address = preferred.iter().find_map(|kind| {
@@ -130,9 +131,9 @@ pub fn of_node(node: &Value, preferred: &[String], default_port: u16) -> Result<
             found.join(" ")
         )));
     };
-    // A node says it itself, and it goes into the first line of a request to a proxy.
+    // The node reports this address itself, and it goes into the request line for a proxy.
     if !address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte)) {
-        return Err(Status::internal(format_args!("the node's address {address:?} is no host")));
+        return Err(Status::internal(format_args!("the node's address {address:?} is not a valid host")));
     }
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
     let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(default_port);

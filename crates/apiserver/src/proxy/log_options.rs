@@ -1,4 +1,4 @@
-//! `PodLogOptions`, as the query of `pods/log` has them, are checked before a kubelet is asked.
+//! Validates the `PodLogOptions` in the query of `pods/log` before the kubelet is called.
 
 use apimachinery::field::{Error, ErrorList, Path, quote};
 use apimachinery::{status::Status, time};
@@ -6,7 +6,8 @@ use apimachinery::{status::Status, time};
 use crate::request::Query;
 
 /// # Errors
-/// 400 for what is no number or no time, 422 for what may not be, in upstream's words (`ValidatePodLogOptions`).
+/// 400 for an invalid number or time, and 422 for a forbidden value, in the wording of upstream's
+/// `ValidatePodLogOptions`.
 pub fn check(pod: &str, query: &Query) -> Result<(), Status> {
     let given = |key: &str| query.get(key).filter(|value| !value.is_empty());
     let number = |key: &str| -> Result<Option<i64>, Status> {
@@ -48,7 +49,7 @@ pub fn check(pod: &str, query: &Query) -> Result<(), Status> {
         }
         _ => {}
     }
-    // Telling the streams apart is alpha (PodLogsQuerySplitStreams).
+    // Selecting a stream is an alpha feature (PodLogsQuerySplitStreams).
     if query.get("stream").is_some() {
         errors.push(Error::forbidden(&Path::new("stream"), "may not be specified"));
     }

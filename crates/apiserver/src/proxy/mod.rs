@@ -1,10 +1,10 @@
-//! Requests that others answer. Kubelets: logs, exec, attach, port-forward of pods, and `nodes/proxy`; pods
-//! themselves: `pods/proxy`, `services/proxy`.
+//! Proxying to kubelets (logs, exec, attach, port-forward, `nodes/proxy`) and to pods (`pods/proxy`,
+//! `services/proxy`).
 //!
-//! [`location`] says where on a kubelet a request belongs, [`target`] where a proxied one does, [`rewrite`] what
-//! links in the answer become (all pure); [`backend`] carries it there: an own connection per request. To a
-//! kubelet it is TLS with the API server's client certificate. An answer of 101 turns both connections into a
-//! tunnel, byte by byte, whatever is spoken inside (SPDY/3.1, WebSocket).
+//! [`location`] computes the URL on a kubelet, [`target`] the address for a `proxy` subresource, and
+//! [`rewrite`] the links in a proxied page; all three are pure. [`backend`] forwards each request on its own
+//! connection. Kubelets are reached over TLS, with the API server's client certificate. A 101 response turns
+//! both connections into a byte tunnel, whatever the protocol (SPDY/3.1 or WebSocket).
 
 pub mod backend;
 pub mod location;

@@ -1,14 +1,14 @@
-//! Links of pages that come through a proxy, so that they lead back through it. Rules of upstream's
-//! `apimachinery/pkg/util/proxy/transport.go`; only the links are touched, all else stays as it came. Pure.
+//! Rewrites the links in proxied pages so that they go through the proxy. Follows upstream's
+//! `apimachinery/pkg/util/proxy/transport.go`. Everything but the links stays unchanged. Pure.
 
 use std::borrow::Cow;
 
-/// The page that links are on.
+/// The context of a proxied page.
 #[derive(Clone, Copy, Debug)]
 pub struct Page<'a> {
     /// The path up to `/proxy`.
     pub prefix: &'a str,
-    /// Where the request went: `10.0.0.7:8080`.
+    /// The backend's address, such as `10.0.0.7:8080`.
     pub backend: &'a str,
     /// The `Host` that the client asked for.
     pub host: &'a str,
@@ -47,7 +47,7 @@ const LINKS: &[(&str, &[&str])] = &[
 const RAW: &[&str] = &["script", "style", "textarea", "title", "xmp", "iframe", "noembed", "noframes"];
 
 impl Page<'_> {
-    /// A link as it must be; relative ones and those to other hosts stay.
+    /// Rewrites one link. Relative links and links to other hosts stay unchanged.
     pub fn link<'a>(&self, link: &'a str) -> Cow<'a, str> {
         let (before, after) = match link.find("//") {
             Some(at) if at == 0 || is_scheme(&link[..at]) => (at, &link[at + 2..]),
@@ -75,7 +75,7 @@ impl Page<'_> {
         format!("{before}{}{path}", self.prefix).into()
     }
 
-    /// A whole page. What is not markup, or broken markup, stays.
+    /// Rewrites a whole page. Text and malformed markup stay unchanged.
     pub fn html(&self, page: &str) -> String {
         let mut out = String::with_capacity(page.len() + page.len() / 8);
         let mut rest = page;
@@ -103,7 +103,7 @@ impl Page<'_> {
         out
     }
 
-    /// Writes one start tag; its length and the element's name.
+    /// Writes one start tag, and returns its length and the element's name.
     fn tag(&self, text: &str, out: &mut String) -> (usize, String) {
         let name_end = 1 + text[1..].find(is_tag_end).unwrap_or(text.len() - 1);
         let name = text[1..name_end].to_ascii_lowercase();
@@ -121,7 +121,7 @@ impl Page<'_> {
                 continue;
             }
             let key_end = at + text[at..].find(|c| is_tag_end(c) || c == '=').unwrap_or(text.len() - at);
-            // An equals sign may begin a name; then it is part of it.
+            // An attribute name may start with an equals sign.
             let key_end = if key_end == at { at + next.len_utf8() } else { key_end };
             let key = text[at..key_end].to_ascii_lowercase();
             let space = |from: usize| from + (text.len() - from - text[from..].trim_ascii_start().len());
@@ -223,7 +223,7 @@ mod tests {
         }
     }
 
-    /// These would not end if the rest of the page were looked at for each part.
+    /// These would time out with a quadratic scan.
     #[test]
     fn long_pages() {
         for page in ["<xmp></xmp>".repeat(700_000), format!("<a{}", " \u{b}".repeat(500_000))] {

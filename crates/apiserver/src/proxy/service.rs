@@ -1,15 +1,17 @@
-//! Where a service of the cluster is reached by the API server itself: for webhooks and for aggregated servers.
-//! Rules and texts of upstream's `apiserver/pkg/util/proxy`, as with `--enable-aggregator-routing`: an endpoint is gone
-//! to and not the service's address, so that it works on a machine without service rules. Pure.
+//! Resolves a Service for the API server's own calls to webhooks and aggregated servers. Pure.
+//!
+//! Rules and messages follow upstream's `apiserver/pkg/util/proxy` with `--enable-aggregator-routing`: an
+//! endpoint is dialed instead of the cluster IP, so this works on a machine without kube-proxy rules.
 
 use apimachinery::{field::quote, status::Status};
 use tree::Value;
 
-/// Host and port of an endpoint that is ready, those of the service's first family before others; `random` says which.
-/// Of a service that is only a name: that name.
+/// The host and port of a ready endpoint, chosen by `random`, preferring the Service's primary IP family. For
+/// an ExternalName Service, its external name.
 ///
 /// # Errors
-/// 404 for no such service, 503 when it has no such port or nothing behind it, 500 for a type that leads nowhere.
+/// 404 if the Service does not exist, 503 if it lacks the port or has no endpoints, 500 for an unsupported
+/// type.
 pub fn locate(
     name: &str,
     port: u16,

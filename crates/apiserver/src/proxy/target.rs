@@ -1,5 +1,5 @@
-//! What `pods/x/proxy`, `services/x/proxy` and `nodes/x/proxy` lead to. Rules and texts of upstream's
-//! `ResourceLocation` of these three kinds. Pure.
+//! Resolves the targets of `pods/x/proxy`, `services/x/proxy` and `nodes/x/proxy`. Rules and messages follow
+//! upstream's `ResourceLocation` for these kinds. Pure.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ pub struct Target<'a> {
     /// `http`, `https` or empty.
     pub scheme: &'a str,
     pub name: &'a str,
-    /// A number, for a Service also a port's name; empty for the usual one.
+    /// A port number, or a port name for a Service; empty for the default.
     pub port: &'a str,
 }
 
@@ -25,7 +25,7 @@ pub struct Address {
 }
 
 impl<'a> Target<'a> {
-    /// `None` for what is none of the three forms.
+    /// `None` if `id` has none of the three forms.
     pub fn parse(id: &'a str) -> Option<Self> {
         let parts: Vec<&str> = id.split(':').collect();
         let target = match parts[..] {
@@ -41,7 +41,7 @@ impl<'a> Target<'a> {
         Address { tls: self.scheme == "https", host: host.to_owned(), port }
     }
 
-    /// The port as a number; without one the scheme's own.
+    /// The port number, or the scheme's default.
     fn number(&self, port: &str) -> Result<u16, Status> {
         match port {
             "" => Ok(if self.scheme == "https" { 443 } else { 80 }),
@@ -49,10 +49,10 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The pod's first address, at the port asked for or else the first one that a container names.
+    /// The pod's first IP, with the requested port or else the first container port.
     ///
     /// # Errors
-    /// 400 for a pod without an address that may be reached.
+    /// 400 if the pod has no allowed IP.
     pub fn pod(&self, pod: &Value) -> Result<Address, Status> {
         let host = pod["status"]["podIPs"][0]["ip"].as_str().unwrap_or_default();
         if !is_unicast(host) {
@@ -66,18 +66,18 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// A port of a node that is not its kubelet's.
+    /// A node's address, for a port other than the kubelet's.
     ///
     /// # Errors
-    /// 400 for a port that is none.
+    /// 400 for an invalid port.
     pub fn node(&self, host: &str) -> Result<Address, Status> {
         Ok(self.at(host, self.number(self.port)?))
     }
 
-    /// The name of the port that is meant. The Service is looked at only for one that is given by its number.
+    /// The name of the requested port. The Service is read only if the port is given as a number.
     ///
     /// # Errors
-    /// 503 when it has no such port.
+    /// 503 if the Service has no such port.
     pub fn port_name(&self, service: &Value) -> Result<String, Status> {
         let Ok(number) = self.port.parse::<i64>() else { return Ok(self.port.to_owned()) };
         let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
@@ -88,11 +88,11 @@ impl<'a> Target<'a> {
         Ok(found["name"].as_str().unwrap_or_default().to_owned())
     }
 
-    /// An endpoint behind the Service, `random` says which. Only pods are gone to: `pod_has` tells whether the
-    /// pod of `(namespace, name)` has this address.
+    /// An endpoint of the Service, chosen by `random`. Only pods qualify: `pod_has` checks that the pod
+    /// `(namespace, name)` has the address.
     ///
     /// # Errors
-    /// 503 when nothing is there.
+    /// 503 if there is no such endpoint.
     pub fn service(
         &self,
         id: &str,
@@ -142,7 +142,7 @@ pub(crate) fn is_unicast(text: &str) -> bool {
     }
 }
 
-/// What follows `/proxy` in a request's path, as it came; empty if nothing does.
+/// The raw part of a request's path after `/proxy`; may be empty.
 pub fn rest(path: &str, segments: usize) -> &str {
     let mut left = segments;
     let mut within = false;
@@ -160,7 +160,7 @@ pub fn rest(path: &str, segments: usize) -> &str {
     ""
 }
 
-/// Without `.`, `..` and empty segments; a last slash stays.
+/// Removes `.`, `..` and empty segments, but keeps a trailing slash.
 pub fn cleaned(path: &str) -> String {
     let mut kept = Vec::new();
     for segment in path.split('/') {

@@ -1,5 +1,6 @@
-//! Admission policies and bindings: whoever lets a policy read parameters must be allowed to read them, or a policy
-//! would tell what is in them (upstream's `registry/admissionregistration/*/authz.go`).
+//! Authorization checks for admission policies and bindings (upstream's
+//! `registry/admissionregistration/*/authz.go`). A user who lets a policy read parameters must be allowed to
+//! read them, or the policy could leak them.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::gvk;
@@ -11,7 +12,7 @@ use crate::request::UserInfo;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Of a policy: the user may get every object of its kind of parameters.
+/// Checks that the user may get every object of the policy's `paramKind`.
 pub fn policy(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let kind = &new["spec"]["paramKind"];
     let is_known = old.is_some_and(|old| old["spec"]["paramKind"] == *kind);
@@ -29,8 +30,9 @@ pub fn policy(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
     ErrorList::from(Error::forbidden(&path.child("paramKind"), why))
 }
 
-/// Of a binding: the user may read the object that it names, or all if it selects. At every write, as upstream: what else
-/// changes decides whom the policy tells of its parameters.
+/// Checks that the user may read the object that the binding names, or all objects if it has a selector. As
+/// upstream, this runs on every write, since other fields decide who can learn the parameters from the
+/// policy.
 pub fn binding(scope: &Scope<'_>, new: &Value, _: Option<&Value>) -> ErrorList {
     let (spec, reference) = (&new["spec"], &new["spec"]["paramRef"]);
     if !reference.is_object() {
@@ -69,7 +71,7 @@ pub fn binding(scope: &Scope<'_>, new: &Value, _: Option<&Value>) -> ErrorList {
     ErrorList::from(Error::forbidden(&path.child("paramRef"), why))
 }
 
-/// What a kind of parameters is to the authorizer; `*` for what is not known.
+/// A `paramKind` as authorization attributes; `*` where it cannot be resolved.
 struct Wanted {
     group: String,
     version: String,
@@ -111,7 +113,7 @@ impl Wanted {
     }
 }
 
-/// The user as upstream prints one.
+/// Formats a user as upstream does.
 fn shown(user: &UserInfo) -> String {
     let extra: Vec<String> =
         user.extra.iter().map(|(key, values)| format!("{key}:[{}]", values.join(" "))).collect();

@@ -1,4 +1,5 @@
-//! Certificate signing requests say who asked: whoever signs goes by that. A pod's request is answered only by its signer.
+//! Rules for certificate requests. A CertificateSigningRequest records its requester, on which signers rely.
+//! Only its signer may write the status of a PodCertificateRequest.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub fn begin_write(
     Ok(None)
 }
 
-/// What is wrong with the status of a PodCertificateRequest, or with who writes it (KEP-4317).
+/// Validates the status of a PodCertificateRequest, and authorizes its writer (KEP-4317).
 pub fn answer(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let (Some(old), "status") = (old, scope.subresource) else { return ErrorList::new() };
     let mut errors = kinds::certificates::pod_request::status_update(new, old, scope.server.clock.now());
@@ -42,7 +43,7 @@ pub fn answer(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
     errors
 }
 
-/// What the client says of itself counts for nothing.
+/// Overwrites the identity that the client claims with the authenticated user.
 fn sign(spec: &mut Map, user: &UserInfo) {
     for field in ["username", "uid", "groups", "extra"] {
         spec.remove(field);

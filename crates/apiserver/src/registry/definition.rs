@@ -1,5 +1,5 @@
-//! CustomResourceDefinitions: a first deletion lets the objects go before the definition (upstream's
-//! `registry/customresourcedefinition/etcd.go`).
+//! Deletion of CRDs: the first DELETE marks the CRD as terminating, so that its objects are removed first
+//! (upstream's `registry/customresourcedefinition/etcd.go`).
 
 use apiextensions::status;
 use jiff::Timestamp;

@@ -1,4 +1,4 @@
-//! How an object goes: gracefully, held by finalizers, or now (upstream's `Delete` in
+//! The delete path: graceful, held by finalizers, or immediate (upstream's `Delete` in
 //! `registry/generic/registry/store.go` and `BeforeDelete` in `registry/rest/delete.go`).
 
 use apimachinery::status::{Details, Status};
@@ -16,29 +16,29 @@ use crate::{
     storage,
 };
 
-/// So many objects of a collection are deleted at a time: they become durable together.
+/// How many objects of a collection are deleted concurrently, so that they share one disk sync.
 pub const AT_ONCE: usize = 64;
 
-/// What a deletion comes to.
+/// The plan for a deletion.
 pub enum Deletion {
-    /// It is under way already.
+    /// The object is already terminating.
     Nothing,
     /// Remove the object.
     Remove,
-    /// Store this state; somebody else finishes.
+    /// Store this state; a kubelet or controller finishes the deletion.
     Mark(Value),
     /// Store this state, so that watchers see it, and remove the object right after.
     MarkAndRemove(Value),
 }
 
 impl Scope<'_> {
-    /// Deletes an object, gracefully where the kind has grace, now where nothing holds it. The boolean tells
-    /// whether it is gone.
+    /// Deletes an object: gracefully if its kind supports that, immediately if nothing holds it. The boolean
+    /// tells whether it was removed.
     pub async fn delete(&self, options: &DeleteOptions) -> Result<(Outcome, bool), Status> {
         self.delete_if(options, true).await
     }
 
-    /// The same for a deletion that was admitted as something else: an eviction, or that of a definition.
+    /// Deletes without admission, for a request that was admitted as an eviction or as the deletion of a CRD.
     pub async fn delete_unasked(&self, options: &DeleteOptions) -> Result<(Outcome, bool), Status> {
         self.delete_if(options, false).await
     }
@@ -47,14 +47,14 @@ impl Scope<'_> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         let hooks = hooks(self.resource);
         let (asked_grace, mut options) = (options.grace_period_seconds, options.clone());
-        // The object with our mark, if somebody has come between that and its removal.
+        // The object that this request marked, if another write came before its removal.
         let mut ours: Option<Value> = None;
         for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 return ours.map(|last| (self.after(last, true), true)).ok_or_else(|| self.not_found());
             };
             let Old { object: old, stored } = self.old(&kv).await?;
-            // Another has its name by now, and is not meant.
+            // A new object has taken the name, and must not be deleted.
             if let Some(last) = ours.take_if(|last| meta::text(last, "uid") != meta::text(&old, "uid")) {
                 return Ok((self.after(last, true), true));
             }
@@ -64,9 +64,9 @@ impl Scope<'_> {
                 Some(_) => meta::early_preconditions(&old, group, &self.resource.plural, uid, version)?,
                 None => meta::preconditions(&old, group, &self.resource.kind, uid, version)?,
             }
-            // Not what was worked out for an earlier state: a pod that had no node then may have one now.
+            // Recompute the grace period on each attempt: an unscheduled pod may have been bound meanwhile.
             options.grace_period_seconds = asked_grace;
-            // Admission sees the grace period that holds, and is not asked about what is under way already.
+            // Admission sees the effective grace period, and is skipped if the object is already terminating.
             let plan = self.plan_deletion(&old, &mut options, hooks);
             if asks && !matches!(plan, Deletion::Nothing) {
                 self.check_deletion(&old, (&options).into()).await?;
@@ -80,7 +80,8 @@ impl Scope<'_> {
             };
             let (mut last, mut revision, mut kv_now) = (old, kv.mod_revision, None);
             if let Some((mut object, remove)) = marked {
-                // One that is marked so already stays as it is: else whoever deletes it at each of its events would never end.
+                // Skip the write if nothing changes. Otherwise a controller that deletes the object on each
+                // event would loop forever.
                 if !options.dry_run && object != last {
                     let value = self.server.encode(self.resource, &mut object, Some((&kv, &stored))).await?;
                     match self.server.storage.put(self.resource, key.clone(), value, revision).await? {
@@ -101,7 +102,7 @@ impl Scope<'_> {
                     };
                     return Ok((outcome, false));
                 }
-                // The version that the client knew is the one before our own mark.
+                // The client's precondition refers to the revision before our own write.
                 options.resource_version = None;
             }
             if options.dry_run {
@@ -114,7 +115,7 @@ impl Scope<'_> {
                     meta::set(&mut last, "resourceVersion", Some(deleted_at.to_string().into()));
                     return Ok((self.after(last, true), true));
                 }
-                // Gone between our two steps, because of the first.
+                // Our first write caused another client to remove it.
                 Err(None) if is_ours => return Ok((self.after(last, true), true)),
                 Err(None) => return Err(self.not_found()),
                 Err(Some(_)) => ours = is_ours.then_some(last),
@@ -123,16 +124,16 @@ impl Scope<'_> {
         Err(self.conflict("the object is being modified too often; please try again"))
     }
 
-    /// What a kind does when an object has left the store.
+    /// Runs the kind's hook after an object is removed.
     pub(super) async fn gone(&self, hooks: &super::Hooks, last: &Value) {
         if let Some(after_delete) = hooks.after_delete {
             after_delete(*self, last).await;
         }
     }
 
-    /// Both kinds of admission see a deletion with the old object and no new one.
+    /// Runs mutating and validating admission, with the old object and no new one.
     async fn check_deletion(&self, old: &Value, options: Options<'_>) -> Result<(), Status> {
-        // The request for a collection names nobody, which is how policies tell it from another deletion.
+        // A deletecollection request has no name, which is how policies recognize it.
         let asked = Scope { name: if self.verb == "deletecollection" { "" } else { self.name }, ..*self };
         asked.admit(Operation::Delete, &mut Value::Null, Some(old), options).await?;
         asked.check(Operation::Delete, &Value::Null, Some(old), options).await.map(drop)
@@ -164,7 +165,8 @@ impl Scope<'_> {
         }
     }
 
-    /// What a deletion answers: the object for kinds that show it and for those not yet gone, else a Status.
+    /// The response to a deletion: the object if it still exists or its kind returns deleted objects,
+    /// otherwise a Status.
     fn after(&self, last: Value, gone: bool) -> Outcome {
         if !gone || strategy::returns_deleted(self.resource) {
             return Outcome::Object(last);

@@ -1,11 +1,11 @@
-//! Versions of kinds that are on their way out as of v1.36. Those who plan an upgrade go by what is said of them.
+//! API versions that are deprecated as of v1.36. Users rely on their warnings to plan upgrades.
 
 use apimachinery::schema::Resource;
 
 use crate::custom;
 
 pub struct Deprecation {
-    /// What every request is told.
+    /// The warning for every request.
     pub warning: String,
     /// The first release without the version, if that is settled.
     pub removal: Option<&'static str>,
@@ -28,7 +28,7 @@ impl Deprecation {
             ("admissionregistration.k8s.io", "v1alpha1", _)
             | ("coordination.k8s.io", "v1alpha2", _)
             | ("resource.k8s.io", "v1beta1", _) => ("1.35", Some("1.38"), None),
-            // Younger than the rest of its version.
+            // This kind is newer than the rest of its version.
             ("resource.k8s.io", "v1beta2", "DeviceTaintRule") => return None,
             ("coordination.k8s.io", "v1beta1", _)
             | ("resource.k8s.io", "v1beta2", _)

@@ -1,5 +1,7 @@
-//! The write path of every stored kind: create and update (deletion is [`super::deletion`]), as upstream's `registry/generic/registry/store.go`
-//! orders them. What differs by kind comes from `kinds` (pure rules) and from [`super::hooks`] (rules that need
+//! Create and update for every stored kind, in the order of upstream's `registry/generic/registry/store.go`.
+//! Deletion is in [`super::deletion`].
+//!
+//! Kind-specific behavior comes from crate `kinds` (pure rules) and from [`super::hooks`] (rules that need
 //! storage).
 
 use std::{
@@ -32,21 +34,22 @@ use crate::{
     storage::{self, Known},
 };
 
-/// How often a generated name is drawn anew when it is taken (KEP-4420).
+/// How many generated names are tried before giving up (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
-/// How often a write without a deadline is tried again after a lost race.
+/// How often a write without a deadline is retried after a conflict.
 const RACES: usize = 100;
-/// Bytes of a name where its kind has no limit. It has to fit into URLs: its own, and that of the next page of any list.
+/// Name length limit in bytes, for kinds that have none. A name must fit into its own URL, and into the
+/// continue token of a list URL.
 const LONGEST_NAME: usize = 4096;
 
-/// How long a pod waits for the service account of a namespace that was just made.
+/// How long a pod creation waits for the default service account of a new namespace.
 const ACCOUNT_WAIT: Duration = Duration::from_secs(1);
 
-/// Warnings that a request gathers for its answer.
+/// The warnings that a request collects for its response.
 #[derive(Default)]
 pub struct Warnings {
     texts: Mutex<Vec<String>>,
-    /// Whether the answer follows from more than the request, the object and its namespace: see
+    /// Whether the result depends on more than the request, the object and its namespace: see
     /// [`super::repeated`].
     depends: AtomicBool,
 }
@@ -68,18 +71,19 @@ impl Warnings {
         std::mem::take(&mut self.texts())
     }
 
-    /// All of them, unless they or the answer depend on other objects.
+    /// The warnings, unless they or the result depend on other objects.
     pub(super) fn lasting(&self) -> Option<Vec<String>> {
         (!self.depends.load(Ordering::Relaxed)).then(|| self.texts().clone())
     }
 
-    /// Notes that other objects, or what somebody may do, are looked at; or that more than an answer came of it.
+    /// Records that the result depends on other objects or on permissions, or that the request had side
+    /// effects.
     pub(crate) fn depend(&self) {
         self.depends.store(true, Ordering::Relaxed);
     }
 }
 
-/// One write: who, and on what.
+/// The context of one write: the user, the resource and the object's name.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub server: &'a Arc<ApiServer>,
@@ -95,33 +99,33 @@ pub struct Scope<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub warnings: &'a Warnings,
-    /// The object in the versions of its owners, while a webhook makes those.
+    /// Webhook conversions of the object into the versions of its field managers.
     pub versions: &'a Versions,
-    /// Where notes about the request go, if it is audited.
+    /// The request's audit context, if it is audited.
     pub trail: Option<&'a audit::Trail>,
-    /// When the request is given up, if ever.
+    /// The request's deadline, if it has one.
     pub deadline: Option<Instant>,
 }
 
-/// Makes the new state of an object from the one that is there.
+/// Computes the new state of an object from the current one.
 pub type Change<'a> = &'a (dyn Fn(Option<&Value>) -> Result<Value, Status> + Sync);
 
-/// Who sees to the managed fields of a write.
+/// How a write's managed fields are computed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owners {
-    /// The engine: whoever changed a field owns it.
+    /// By the registry: the manager that changed a field owns it.
     Recorded,
-    /// The object brings them along.
+    /// By the apply, so the object already has them.
     Given,
 }
 
-/// What a write leaves behind.
+/// The result of a write.
 pub enum Outcome {
     /// The object as it is stored now.
     Stored(Arc<KeyValue>),
     /// The object as it would be stored (dry run), or as it last was (deleted).
     Object(Value),
-    /// A deletion, binding or eviction that has nothing more to show.
+    /// The Status of a deletion, binding or eviction that returns no object.
     Done(Box<Status>),
 }
 
@@ -135,7 +139,7 @@ impl Scope<'_> {
     }
 
     fn invalid(&self, name: &str, errors: &[field::Error]) -> Status {
-        // The kind as upstream's rules know it: of one group, whatever group it is served in.
+        // Upstream's errors name the storage group, whichever group serves the kind.
         let group = self.resource.storage.as_ref().map_or(&*self.resource.group, |at| &*at.group);
         Status::invalid(group, &self.resource.kind, name, errors)
     }
@@ -205,7 +209,7 @@ impl Scope<'_> {
         self.view(&Conversions::default(), |view| admission::service_account::is_early(view, a, object))
     }
 
-    /// Waits for the service account of a pod that is early.
+    /// Waits for the default service account, for a pod that is created before it.
     async fn account(&self, a: &AdmissionAttributes<'_>, object: &Value) {
         let store = self.server.storage.store();
         let accounts = api::resource("", "v1", "serviceaccounts");
@@ -243,14 +247,15 @@ impl Scope<'_> {
             admission::webhook::VALIDATING,
             admission::webhook::validate(self, &attributes, object).await,
         )?;
-        // Late, since any of the above may have been the first to meet something unreadable; and so may the quotas.
+        // Checked last, since any step above may be the first to find an object that cannot be decrypted. So
+        // may the quota plugin.
         self.server.storage.knew_the_rules(era)?;
         let charged =
             watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)?;
         self.server.storage.knew_the_rules(era).map(|()| charged)
     }
 
-    /// The other versions, and the other groups' names, of what the request is about.
+    /// The equivalent resources in other versions and groups.
     pub fn equivalents(&self) -> Vec<admission::matching::Equivalent> {
         let (of, subresource) = (self.resource, self.subresource);
         if custom::of(of).is_some() {
@@ -260,7 +265,7 @@ impl Scope<'_> {
         admission::matching::equivalents(self.server.served.iter(), of, subresource)
     }
 
-    /// What admission may look at.
+    /// Builds the view through which admission reads other objects.
     pub(crate) fn view<T>(
         &self,
         conversions: &Conversions,
@@ -274,7 +279,7 @@ impl Scope<'_> {
             let found = stored(group, plural).map(ResourceRef::from);
             found.or_else(|| self.server.catalog.preferred(group, plural))
         };
-        // Whatever is not the object's own namespace.
+        // Reading anything but the object's own namespace is a dependency.
         let elsewhere = |group: &str, plural: &str| {
             self.warnings.depend();
             stored(group, plural)
@@ -321,7 +326,8 @@ impl Scope<'_> {
                 decide: &|user, attributes| self.server.authorizer.decide(user, attributes),
                 matched: &|| self.warnings.depend(),
                 annotate: &|key, value| {
-                    // Also without a trail: the same request may have one when it comes through another's hands.
+                    // Even if this request is not audited: the same apply may be when it comes through
+                    // impersonation.
                     if self.server.auditor.is_some() {
                         self.warnings.depend();
                     }
@@ -334,7 +340,7 @@ impl Scope<'_> {
     }
 
     fn deduplicate_owners(&self, object: &mut Value, after_admission: bool) {
-        // Upstream looks at what a patch has made only after admission.
+        // Upstream checks a patched object only after admission.
         if let Some(warning) = meta::deduplicate_owners(object, after_admission || self.verb == "patch") {
             self.warnings.add(warning);
         }
@@ -351,7 +357,7 @@ impl Scope<'_> {
         self.create_as(object, None, options, Owners::Recorded).await
     }
 
-    /// `name`: the one in the URL, if an update creates.
+    /// `name` is the name in the URL, if an update creates the object.
     async fn create_as(
         &self,
         mut object: Value,
@@ -364,12 +370,12 @@ impl Scope<'_> {
         let namespace = if self.resource.namespaced { self.namespace } else { "" };
         meta::match_namespace(&mut object, namespace)?;
         self.deduplicate_owners(&mut object, false);
-        // Before the strategy: what it fills in belongs to nobody, as upstream has it.
+        // Before the strategy runs, so that the fields it sets have no owner, as upstream.
         if owners == Owners::Recorded {
             self.manage_fields(None, &mut object, options);
         }
         self.admit(Operation::Create, &mut object, None, options.into()).await?;
-        // Once more: controllers act in the namespace that an object names, wherever it is stored.
+        // Check again: controllers act in the namespace that an object names, wherever it is stored.
         meta::match_namespace(&mut object, namespace)?;
         if let Some(name) = name {
             meta::match_name(&object, name)?;
@@ -387,7 +393,7 @@ impl Scope<'_> {
         }
     }
 
-    /// Nothing is made of a custom resource whose definition is going, or has gone since the request began.
+    /// Rejects a create if the CRD is terminating, or was deleted after the request started.
     fn check_definition(&self, name: &str) -> Result<(), Status> {
         let Some(custom) = custom::of(self.resource) else { return Ok(()) };
         let (group, plural) = (&self.resource.group, &self.resource.plural);
@@ -399,8 +405,9 @@ impl Scope<'_> {
         Err(Status::forbidden(group, plural, name, why))
     }
 
-    /// A namespace can be emptied and gone while a request waits, as for a webhook; what comes then would stay for ever.
-    /// Answers the key and revision of what it has judged.
+    /// Checks the namespace again. It may have been emptied and removed while the request waited, as for a
+    /// webhook, and the object would then be orphaned forever. Returns the key and revision of the namespace
+    /// that was checked.
     fn check_namespace(
         &self,
         object: &Value,
@@ -416,7 +423,7 @@ impl Scope<'_> {
         Ok(seen.map(|kv| (kv.key.clone(), kv.mod_revision)))
     }
 
-    /// [`Scope::insert_once`], again when somebody else took at the same moment what was reserved.
+    /// Runs [`Scope::insert_once`], and retries if a concurrent write took what was reserved.
     async fn insert(
         &self,
         object: Value,
@@ -436,10 +443,12 @@ impl Scope<'_> {
         } else if let Some(done) = self.insert_once(object, generated, options, owners, hooks).await? {
             return Ok(done);
         }
-        Err(self.conflict("what it needs is taken again and again; please try again"))
+        Err(self
+            .conflict("the IPs or ports that it needs keep being allocated concurrently; please try again"))
     }
 
-    /// The part of a creation that is tried again under another name. `None` when what was reserved is taken.
+    /// The part of a create that is retried with another generated name. Returns `None` if what was reserved
+    /// has been taken.
     async fn insert_once(
         &self,
         mut object: Value,
@@ -512,10 +521,12 @@ impl Scope<'_> {
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
         let value = self.encode(&mut object, None).await?;
-        // The namespace's deletion may be on its way to the disk. But one that is written all the time must not keep all out.
+        // The namespace's deletion may not be durable yet, so the write requires an unchanged namespace. Only
+        // twice, so that a frequently written namespace cannot block creates.
         let mut careful = 0..2;
         let written = loop {
-            // After the last webhook: what is stored behind the cleanup stays, and shows up under the next definition of the name.
+            // Check after the last webhook call: an object stored after the cleanup would reappear under the
+            // next CRD of this name.
             self.check_definition(&name)?;
             let unchanged = self.check_namespace(&object, options)?.filter(|_| careful.next().is_some());
             let (is_last, beside) = (unchanged.is_none(), storage::Beside { unchanged, ..beside.clone() });
@@ -537,11 +548,11 @@ impl Scope<'_> {
         }
     }
 
-    /// Updates an object: `change` makes the new state from the old one, again after each lost race. The
-    /// boolean tells whether the object was created.
+    /// Updates an object. `change` computes the new state from the old one, and runs again after each
+    /// conflict. The boolean tells whether the object was created.
     ///
-    /// `change` gets `None` where the object is not there and the kind lets updates create; it must then give
-    /// the whole object.
+    /// `change` gets `None` if the object does not exist and the kind allows create on update. It must then
+    /// return the whole object.
     pub async fn update(
         &self,
         options: &WriteOptions,
@@ -550,8 +561,8 @@ impl Scope<'_> {
         self.update_as(options, change, Owners::Recorded).await
     }
 
-    /// As [`Scope::update`], for an apply: `change` has seen to the managed fields, and what is not there is
-    /// created.
+    /// Like [`Scope::update`], for an apply: `change` has already set the managed fields, and a missing
+    /// object is created.
     pub async fn apply(&self, options: &WriteOptions, change: Change<'_>) -> Result<(Outcome, bool), Status> {
         self.update_as(options, change, Owners::Given).await
     }
@@ -575,7 +586,7 @@ impl Scope<'_> {
                 meta::set(&mut object, "resourceVersion", None);
                 self.server.authorize_create(self)?;
                 match self.create_as(object, Some(self.name), options, owners).await {
-                    // Somebody was faster: then it is an update after all.
+                    // A concurrent create won, so retry as an update.
                     Err(status) if status.is_already_exists() && creations.next().is_some() => continue,
                     done => return done.map(|outcome| (outcome, true)),
                 }
@@ -591,8 +602,8 @@ impl Scope<'_> {
             match self.replace(&key, &kv, old, new, options, owners).await {
                 Ok(Some(outcome)) => return Ok((outcome, false)),
                 Ok(None) => {}
-                // The quota or node port that it lacks may have gone to this very object, by the write that came between.
-                // Once, as upstream; and not after a fault of the server, which may have written.
+                // A concurrent write of this same object may have taken the quota or node port that is
+                // missing. Retry once, as upstream, but not after a server error, which may have written.
                 Err(status) if status.code < 500 && is_overtaken() && second_looks.next().is_some() => {}
                 Err(status) => return Err(status),
             }
@@ -600,13 +611,14 @@ impl Scope<'_> {
         Err(self.conflict("the object is being modified too often; please apply your changes again"))
     }
 
-    /// How often a write may lose a race. Of many that begin together only one wins in each round, so a client's goes on until its deadline.
+    /// The limit on retries after conflicts. Only one of many concurrent writes wins each round, so a
+    /// client's write retries until its deadline.
     pub(super) fn races(&self) -> usize {
         if self.deadline.is_some() { usize::MAX } else { RACES }
     }
 
-    /// Changes an object on the server's own account: a binding, a budget. No strategy, no admission of the
-    /// object; whoever calls has seen to both.
+    /// Updates an object on the server's own behalf, as for a binding or a disruption budget. Strategy and
+    /// admission are skipped; the caller is responsible for both.
     pub async fn put(&self, dry_run: bool, change: Change<'_>) -> Result<(), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
         for _ in 0..self.races() {
@@ -618,7 +630,7 @@ impl Scope<'_> {
         Err(self.conflict("the object is being modified too often; please try again"))
     }
 
-    /// One attempt to write `new` over `old`; `None` when the race was lost.
+    /// One attempt to replace `old` with `new`; `None` on a conflict.
     async fn replace(
         &self,
         key: &Bytes,
@@ -649,7 +661,7 @@ impl Scope<'_> {
         let namespace = if self.resource.namespaced { self.namespace } else { "" };
         meta::match_namespace(&mut new, namespace)?;
         self.deduplicate_owners(&mut new, false);
-        // Before the strategy, as in a creation.
+        // Before the strategy runs, as in a create.
         if owners == Owners::Recorded && custom::needs_webhook(self.resource) {
             new = apart(|| self.manage_converting(&old, new, options)).await;
         } else if owners == Owners::Recorded {
@@ -657,7 +669,7 @@ impl Scope<'_> {
         }
         self.admit(Operation::Update, &mut new, Some(&old), options.into()).await?;
         meta::match_namespace(&mut new, namespace)?;
-        // Admission may have put an older copy in its place.
+        // Admission may have substituted an older copy.
         if ![0, kv.mod_revision.unsigned_abs()].contains(&meta::resource_version(&new)?) {
             return Err(Status::modified(&self.resource.group, &self.resource.plural, self.name));
         }
@@ -696,7 +708,7 @@ impl Scope<'_> {
                     .await?
                 {
                     Ok(_) => self.gone(hooks, &old).await,
-                    // Gone already: that is what was wanted.
+                    // It is already deleted, which was the goal.
                     Err(None) => {}
                     Err(Some(_)) => return Ok(None),
                 }
@@ -736,8 +748,8 @@ impl Scope<'_> {
         }
     }
 
-    /// [`storage::Storage::put_with`] of an object and its encoding. What the store finds too large is tried again without its
-    /// managed fields, unless it was applied: that means nothing without them.
+    /// Calls [`storage::Storage::put_with`]. If the store rejects the object as too large, retries without
+    /// managed fields, except for an apply, which needs them.
     async fn store(
         &self,
         (key, revision): (&Bytes, i64),
@@ -759,12 +771,13 @@ impl Scope<'_> {
         }
     }
 
-    /// What was stored, to be shown in the resource's version.
+    /// The outcome for a stored object, converted to the resource's version.
     pub(super) async fn stored(&self, kv: Arc<KeyValue>) -> Result<Outcome, Status> {
         self.server.in_version(self.resource, kv).await.map(Outcome::Stored)
     }
 
-    /// What a dry run answers: the object as it would be read, with the defaults and conversions that reading brings.
+    /// The result of a dry run: the object as it would be read back, with the defaults and conversions of a
+    /// read.
     async fn as_if_stored(&self, mut object: Value) -> Result<Outcome, Status> {
         let version = object["metadata"].get("resourceVersion").cloned();
         let value = self.encode(&mut object, None).await?;
@@ -775,8 +788,7 @@ impl Scope<'_> {
         Ok(Outcome::Object(read))
     }
 
-    /// A whole object that carries a uid is meant for that very object. In a patch it is a field like others, which
-    /// cannot change.
+    /// Treats the UID in a PUT as a precondition. In a patch it is an ordinary immutable field.
     fn check_uid(&self, key: &Bytes, new: &Value, stored: &str) -> Result<(), Status> {
         let uid = meta::text(new, "uid");
         if self.verb == "patch" || uid.is_empty() || uid == stored {
@@ -789,7 +801,8 @@ impl Scope<'_> {
         )))
     }
 
-    /// What a write stores. A deletion's marks do not come by here: whatever is there can be deleted.
+    /// Encodes an object, and checks that it can be read back. Deletions bypass this, so that any stored
+    /// object can be deleted.
     async fn encode(
         &self,
         object: &mut Value,

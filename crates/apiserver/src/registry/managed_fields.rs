@@ -1,5 +1,5 @@
-//! Managed fields as the engine needs them: who writes, in which version, and what an endpoint does not let be
-//! written. The work is `apimachinery::managed_fields`.
+//! Connects the registry to `apimachinery::managed_fields`: supplies the field manager, the API version, and
+//! the fields that an endpoint cannot write.
 
 use std::sync::LazyLock;
 
@@ -44,7 +44,7 @@ static RESIZE: Reset = Reset::AllBut(&[
     &[Some("spec"), Some("initContainers"), None, Some("resizePolicy")],
 ]);
 
-/// What a path does not let be written (`GetResetFields` of upstream's strategies).
+/// The fields that an endpoint cannot write (`GetResetFields` of upstream's strategies).
 pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
     match (&*resource.group, &*resource.plural, subresource) {
         ("", "pods", "status") => &POD_STATUS,
@@ -65,7 +65,8 @@ pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
     }
 }
 
-/// A version in which the kind's fields can have owners: one that this server serves, or that the definition has, served or not.
+/// Resolves a version that managed fields may refer to: a built-in one that is served, or any version of the
+/// CRD.
 fn version<'a>(
     served: &Served,
     resource: &Resource,
@@ -81,7 +82,7 @@ fn version<'a>(
     Some((found.object, (group, version)))
 }
 
-/// Where such a version keeps its replicas: see [`owners_of_scale::Place`].
+/// The path of the replicas in such a version: see [`owners_of_scale::Place`].
 fn place<'a>(served: &Served, resource: &'a Resource, api_version: &str) -> Option<Vec<&'a str>> {
     let (_, (_, name)) = version(served, resource, api_version)?;
     let Some(custom) = custom::of(resource) else { return Some(owners_of_scale::REPLICAS.to_vec()) };
@@ -100,18 +101,18 @@ fn convert(scope: &Scope<'_>, object: &Value, from: &str, to: &str) -> Option<(T
     Some((ty, object))
 }
 
-/// What comes of [`Scope::apply_to`].
+/// The result of [`Scope::apply_to`].
 pub struct AppliedTo {
-    /// With its owners, in normal form, without defaults.
+    /// In normal form, with managed fields and without defaults.
     pub object: Value,
-    /// Whether it differs from what was there in more than its owners.
+    /// Whether anything but the managed fields has changed.
     pub changed: bool,
-    /// What is `earlier` to the next apply.
+    /// The `earlier` argument for the next apply.
     pub configured: Option<Configured>,
 }
 
 impl Scope<'_> {
-    /// The write as managed fields see it.
+    /// Runs `work` with the field manager for this write.
     pub(super) fn with_writer<T>(&self, options: &WriteOptions, work: impl FnOnce(&Writer<'_>) -> T) -> T {
         let convert = |object: &Value, from: &str, to: &str| convert(self, object, from, to);
         let (schema, ty) = custom::schema_of(self.resource);
@@ -127,29 +128,30 @@ impl Scope<'_> {
         })
     }
 
-    /// Records what a write that is no apply has changed.
+    /// Updates the managed fields for a write that is not an apply.
     pub(crate) fn manage_fields(&self, live: Option<&Value>, object: &mut Value, options: &WriteOptions) {
         self.with_writer(options, |writer| writer.update(live, object));
     }
 
-    /// Managed fields that admission has made unreadable are put back as they were `before`: webhooks that are older than
-    /// they drop parts of them.
+    /// Restores the managed fields from `before` if admission has corrupted them. Webhooks that predate
+    /// managed fields drop parts of them.
     pub(super) fn restore_spoilt_owners(&self, object: &mut Value, before: Value) {
         let now = &object["metadata"]["managedFields"];
         if !now.is(&before)
             && let Err(why) = apimachinery::managed_fields::decode(Some(now))
         {
             self.warnings.add(format!(
-                "a mutating webhook has spoilt .metadata.managedFields, so they stay as they were: {why}"
+                "a mutating webhook corrupted .metadata.managedFields, so its changes to them were \
+                 discarded: {why}"
             ));
             meta::set(object, "managedFields", Some(before).filter(|before| !before.is_null()));
         }
     }
 
-    /// Applies a configuration to the object, if there is one.
+    /// Applies a configuration to the live object, if there is one.
     ///
     /// # Errors
-    /// 409 for conflicts, 400 and 500 as upstream for configurations that do not fit.
+    /// 409 for conflicts. 400 or 500, as upstream, for invalid configurations.
     pub fn apply_to(
         &self,
         live: Option<&Value>,
@@ -171,10 +173,10 @@ impl Scope<'_> {
         Ok(AppliedTo { object, changed, configured })
     }
 
-    /// The workload after the configuration of a Scale has been applied to it.
+    /// Applies a Scale configuration to a workload.
     ///
     /// # Errors
-    /// As [`Scope::apply_to`], and what is wrong with the Scale.
+    /// Those of [`Scope::apply_to`], and the Scale's validation errors.
     pub fn apply_to_scale(
         &self,
         workload: &Value,
@@ -193,11 +195,11 @@ impl Scope<'_> {
         self.scaled(workload, &wanted, managed.as_ref())
     }
 
-    /// The workload after a Scale has been written over its own. Whoever asks for no replicas owns none: a Scale
-    /// does not show that number.
+    /// Updates a workload from a Scale. A manager that scales to zero does not own the replicas, because a
+    /// Scale omits that value.
     ///
     /// # Errors
-    /// What is wrong with the Scale.
+    /// The Scale's validation errors.
     pub fn update_by_scale(
         &self,
         workload: &Value,
@@ -223,7 +225,7 @@ impl Scope<'_> {
         Ok(live)
     }
 
-    /// The write of a subresource that has a kind of its own.
+    /// Runs `work` with the field manager for a subresource that has its own kind.
     pub(super) fn with_writer_of<T>(
         &self,
         ty: TypeId,
@@ -242,9 +244,9 @@ impl Scope<'_> {
     fn scaled(&self, workload: &Value, wanted: &Value, owners: Option<&Value>) -> Result<Value, Status> {
         let place = |name: &str| place(&self.server.served, self.resource, name);
         let mut wanted = wanted.clone();
-        // The uid of a whole Scale is held against the store's later, in other words.
+        // For a PUT, the UID is checked later, with a different message.
         if self.verb == "patch" && custom::of(self.resource).is_some() {
-            // Upstream does not read that of a custom object's patched Scale.
+            // Upstream ignores the UID in the patched Scale of a custom object.
             meta::set(&mut wanted, "uid", None);
         } else if self.verb == "patch" {
             let uid = Some(meta::text(&wanted, "uid")).filter(|uid| !uid.is_empty());
@@ -261,7 +263,7 @@ impl Scope<'_> {
 }
 
 impl Scope<'_> {
-    /// An applied object in normal form.
+    /// Normalizes an applied object.
     fn conform(&self, mut object: Value, live: Option<&Value>, config: &Value) -> Result<Value, Status> {
         let Some(custom) = custom::of(self.resource) else {
             return conform(self.resource.object, object, live, config);

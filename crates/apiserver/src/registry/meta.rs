@@ -1,5 +1,5 @@
-//! What every write does to an object's metadata, whatever its kind. Pure functions over the normal form.
-//! Rules of upstream's `apiserver/pkg/registry/rest` and `registry/generic/registry/store.go`.
+//! The metadata handling that all kinds share, as pure functions on objects in normal form. Follows
+//! upstream's `apiserver/pkg/registry/rest` and `registry/generic/registry/store.go`.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,7 @@ use crate::handlers::options::DeleteOptions;
 
 pub use kinds::object_meta::{FOREGROUND, ORPHAN};
 
-/// A text field of `metadata`; empty when absent.
+/// A string field of `metadata`; empty if absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
@@ -25,10 +25,10 @@ pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
 }
 
-/// `metadata.resourceVersion` as a number: 0 when absent or `"0"`.
+/// `metadata.resourceVersion` as a number; 0 if absent.
 ///
 /// # Errors
-/// 422 as upstream's versioner words it, for a text that is no number.
+/// 500 if it is not a number, in the wording of upstream's versioner.
 pub fn resource_version(object: &Value) -> Result<u64, Status> {
     let text = text(object, "resourceVersion");
     if text.is_empty() {
@@ -39,7 +39,7 @@ pub fn resource_version(object: &Value) -> Result<u64, Status> {
     })
 }
 
-/// `metadata`, made if it is missing.
+/// The object's `metadata`, created if it is missing.
 pub fn of(object: &mut Value) -> &mut Map {
     if !object.is_object() {
         *object = json!({});
@@ -50,7 +50,7 @@ pub fn of(object: &mut Value) -> &mut Map {
     }
     match slot {
         Value::Object(map) => map,
-        _ => unreachable!("just made an object of it"),
+        _ => unreachable!("metadata was just set to an object"),
     }
 }
 
@@ -72,7 +72,7 @@ pub fn is_being_deleted(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// A time as metadata shows it: whole seconds, UTC.
+/// Formats a time for metadata: whole seconds, UTC.
 pub fn time(at: Timestamp) -> Value {
     Value::from(Timestamp::from_second(at.as_second()).unwrap_or(at).to_string())
 }
@@ -95,7 +95,7 @@ pub fn uid(entropy: &dyn Entropy) -> String {
     out
 }
 
-/// On create: what a client may not bring along is taken out.
+/// On create, removes the fields that a client may not set.
 pub fn wipe_system_fields(object: &mut Value) {
     let metadata = of(object);
     for field in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
@@ -103,17 +103,17 @@ pub fn wipe_system_fields(object: &mut Value) {
     }
 }
 
-/// On create: identity and time of birth.
+/// On create, sets the UID and the creation timestamp.
 pub fn fill_system_fields(object: &mut Value, now: Timestamp, entropy: &dyn Entropy) {
     let metadata = of(object);
     metadata.insert("creationTimestamp".into(), time(now));
     metadata.insert("uid".into(), uid(entropy).into());
 }
 
-/// The object's namespace is the request's: filled in when missing.
+/// Checks that the object's namespace matches the request's, and fills it in if it is missing.
 ///
 /// # Errors
-/// 400 when both are there and differ.
+/// 400 if both are set and differ.
 pub fn match_namespace(object: &mut Value, expected: &str) -> Result<(), Status> {
     let own = namespace(object);
     if own == expected {
@@ -129,7 +129,7 @@ pub fn match_namespace(object: &mut Value, expected: &str) -> Result<(), Status>
     ))
 }
 
-/// The object's name is the request's.
+/// Checks that the object's name matches the request's.
 pub fn match_name(object: &Value, expected: &str) -> Result<(), Status> {
     let own = name(object);
     if own.is_empty() {
@@ -145,7 +145,7 @@ pub fn match_name(object: &Value, expected: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Owner references that are there twice are dropped; the warning to give, if any.
+/// Removes duplicate owner references, and returns a warning if there were any.
 pub fn deduplicate_owners(object: &mut Value, after_admission: bool) -> Option<String> {
     let owners = object["metadata"]["ownerReferences"].as_array().filter(|owners| owners.len() > 1)?.clone();
     let mut seen = HashSet::new();
@@ -163,7 +163,7 @@ pub fn deduplicate_owners(object: &mut Value, after_admission: bool) -> Option<S
     ))
 }
 
-/// On update: what stays as it was, whatever the client sends.
+/// On update, preserves the fields that a client cannot change.
 pub fn keep_system_fields(object: &mut Value, old: &Value) {
     let before = &old["metadata"];
     let metadata = of(object);
@@ -187,14 +187,14 @@ pub fn keep_system_fields(object: &mut Value, old: &Value) {
     metadata.remove("selfLink");
 }
 
-/// The last finalizer of an object under deletion is gone, and no grace is left: the update deletes it.
+/// Whether the update deletes the object: it is terminating, and has no finalizer or grace period left.
 pub fn deletes_itself(object: &Value, old: &Value) -> bool {
     finalizers(object).is_empty()
         && is_being_deleted(old)
         && old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
 }
 
-/// The finalizers after the deletion's propagation policy has been put on the object; `None`: unchanged.
+/// The finalizers after the deletion's propagation policy is applied; `None` if unchanged.
 pub fn deletion_finalizers(
     object: &Value,
     options: &DeleteOptions,
@@ -230,7 +230,7 @@ pub fn set_finalizers(object: &mut Value, finalizers: Vec<String>) {
     set(object, "finalizers", value);
 }
 
-/// Marks an object that has finalizers, but no grace, as under deletion.
+/// Marks an object as terminating, for kinds without graceful deletion.
 pub fn mark_as_deleting(object: &mut Value, now: Timestamp) {
     if !is_being_deleted(object) {
         bump_generation(object);
@@ -243,31 +243,33 @@ pub fn mark_as_deleting(object: &mut Value, now: Timestamp) {
     set(object, "deletionGracePeriodSeconds", Some(json!(0)));
 }
 
-/// One up, for kinds that have a generation at all. Of a kind that counts none, a client can give the largest.
+/// Increments the generation, if the object has one. For kinds that do not track it, a client can set the
+/// maximum value.
 pub fn bump_generation(object: &mut Value) {
     if let Some(generation) = object["metadata"]["generation"].as_i64().filter(|g| *g > 0) {
         set(object, "generation", Some(json!(generation.saturating_add(1))));
     }
 }
 
-/// What a deletion does first.
+/// The result of the graceful step of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Graceful {
-    /// Not graceful: the object goes, unless finalizers hold it.
+    /// Not graceful: the object is removed unless it has finalizers.
     No,
     /// The object has been given its deletion timestamp and period; store it.
     Update,
-    /// Already on its way, and not to be hurried: nothing to do.
+    /// The object is already terminating, and its grace period is not shortened: nothing to do.
     Pending,
 }
 
-/// How many seconds a kind with grace gives an object, from what the client asked for.
+/// Computes an object's grace period in seconds from the requested one.
 pub type Grace = fn(&Value, Option<i64>) -> i64;
 
-/// A longer period is stored as it was given, and ends after so many seconds: 292 years, all that a duration of Go's holds.
+/// The maximum of Go's `time.Duration` (292 years), in seconds. A longer grace period is stored as given, but
+/// ends after this time.
 const LONGEST_GRACE: i64 = i64::MAX / 1_000_000_000;
 
-/// The graceful part of a deletion; `grace` is `None` for kinds without.
+/// The graceful step of a deletion. `grace` is `None` for kinds without graceful deletion.
 pub fn before_delete(
     object: &mut Value,
     options: &mut DeleteOptions,
@@ -290,8 +292,8 @@ pub fn before_delete(
             options.grace_period_seconds = Some(current);
             return Graceful::Pending;
         };
-        // Only shorter: the time of the end moves by the difference, but not before now plus a second unless
-        // the deletion is to be immediate.
+        // The period can only shrink. The deletion timestamp moves by the difference, but no earlier than one
+        // second from now, unless the deletion is immediate.
         let mut period = wanted;
         let stored = object["metadata"]["deletionTimestamp"].as_str().and_then(apimachinery::time::timestamp);
         let begun = stored.map_or(now.as_second(), |at| at.as_second() - current.min(LONGEST_GRACE));
@@ -318,7 +320,7 @@ pub fn before_delete(
     Graceful::Update
 }
 
-/// The preconditions of a deletion against the object as it is.
+/// Checks a deletion's preconditions against the current object.
 pub fn preconditions(
     object: &Value,
     group: &str,
@@ -344,7 +346,8 @@ pub fn preconditions(
     Ok(())
 }
 
-/// As [`preconditions`], in the words of those resources that upstream lets look before its generic store does.
+/// Like [`preconditions`], with the messages of the resources that upstream checks before its generic store
+/// does.
 ///
 /// # Errors
 /// 409.
@@ -367,7 +370,7 @@ pub fn early_preconditions(
     Ok(())
 }
 
-/// The object equals what is stored, but for its version and the times of managed fields: nothing to write.
+/// Whether the object equals the stored one, ignoring resourceVersion and the timestamps of managed fields.
 pub fn same_but_version(object: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (object.as_object(), old.as_object()) else { return false };
     if a.len() != b.len() {

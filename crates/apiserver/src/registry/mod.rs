@@ -1,7 +1,8 @@
-//! Where kinds differ in ways that need storage, or between versions ([`conversion`]). Everything else about a kind
-//! is in crate `kinds`; everything that kinds have in common is in [`generic`].
+//! The write path, and the kind-specific rules that need storage (upstream's `pkg/registry`).
 //!
-//! [`hooks`] is the one table. One folder per group, one file per kind.
+//! [`generic`] has what all kinds share, and [`conversion`] converts between versions. [`hooks`] is the
+//! single table of kind-specific behavior, with one folder per group and one file per kind. Rules that need
+//! no storage are in crate `kinds`.
 
 mod admissionregistration;
 pub mod authentication;
@@ -44,33 +45,32 @@ use crate::{
     storage::Beside,
 };
 
-/// What a kind does besides what all do.
+/// The kind-specific steps of the write path.
 pub struct Hooks {
-    /// Adds to a stored object, before a write of it, what it is too old to have and no default can say.
+    /// Before a write, adds fields that the stored object predates and that no default can supply.
     pub fill_old: fn(&ApiServer, &mut Value),
-    /// Before a write of the object itself: `(scope, new, old, dry run)`. What it reserves is given back unless
-    /// the write succeeds.
-    /// The strategy prepares the object before it, and again after it.
+    /// Runs before a write of the main resource, with `(scope, new, old, dry run)`. Its reservation is
+    /// released unless the write succeeds. The strategy prepares the object both before and after it.
     pub begin_write: Option<BeginWrite>,
-    /// `begin_write` may reserve something.
+    /// Whether `begin_write` may return a reservation.
     pub reserves: bool,
-    /// What is written together with the object, for what was reserved: all of it or none.
+    /// The operations for a reservation, which are written atomically with the object.
     pub beside_write: BesideWrite,
-    /// What goes together with the object.
+    /// The keys that are deleted together with the object.
     pub beside_delete: fn(&ApiServer, &Value) -> Vec<Bytes>,
-    /// Faults that only the server can find, since they depend on other objects: `(scope, new, old)`.
+    /// Validation that depends on other objects, called with `(scope, new, old)`.
     pub faults: Faults,
-    /// An update may not delete an object that this refuses, even if its last finalizer is gone.
+    /// If this returns false, an update that removes the last finalizer does not delete the object.
     pub may_delete_on_update: fn(&Value) -> bool,
-    /// What comes of an update may depend on other objects, on what its author may do, or on the time.
+    /// Whether the result of an update may depend on other objects, the user's permissions, or the time.
     pub looks_around: bool,
-    /// After the object is gone, and before the answer. What fails here is no failure of the deletion.
+    /// Runs after the object is removed, and before the response. Its failure does not fail the deletion.
     pub after_delete: Option<AfterDelete>,
-    /// A way of being deleted of its own; `None` from it: the general one.
+    /// A kind-specific deletion plan. If it returns `None`, the generic plan is used.
     pub deletion: Option<PlanDeletion>,
-    /// Deletion in grace, and how much of it.
+    /// Computes the grace period, for kinds with graceful deletion.
     pub grace: Option<meta::Grace>,
-    /// Objects go by themselves after a while (`--event-ttl`).
+    /// Whether objects expire (`--event-ttl`).
     pub expires: bool,
 }
 
@@ -128,7 +128,7 @@ static EVENTS: Hooks = Hooks { expires: true, looks_around: true, ..NONE };
 /// A taint without a time gets that of the write.
 static SLICES: Hooks = Hooks { looks_around: true, ..NONE };
 
-/// The table.
+/// The hooks of a resource.
 pub fn hooks(resource: &Resource) -> &'static Hooks {
     match (&*resource.group, &*resource.plural) {
         ("", "services") => &SERVICES,
@@ -153,12 +153,12 @@ pub fn hooks(resource: &Resource) -> &'static Hooks {
     }
 }
 
-/// A version in which a body may come besides the one that is served, since nothing in it differs.
+/// Whether a body may use this version instead of the served one, because both have the same shape.
 pub fn accepts(group: &str, kind: &str, version: &str) -> bool {
     matches!((group, kind, version), ("policy", "Eviction", "v1beta1"))
 }
 
-/// Answers a create of a kind that is never stored: reviews, bindings.
+/// Handles a create of a kind that is never stored: reviews and bindings.
 pub async fn create_virtual(
     scope: &Scope<'_>,
     object: Value,
@@ -176,7 +176,7 @@ pub async fn create_virtual(
     }
 }
 
-/// Answers a create of a subresource: `pods/binding`, `pods/eviction`, `serviceaccounts/token`.
+/// Handles a create of a subresource: `pods/binding`, `pods/eviction` or `serviceaccounts/token`.
 pub async fn create_subresource(
     scope: &Scope<'_>,
     object: Value,
@@ -192,12 +192,12 @@ pub async fn create_subresource(
     }
 }
 
-/// What a binding or an eviction is answered with.
+/// The response to a binding or an eviction.
 fn done() -> Outcome {
     Outcome::Done(Box::new(Status::success(None).with_code(201)))
 }
 
-/// At start: what the hooks keep in memory, from what is stored.
+/// At startup, rebuilds the hooks' in-memory state from the store.
 pub fn restore(server: &Arc<ApiServer>) {
     if let Some(services) = api::resource("", "v1", "services") {
         let stored = server.storage.read_all(services, "");

@@ -1,8 +1,10 @@
-//! The object that a write begins with. An older server may have stored it without the defaults of today. Upstream fills those in
-//! whenever it reads; here reads show what is stored, and only a write looks for what is missing.
+//! Loads the existing object for a write, and adds the defaults that it predates. Upstream applies defaults
+//! on every read. Here reads return what is stored, except for other storage versions, and only writes add
+//! missing defaults.
 //!
-//! It need not look at what was written lately. So only this module can say that of an object ([`Defaulted`]), and what the server
-//! changes on its own account begins here too ([`Scope::amend`]).
+//! **Invariant:** an object in the write cache has its defaults, so a write can skip this step for it. Only
+//! this module can mark an object so ([`Defaulted`]), and the server's own writes start here too
+//! ([`Scope::amend`]).
 
 use std::sync::Arc;
 
@@ -23,9 +25,11 @@ use crate::{
 
 /// A stored object, in the resource's version.
 pub(super) struct Old {
-    /// With its defaults. The write is held against this, so they are no change, make no generation and get no owner.
+    /// With defaults. The write is compared with this, so added defaults are not a change, do not bump the
+    /// generation, and get no owner.
     pub(super) object: Value,
-    /// What its bytes say. Only by this may the encoder copy from them, or the defaults would not be stored.
+    /// Exactly as decoded. The encoder may reuse stored bytes only by comparing with this, or the defaults
+    /// would not be stored.
     pub(super) stored: Value,
 }
 
@@ -42,7 +46,7 @@ impl Scope<'_> {
     pub(super) async fn old(&self, kv: &Arc<KeyValue>) -> Result<Old, Status> {
         let kv = self.server.in_version(self.resource, kv.clone()).await?;
         let (stored, written_lately) = self.server.storage.recall(self.resource, &kv)?;
-        // The one has got its defaults when it was written, a custom object when it was decoded.
+        // A cached object got its defaults when it was written, and a custom object when it was decoded.
         let has_defaults = written_lately || custom::of(self.resource).is_some();
         let object = if has_defaults { stored.clone() } else { self.with_defaults(&stored) };
         Ok(Old { object, stored })
@@ -56,8 +60,9 @@ impl Scope<'_> {
         object
     }
 
-    /// Keeps what was just written for the next write. Requests come with their defaults; whoever changes an object after
-    /// that, as a plugin or a strategy, has to add those that follow. To look would cost a second walk, so only tests do.
+    /// Caches a written object for the next write. Requests arrive with their defaults, so a plugin or
+    /// strategy that changes the object must add any defaults that follow. Verifying that takes another pass,
+    /// so only debug builds do.
     pub(super) fn note_written(
         &self,
         kv: &KeyValue,
@@ -66,12 +71,13 @@ impl Scope<'_> {
         found: Known,
     ) {
         if cfg!(debug_assertions) && storage::keeps_written(self.resource) {
-            assert_eq!(self.with_defaults(&object), object, "what was written lacks a default");
+            assert_eq!(self.with_defaults(&object), object, "a written object lacks a default");
         }
         self.server.storage.note_written(self.resource, kv, Defaulted(object), replaced, found);
     }
 
-    /// One attempt of [`Scope::put`], on the version `kv`. The revision that has the change; `None` when the race was lost.
+    /// One attempt of [`Scope::put`] on the revision `kv`. Returns the revision that has the change, or
+    /// `None` on a conflict.
     pub(super) async fn amend(
         &self,
         kv: &Arc<KeyValue>,
@@ -80,7 +86,7 @@ impl Scope<'_> {
     ) -> Result<Option<i64>, Status> {
         let Old { object: old, stored } = self.old(kv).await?;
         let mut new = change(Some(&old))?;
-        // Upstream writes a status through its own client, and a binding past all that.
+        // Upstream writes a status through its loopback client, but a binding bypasses managed fields.
         if self.subresource == "status" {
             let own = Scope { user_agent: "kube-apiserver", ..*self };
             own.manage_fields(Some(&old), &mut new, &WriteOptions::default());
@@ -92,7 +98,8 @@ impl Scope<'_> {
         if value == kv.value {
             return Ok(Some(kv.mod_revision));
         }
-        // Without a subresource it is the mark of an eviction: whatever is there can be deleted.
+        // Without a subresource, this is an eviction's condition. Any stored object must be deletable, so the
+        // check is skipped.
         if !self.subresource.is_empty() {
             storage::check_readable(self.resource, &new, value.len())?;
         }

@@ -1,7 +1,9 @@
-//! An object in the versions that its owners speak, where a webhook has to make those: a field may have another name there.
+//! Webhook conversions for managed fields. Each manager's entry refers to its own API version, where a field
+//! may have another name.
 //!
-//! Managed fields do not wait. The first conversion that they miss is noted and made, and they run again: with what was
-//! made before at hand they do the same as the last time, and come further.
+//! The managed fields code is synchronous. When it needs a conversion that is not cached, that conversion is
+//! recorded and fetched, and the code runs again. Each run repeats the previous one, and gets one conversion
+//! further.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,19 +16,20 @@ use super::{
 };
 use crate::handlers::options::WriteOptions;
 
-/// A write asks for up to four conversions for each version that has owners, and keeps them all. A definition may have
-/// thousands of versions, and its webhook chooses how long an answer is: no more is asked for after so many, or so many bytes.
+/// Limits on the conversions of one write, by count and by bytes. A write needs up to four per version that
+/// has managers, and keeps them all. A CRD may have thousands of versions, and its webhook controls the
+/// response size.
 const MOST: usize = 64;
 const MOST_BYTES: usize = 32 << 20;
 
-/// What has been converted for a write. Something is in it only during a run of `Scope::converting`.
+/// The conversions of one write. Empty except during `Scope::converting`.
 #[derive(Default)]
 pub struct Versions(Mutex<Option<Run>>);
 
 #[derive(Default)]
 struct Run {
     made: Vec<(Asked, Value)>,
-    /// Of what was made, as JSON.
+    /// The JSON size of the converted objects.
     bytes: usize,
     missing: Option<Asked>,
 }
@@ -53,8 +56,8 @@ impl Versions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The object in another version; as it is, if no webhook is being asked. `None`: not yet, and what comes of this
-    /// run does not count.
+    /// The object in another version; unchanged if there is no webhook. `None` means that the conversion is
+    /// not cached yet, and this run's result is discarded.
     pub(super) fn get(&self, object: &Value, to: &str) -> Option<Value> {
         let mut run = self.run();
         let Some(run) = run.as_mut() else { return Some(object.clone()) };
@@ -71,17 +74,18 @@ impl Versions {
 }
 
 impl Scope<'_> {
-    /// What an apply makes of `live`.
+    /// Runs an apply on `live`, fetching the conversions that it needs.
     ///
     /// # Errors
-    /// Those of `change`, and 500 for a webhook that fails or would be asked too much.
+    /// Those of `change`, and 500 if the webhook fails or the limits are exceeded.
     pub(super) async fn apply_converting(&self, live: &Value, change: Change<'_>) -> Result<Value, Status> {
         let work = || change(Some(live));
         self.converting(&work).await?
     }
 
-    /// The object after [`Scope::manage_fields`]. A webhook that fails keeps nobody from writing, a finalizer's removal least
-    /// of all: fields are then taken to have the same names in all versions.
+    /// Runs [`Scope::manage_fields`], fetching the conversions that it needs. A failing webhook must not
+    /// block writes, least of all the removal of a finalizer. Fields are then assumed to have the same names
+    /// in all versions.
     pub(super) async fn manage_converting(
         &self,
         live: &Value,
@@ -96,7 +100,7 @@ impl Scope<'_> {
         self.converting(&work).await.unwrap_or_else(|_| work())
     }
 
-    /// What comes of `work` once it has all the conversions that it asks for.
+    /// Reruns `work` until it has every conversion that it needs.
     async fn converting<T: Send>(&self, work: &(dyn Fn() -> T + Sync)) -> Result<T, Status> {
         let versions = self.versions;
         let mut run = Run::default();
@@ -106,11 +110,13 @@ impl Scope<'_> {
             run = versions.run().take().unwrap_or_default();
             let Some(asked) = run.missing.take() else { return Ok(done) };
             if run.is_full() {
-                return Err(Status::internal("too much to convert for the versions in managedFields"));
+                return Err(Status::internal(
+                    "the API versions in managedFields need too many webhook conversions",
+                ));
             }
             let mut object = asked.object.clone();
             meta::set(&mut object, "managedFields", None);
-            // While an apply finds out what to take away, all the metadata may be gone.
+            // While an apply computes what to prune, the metadata may be missing.
             if meta::name(&object).is_empty() {
                 meta::set(&mut object, "name", Some(self.name.into()));
             }

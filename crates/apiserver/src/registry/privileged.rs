@@ -1,4 +1,4 @@
-//! `--allow-privileged=false`: no container is privileged, in no pod and no template of one.
+//! Enforces `--allow-privileged=false` on pods and pod templates.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::schema::Resource;
@@ -6,7 +6,7 @@ use tree::Value;
 
 use crate::admission::pod_security::template_of;
 
-/// Adds a fault for each privileged container, in upstream's words.
+/// Adds upstream's error for each privileged container.
 pub fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {
     let pointer = match (&*resource.group, &*resource.plural) {
         ("", "pods") => String::new(),

@@ -1,9 +1,11 @@
-//! Applies that change nothing, asked for again and again, dry runs among them: that is how a cluster is kept as a
-//! repository describes it.
+//! A fast path for repeated no-op applies, including dry runs, which GitOps tools send all the time.
 //!
-//! What comes of an apply follows from the request, the object, and what else is looked at on its way. As long as that
-//! is nothing but the object's namespace (see [`super::generic::Warnings`]), the object's revision remembers an apply
-//! that changed nothing, and the same one again is answered without reading either.
+//! The result of an apply depends on the request, the object, and whatever else is read along the way. If
+//! that is only the object's namespace (see [`super::generic::Warnings`]), a no-op apply is recorded on the
+//! object's revision. The same apply is then answered without decoding the request or the object.
+//!
+//! **Invariant:** anything else that admission reads goes through `admission::View` or `Warnings::depend`.
+//! Otherwise an apply would be mistaken for a no-op.
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use super::{
 };
 use crate::{custom, handlers::options::WriteOptions};
 
-/// What a cluster's owner adds to admission. None of it may have changed.
+/// The resources that configure dynamic admission. None of their objects may have changed.
 const RULES: [&str; 6] = [
     "mutatingwebhookconfigurations",
     "validatingwebhookconfigurations",
@@ -26,17 +28,18 @@ const RULES: [&str; 6] = [
     "validatingadmissionpolicybindings",
 ];
 
-/// An apply, and the object as it found it.
+/// An apply, and the revision of the object that it found.
 pub struct Repeated<'a> {
     options: &'a WriteOptions,
     config: &'a [u8],
-    /// How far admission could know the rules when it came. They come by watch, a moment after the store has them.
+    /// The newest revision that admission could have seen when the apply arrived. Its configuration comes by
+    /// watch, slightly after the store has it.
     came: i64,
     object: &'a Arc<KeyValue>,
 }
 
 impl Scope<'_> {
-    /// `None`: the apply has to be looked at, whatever became of it before.
+    /// `None` if the apply must be processed in full, whatever its earlier result.
     pub fn repeated<'a>(
         &self,
         options: &'a WriteOptions,
@@ -50,7 +53,7 @@ impl Scope<'_> {
         (!anew).then(|| Repeated { options, config, came: storage.store().published(), object })
     }
 
-    /// The revisions of what else an apply may look at.
+    /// The revisions of the other objects that an apply may depend on.
     fn around(&self) -> Option<Vec<i64>> {
         let storage = &self.server.storage;
         let mut around = Vec::new();
@@ -64,34 +67,35 @@ impl Scope<'_> {
             if storage.has_any(resource, "") {
                 around.extend(storage.all(resource, "").iter().map(|rule| rule.mod_revision));
             }
-            // No revision: what follows is of the next kind.
+            // A separator between resources.
             around.push(0);
         }
         Some(around)
     }
 
-    /// What tells an apply apart from all others. One that changes something mostly does without. `None`: something around it was
-    /// written since it came, which it may not have seen. What was deleted since then counts only if it was looked at.
+    /// The hash that identifies an apply. Applies that change something rarely need it. `None` if a
+    /// dependency was written after the apply arrived, and so may have been missed. A dependency deleted
+    /// since then matters only if it was read.
     fn hash(&self, Repeated { options, config, came, .. }: &Repeated<'_>) -> Option<[u8; 32]> {
         let around = self.around().filter(|around| around.iter().all(|revision| revision <= came))?;
         let version = (self.resource.api_version(), custom::of(self.resource).map(|custom| custom.tag));
-        // Texts are quoted in it, so that no two of them look alike.
+        // Debug output quotes strings, so different inputs cannot collide.
         let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
-        // Not `sha2`'s, which is much slower on a processor without instructions for it.
+        // ring's SHA-256 is much faster than `sha2`'s on CPUs without SHA extensions.
         let mut hash = Context::new(&SHA256);
         hash.update(about.as_bytes());
         hash.update(config);
         hash.finish().as_ref().try_into().ok()
     }
 
-    /// The answer, if the same apply has changed nothing before. What it was warned of, it is warned of again.
+    /// The outcome, if the same apply was a no-op before. Its warnings are repeated.
     pub fn answer_again(&self, apply: &Repeated<'_>) -> Option<Outcome> {
         let warnings = self.server.storage.unchanged_by(apply.object, || self.hash(apply))?;
         warnings.iter().for_each(|warning| self.warnings.add(warning.as_str()));
         Some(Outcome::Stored(apply.object.clone()))
     }
 
-    /// Remembers an apply that changed nothing, unless it might another time while the object stays as it is.
+    /// Records a no-op apply, unless a repeat could have another result on the same revision.
     pub fn remember(&self, apply: &Repeated<'_>, outcome: &Outcome) {
         let Outcome::Stored(now) = outcome else { return };
         if now.mod_revision == apply.object.mod_revision

@@ -1,5 +1,6 @@
-//! Claims of devices: who may look after devices that others use is for the namespace to say (KEP-5018); who may
-//! allocate, and who may speak for a driver, is authorized apart from the status that they write (KEP-4817).
+//! Authorization rules for ResourceClaims. Admin access to devices needs a namespace label (KEP-5018).
+//! Allocating, and reporting device status for a driver, need permissions beyond writing the status
+//! (KEP-4817).
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -15,7 +16,7 @@ use crate::{
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
-/// What a claim's writer lacks.
+/// The errors for permissions that the claim's writer lacks.
 pub fn faults(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = admin_access(scope, new, old);
     if let (Some(old), "status") = (old, scope.subresource) {
@@ -31,7 +32,7 @@ pub fn faults(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
     errors
 }
 
-/// The denial of something that the request does not name, in words; none if it is allowed.
+/// Authorizes a synthetic subresource. Returns the reason for a denial, or `None` if it is allowed.
 fn denial(scope: &Scope<'_>, verb: &str, subresource: &str, namespace: &str, name: &str) -> Option<String> {
     let attributes = Attributes {
         is_resource: true,
@@ -48,7 +49,7 @@ fn denial(scope: &Scope<'_>, verb: &str, subresource: &str, namespace: &str, nam
     (!decision.is_allowed()).then(|| forbidden(scope.user, &attributes, decision.reason()).message)
 }
 
-/// Allocating and reserving: the scheduler's, for all claims.
+/// Checks the cluster-wide permission to allocate and reserve, which the scheduler has.
 fn binding(scope: &Scope<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     let verb = scope.verb;
     if let Some(why) = denial(scope, verb, "binding", "", "") {
@@ -60,7 +61,7 @@ fn binding(scope: &Scope<'_>, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-/// What is said of devices: their driver's, on any node or on the one where the devices are.
+/// Checks the permission to write device status for a driver, on any node or on the devices' node.
 fn devices(scope: &Scope<'_>, new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let mut verbs = vec![format!("arbitrary-node:{}", scope.verb)];
     if is_on(scope.user, allocated_node(&new["allocation"])) {
@@ -80,7 +81,7 @@ fn devices(scope: &Scope<'_>, new: &Value, old: &Value, path: &Path<'_>, errors:
     }
 }
 
-/// Drivers of which something is said anew, otherwise, or no longer.
+/// The drivers whose device status was added, changed or removed.
 fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     let all = |status: &'a Value| HashSet::<&Value>::from_iter(kinds::check::items(status, "devices"));
     let (new, old) = (all(new), all(old));
@@ -105,14 +106,14 @@ fn allocated_node(allocation: &Value) -> Option<&str> {
     allocation.pointer("/nodeSelector/nodeSelectorTerms/0/matchFields/0/values/0")?.as_str()
 }
 
-/// A service account whose token is bound to the node.
+/// Whether the user is a service account whose token is bound to the node.
 fn is_on(user: &UserInfo, node: Option<&str>) -> bool {
     let nodes = user.extra.get(NODE_NAME).map(Vec::as_slice).unwrap_or_default();
     user.name.starts_with("system:serviceaccount:")
         && node.is_some_and(|node| matches!(nodes, [only] if only == node))
 }
 
-/// Admin access, asked for by a new claim or template, or given by a status.
+/// Checks admin access that a new claim or template requests, or that a status grants.
 fn admin_access(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let found = match (scope.subresource, old) {
         ("", None) => asked(new),
@@ -137,16 +138,16 @@ fn admin_access(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorLis
     }
 }
 
-/// The first request of a claim, or of a template's, that asks.
+/// The first request in a claim or template that asks for admin access.
 fn asked(object: &Value) -> Option<(&'static str, usize)> {
     let requests =
         object.pointer("/spec/devices/requests").or_else(|| object.pointer("/spec/spec/devices/requests"));
-    // In `v1beta1` a request says it itself.
+    // In `v1beta1` the field is directly in the request.
     first(requests?, |request| request.get("exactly").unwrap_or(request))
         .map(|index| ("spec.devices.requests", index))
 }
 
-/// The first result of an allocation that has it.
+/// The first allocation result that has admin access.
 fn given(claim: &Value) -> Option<(&'static str, usize)> {
     let results = claim.pointer("/status/allocation/devices/results")?;
     first(results, |result| result).map(|index| ("status.allocation.devices.results", index))

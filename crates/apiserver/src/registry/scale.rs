@@ -1,5 +1,5 @@
-//! The `scale` subresource: replicas of a workload as an `autoscaling/v1` Scale. All kinds that have it keep
-//! their replicas and selector in the same places.
+//! The `scale` subresource: a workload's replicas as an `autoscaling/v1` Scale. All built-in kinds that have
+//! it use the same paths for replicas and selector.
 
 use apimachinery::{
     field::{Error, ErrorList, Path},
@@ -12,12 +12,12 @@ use tree::{Value, json};
 use super::meta;
 use crate::custom;
 
-/// In place of replicas that a custom object does not name, so that a patch which names none either is noticed.
+/// Sentinel for a custom object without replicas, to detect a patch that does not set them either.
 const UNSAID: i64 = i32::MIN as i64;
-/// On the way to a custom object's replicas.
+/// Depth limit for `specReplicasPath`.
 const MOST_NAMES: usize = 100;
 
-/// The Scale of a workload, or of a custom object that says where it keeps its replicas.
+/// The Scale of a workload, or of a custom object with a scale subresource.
 pub fn of(resource: &Resource, object: &Value) -> Value {
     if let Some(paths) = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
         let (wanted, there, selector) = paths.read(object);
@@ -27,10 +27,10 @@ pub fn of(resource: &Resource, object: &Value) -> Value {
     build(object, replicas("spec"), replicas("status"), &selector(object))
 }
 
-/// The Scale for a reader.
+/// The Scale for a GET.
 ///
 /// # Errors
-/// 500 when a custom object does not say how many are wanted.
+/// 500 if a custom object has no desired replicas.
 pub fn to_read(resource: &Resource, object: &Value) -> Result<Value, Status> {
     match missing(resource, object) {
         Some(path) => Err(Status::internal(format_args!("the spec replicas field {path:?} does not exist"))),
@@ -47,7 +47,7 @@ pub fn to_change(resource: &Resource, object: &Value) -> Value {
     scale
 }
 
-/// The names on the way to the replicas that an object wants.
+/// The field names in the path of the desired replicas.
 fn place(resource: &Resource) -> Vec<&str> {
     let paths = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref());
     paths.map_or_else(|| apimachinery::managed_fields::scale::REPLICAS.to_vec(), |paths| paths.place())
@@ -112,16 +112,16 @@ pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value
     if !errors.is_empty() {
         return Err(Status::invalid("autoscaling", "Scale", meta::name(scale), &errors));
     }
-    // Before it is made: a value of any depth cannot even be dropped.
+    // Check before building the value: dropping an arbitrarily deep one overflows the stack.
     if place(resource).len() > MOST_NAMES {
-        return Err(Status::request_entity_too_large("specReplicasPath has too many levels"));
+        return Err(Status::request_entity_too_large("specReplicasPath is nested too deeply"));
     }
     let mut object = object.clone();
     match custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
         Some(paths) => paths.write(&mut object, replicas),
         None => object["spec"]["replicas"] = json!(replicas),
     }
-    // A Scale without a version is for whatever is newest.
+    // A Scale without a resourceVersion updates unconditionally.
     let version = meta::text(scale, "resourceVersion");
     let version = (!version.is_empty()).then(|| Value::from(version));
     if version.is_some() {

@@ -1,4 +1,4 @@
-//! The engine's view of `kinds::strategy`: what is the same for all kinds around what each adds.
+//! Wraps `kinds::strategy` with the preparation and validation steps that all kinds share.
 
 use std::collections::BTreeSet;
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
@@ -11,7 +11,7 @@ use super::{conversion, generic::Warnings, meta, validate_meta};
 use crate::server::{ApiServer, features::Gates};
 use crate::{custom, storage::Warned};
 
-/// The rules of a resource's kind.
+/// The strategy of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
     const CUSTOM: Strategy = Strategy {
         qualified_finalizers: false,
@@ -30,19 +30,19 @@ pub fn of(resource: &Resource) -> &'static Strategy {
     kinds::strategy(&resource.group, &resource.kind)
 }
 
-/// All of the metadata stays as it was, but for who owns which field.
+/// Restores the old metadata, except for the managed fields.
 fn keep_metadata(new: &mut Value, old: &Value) {
     let owners = meta::of(new).remove("managedFields");
     copy(new, old, "metadata");
     meta::set(new, "managedFields", owners);
 }
 
-/// The same with the features of a server.
+/// The strategy under the server's feature gates.
 fn with(resource: &Resource, gates: &Gates) -> &'static Strategy {
     of(resource).with(|feature| gates.enabled(feature))
 }
 
-/// An object in the shape that its kind's rules read.
+/// Converts an object to the version that its strategy is written for.
 fn for_rules<'a>(resource: &Resource, object: &'a Value) -> Cow<'a, Value> {
     let (group, version) = (&*resource.group, &*resource.version);
     let Some(to) = conversion::rules_version(group, version) else { return Cow::Borrowed(object) };
@@ -51,7 +51,7 @@ fn for_rules<'a>(resource: &Resource, object: &'a Value) -> Cow<'a, Value> {
     Cow::Owned(converted)
 }
 
-/// Lets rules change an object, in the shape that they read.
+/// Runs `change` on the object in that version, and converts it back.
 fn by_rules(resource: &Resource, object: &mut Value, change: impl FnOnce(&mut Value)) {
     let (group, version) = (&*resource.group, &*resource.version);
     let Some(to) = conversion::rules_version(group, version) else { return change(object) };
@@ -60,8 +60,8 @@ fn by_rules(resource: &Resource, object: &mut Value, change: impl FnOnce(&mut Va
     conversion::convert(object, &resource.kind, (group, to), (group, version));
 }
 
-/// Before a create is validated: no status from clients, generation 1, what the kind adds. `now` is the time of the
-/// write, in RFC 3339.
+/// Prepares a new object for validation: clears the status, sets generation 1, and runs the kind's own step.
+/// `now` is the time of the write, in RFC 3339.
 pub fn prepare_for_create(
     resource: &Resource,
     gates: &Gates,
@@ -83,7 +83,7 @@ pub fn prepare_for_create(
     Ok(())
 }
 
-/// The status that a kind has when nothing is known: what its type says about an absent one.
+/// Resets the status to the zero value of its type.
 fn reset_status(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     if object.as_object_mut().and_then(|fields| fields.remove("status")).is_none() {
         return Ok(());
@@ -100,8 +100,8 @@ fn reset_status(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Before an update is validated: the half that this path does not write stays as it was; generation counts.
-/// `now` is the time of the write, in RFC 3339.
+/// Prepares an update for validation: restores the spec or status that this endpoint does not write, and
+/// bumps the generation. `now` is the time of the write, in RFC 3339.
 pub fn prepare_for_update(
     (resource, subresource): (&Resource, &str),
     gates: &Gates,
@@ -114,7 +114,7 @@ pub fn prepare_for_update(
     match subresource {
         "" | "scale" | "finalize" if has_status => copy(new, old, "status"),
         "status" | "approval" => {
-            // Only status, and of metadata what the kind does not take back.
+            // Only the status changes, and the metadata that the kind does not reset.
             let status = new["status"].take();
             let metadata = new["metadata"].take();
             *new = old.clone();
@@ -134,12 +134,13 @@ pub fn prepare_for_update(
         (strategy.prepare_for_update)(new, &before, subresource);
         (strategy.stamp)(new, &before, subresource, now);
     });
-    // A Job or ReplicationController without labels has its pods'. The request's defaults knew only the spec that came with it.
+    // The labels of a Job or ReplicationController default to those of its pods. Defaulting saw only the
+    // request's spec, so run it again.
     if subresource == "status" && new["metadata"]["labels"].is_null() && !old["metadata"]["labels"].is_null()
     {
         kinds::defaults::apply(resource.object, new);
     }
-    // Without a subresource for it, a status is a field like others.
+    // Without a status subresource, the status is an ordinary field.
     if strategy.generation && (changed(new, old) || !has_status && new["status"] != old["status"]) {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
         meta::set(new, "generation", Some(json!(generation + 1)));
@@ -153,7 +154,7 @@ fn copy(new: &mut Value, old: &Value, field: &str) {
     }
 }
 
-/// Anything outside metadata and status differs.
+/// Whether anything outside metadata and status differs.
 fn changed(new: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return false };
     let counts = |key: &&Text| !matches!(key.as_str(), "metadata" | "status" | "kind" | "apiVersion");
@@ -161,7 +162,7 @@ fn changed(new: &Value, old: &Value) -> bool {
         || new.iter().filter(|(key, _)| counts(key)).any(|(key, value)| old.get(key) != Some(value))
 }
 
-/// Every fault of a new object.
+/// Validates a new object.
 pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) -> ErrorList {
     let strategy = with(resource, &server.gates);
     let mut errors = ErrorList::new();
@@ -173,7 +174,7 @@ pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) 
     errors
 }
 
-/// Every fault of a change. `passed`: see [`ErrorList::unless_passed`].
+/// Validates an update. For `passed`, see [`ErrorList::unless_passed`].
 pub fn validate_update(
     (resource, subresource): (&Resource, &str),
     server: &ApiServer,
@@ -185,7 +186,7 @@ pub fn validate_update(
     let strategy = with(resource, &server.gates);
     let mut errors = ErrorList::new();
     errors.passed = passed;
-    // The name was good when the object was made, under the rules of then.
+    // The name was validated on create, under the rules of that time.
     validate_meta::validate(resource, new, |_, _| Vec::new(), &mut errors);
     validate_meta::validate_update(new, old, &mut errors);
     if let Some(custom) = custom::of(resource) {
@@ -197,7 +198,7 @@ pub fn validate_update(
     errors
 }
 
-/// What the client is told of a new object.
+/// Collects the warnings for a new object.
 pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value, all: &Warnings) {
     if custom::of(resource).is_some() {
         finalizers(object, None, all);
@@ -207,7 +208,8 @@ pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value
     }
 }
 
-/// The same of a change, for less if they are the warnings of an `earlier` one. The answer is `earlier` to the next.
+/// Collects the warnings for an update, reusing those of an `earlier` one if their input is unchanged. The
+/// result is `earlier` for the next call.
 pub fn warnings_of_update(
     (resource, subresource): (&Resource, &str),
     new: &Value,
@@ -226,13 +228,16 @@ pub fn warnings_of_update(
         return None;
     };
     let earlier = earlier.filter(|earlier| earlier.of == *part);
-    debug_assert!(earlier.iter().all(|earlier| earlier.texts == texts()), "warnings follow from more");
+    debug_assert!(
+        earlier.iter().all(|earlier| earlier.texts == texts()),
+        "the warnings depend on more than the cached part"
+    );
     let warned = earlier.unwrap_or_else(|| Arc::new(Warned { of: part.clone(), texts: texts() }));
     warned.texts.iter().for_each(|text| all.add(text.as_str()));
     Some(warned)
 }
 
-/// Finalizers of custom resources need not say whose they are, but had better.
+/// Warns about finalizers without a domain, which custom resources allow.
 fn finalizers(new: &Value, old: Option<&Value>, warnings: &Warnings) {
     let before: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect();
     for finalizer in meta::finalizers(new).into_iter().filter(|finalizer| !before.contains(finalizer)) {
@@ -299,16 +304,16 @@ pub fn text_pointer(resource: &Resource, field: &str) -> Option<&'static str> {
     (absent.is_empty() && !pointer.contains('|')).then_some(pointer)
 }
 
-/// Where [`selectable_fields`] looks in an object of a built-in kind, as JSON pointers.
+/// The JSON pointers that [`selectable_fields`] reads in a built-in object.
 pub fn selectable_pointers(resource: &Resource) -> impl Iterator<Item = &'static str> {
     let own = of(resource).selectable.iter().flat_map(|(_, pointers, _)| pointers.split('|'));
     own.chain(["/metadata/name", "/metadata/namespace"])
 }
 
-/// A client's field selector, with the names that [`selectable_fields`] has.
+/// Resolves the aliases in a field selector to the names of [`selectable_fields`].
 ///
 /// # Errors
-/// 400 for a field that the kind does not offer.
+/// 400 for a field that the kind does not support.
 pub fn resolve_fields(resource: &Resource, selector: Selector) -> Result<Selector, Status> {
     check_fields(resource, &selector)?;
     selector.transform(|field, value| Ok((alias(resource, &field).map_or(field, str::to_owned), value)))
@@ -324,7 +329,7 @@ fn check_fields(resource: &Resource, selector: &Selector) -> Result<(), Status> 
     for term in selector.terms() {
         let known = match &*term.field {
             "metadata.name" => true,
-            // Kinds that say which fields they have leave it out when they have none.
+            // Cluster-scoped kinds that list their fields do not support this one.
             "metadata.namespace" => {
                 resource.namespaced || selectable.is_empty() && custom::of(resource).is_none()
             }

@@ -1,5 +1,5 @@
-//! What is wrong with an object's metadata. Rules and texts of upstream's `apimachinery/pkg/api/validation`; those that
-//! embedded objects obey too are in [`kinds::object_meta`].
+//! Validation of object metadata, following upstream's `apimachinery/pkg/api/validation`. The rules that also
+//! apply to embedded objects are in [`kinds::object_meta`].
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use tree::Value;
 
 use super::{meta, strategy};
 
-/// Metadata of a new object, or of any object on update.
+/// Validates metadata, on create and on update.
 pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mut ErrorList) {
     let (metadata, path) = (&object["metadata"], Path::new("metadata"));
     object_meta::validate(metadata, resource.namespaced, rule, &path, errors);
@@ -22,7 +22,7 @@ pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mu
     }
 }
 
-/// What may not change.
+/// Checks the immutable fields.
 pub fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::new("metadata");
     if meta::is_being_deleted(old) {

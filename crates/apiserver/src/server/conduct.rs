@@ -1,26 +1,26 @@
-//! What a connection is allowed before anybody has proved who they are. Streams of HTTP/2 that are opened and reset at once cost
-//! the server far more than the client (CVE-2023-44487), so a stranger gets one request for a handshake.
+//! Protection against HTTP/2 rapid reset (CVE-2023-44487). Streams that are opened and reset at once cost the
+//! server far more than the client, so an unauthenticated client gets one request per TLS handshake.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use tokio_util::sync::CancellationToken;
 
-/// Marks the answer to somebody who has not proved who they are.
+/// Marks the response to an unauthenticated client.
 #[derive(Clone, Copy)]
 pub struct Stranger;
 
-/// Of one connection.
+/// The rapid-reset state of one connection.
 pub struct Conduct {
-    /// Tells the client to go: what is in flight is still answered.
+    /// Sends GOAWAY. Requests in flight still get their responses.
     pub goaway: CancellationToken,
     has_spoken: AtomicBool,
-    /// Some answer was not to a stranger.
+    /// At least one request on the connection was authenticated.
     is_known: AtomicBool,
     strangers: AtomicU32,
 }
 
-/// A request over HTTP/2 that is not answered yet.
+/// An HTTP/2 request that has no response yet.
 pub struct Unanswered(Option<Arc<Conduct>>);
 
 impl Conduct {
@@ -28,7 +28,7 @@ impl Conduct {
         Arc::new(Self { goaway, has_spoken: false.into(), is_known: false.into(), strangers: 0.into() })
     }
 
-    /// A request has come.
+    /// Records the arrival of a request.
     pub fn asks(self: &Arc<Self>, is_http2: bool) -> Unanswered {
         self.has_spoken.store(true, Relaxed);
         Unanswered(is_http2.then(|| self.clone()))
@@ -38,7 +38,7 @@ impl Conduct {
         self.has_spoken.load(Relaxed)
     }
 
-    /// How many requests were those of strangers. Each has got the connection a GOAWAY, which a client can ignore.
+    /// The number of unauthenticated requests. Each triggered a GOAWAY, which a client can ignore.
     pub fn strangers(&self) -> u32 {
         self.strangers.load(Relaxed)
     }
@@ -60,7 +60,7 @@ impl Unanswered {
 }
 
 impl Drop for Unanswered {
-    /// Who takes a request back has not shown who they are.
+    /// A reset request counts as unauthenticated, unless the connection has authenticated before.
     fn drop(&mut self) {
         self.0.take().filter(|conduct| !conduct.is_known.load(Relaxed)).inspect(|conduct| conduct.stranger());
     }

@@ -1,5 +1,5 @@
-//! Request bodies that an answer did not wait for. Dropping one resets the HTTP/2 stream, which clients such as
-//! curl report instead of the answer; so what is left of it is read for a short while, and thrown away.
+//! Drains unread request bodies. Dropping one resets the HTTP/2 stream, and clients such as curl then report
+//! the reset instead of the response. So the rest of the body is read for a short time and discarded.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,14 +12,14 @@ use tokio::time::timeout;
 
 use super::{Body, BoxError};
 
-/// What is read at most, and for how long: enough for any body that could have been taken.
+/// Size and time limits for draining, enough for any body that could have been accepted.
 const BYTES: usize = 4 << 20;
 const WHILE: Duration = Duration::from_secs(10);
 
-/// A body whose rest is read when it is dropped.
+/// A body that is drained when it is dropped.
 struct Drained(Option<Body>);
 
-/// The same body, except for its end.
+/// Wraps a body so that it is drained on drop.
 pub fn drained(body: Body) -> Body {
     if body.is_end_stream() {
         return body;
@@ -55,7 +55,7 @@ impl http_body::Body for Drained {
 impl Drop for Drained {
     fn drop(&mut self) {
         let Some(mut body) = self.0.take().filter(|body| !body.is_end_stream()) else { return };
-        // At the end of the process nobody is there to read it.
+        // There is no runtime while the process exits.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             let rest = async {
@@ -92,7 +92,7 @@ mod tests {
             let send = async |sender: &mut futures::channel::mpsc::Sender<Bytes>| {
                 futures::SinkExt::send(sender, Bytes::from(vec![0; PIECE])).await.is_ok()
             };
-            // The first is read by whoever has the body; then the body goes.
+            // The handler reads the first frame, and then drops the body.
             let (first, read) = futures::join!(send(&mut sender), body.frame());
             assert!(first && read.is_some());
             drop(body);
@@ -104,7 +104,7 @@ mod tests {
                 Some(most) => assert!((BYTES / PIECE..=most).contains(&sent), "{sent}"),
             }
         }
-        // A client that says nothing more is not waited for.
+        // Draining does not wait for a silent client.
         let (sender, receiver) = futures::channel::mpsc::channel::<Bytes>(0);
         let frames = receiver.map(|piece| Ok::<_, BoxError>(Frame::data(piece)));
         drop(drained(StreamBody::new(frames).boxed_unsync()));

@@ -1,6 +1,8 @@
-//! A server that ends can spare the others a rush: its watches are let go one by one, and who comes late is told to try again.
+//! Graceful shutdown that spares the other API servers a reconnect storm: watches are closed one by one, and
+//! late requests are told to retry.
 //!
-//! As upstream's, all watches fall silent together. Only the end of each answer, on which its client comes back, waits for its turn.
+//! As upstream, all watches stop sending events at once. Only the end of each response, which makes its
+//! client reconnect, is paced.
 
 use std::{
     pin::Pin,
@@ -20,17 +22,17 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use super::{Body, Peer};
 use crate::{negotiation::Output, request::RequestInfo, response};
 
-/// Between the ends of two watches: a few do not take all of the grace period.
+/// The longest interval between closing two watches, so that a few watches do not use the whole grace period.
 const LONGEST_STEP: Duration = Duration::from_millis(5);
-/// The beginnings of the paths that are answered to the last.
+/// Path prefixes that are served until the end.
 const PROBES: [&str; 4] = ["/healthz", "/livez", "/metrics", "/readyz"];
 
 pub(crate) struct Ending {
     grace: Duration,
     pub(super) sends_retry_after: bool,
-    /// Counted only with a grace period.
+    /// Tracked only if there is a grace period.
     watches: TaskTracker,
-    /// Set when the end begins.
+    /// Set when shutdown begins.
     pace: OnceLock<Pace>,
 }
 
@@ -45,7 +47,7 @@ impl Ending {
         Arc::new(Self { grace, sends_retry_after, watches: TaskTracker::new(), pace: OnceLock::new() })
     }
 
-    /// For a watch that begins; `None` without a grace period.
+    /// Registers a new watch; `None` without a grace period.
     pub(crate) fn place(self: &Arc<Self>) -> Option<Place> {
         (!self.grace.is_zero()).then(|| Place {
             ending: self.clone(),
@@ -54,7 +56,7 @@ impl Ending {
         })
     }
 
-    /// To be called before the watches are told. The first call counts.
+    /// Must be called before the watches are cancelled. Only the first call has an effect.
     pub(super) fn begin(&self) {
         self.pace.get_or_init(|| {
             let count = u32::try_from(self.watches.len()).unwrap_or(u32::MAX).max(1);
@@ -64,24 +66,25 @@ impl Ending {
         self.watches.close();
     }
 
-    /// `None` until the end begins.
+    /// `None` until shutdown begins.
     fn next_turn(&self) -> Option<Instant> {
         let pace = self.pace.get()?;
         let before = pace.turns_taken.fetch_add(1, Ordering::Relaxed);
         Some(pace.began + pace.step.saturating_mul(before).min(self.grace))
     }
 
-    /// Until every watch has had its turn. One whose client does not read is not waited for beyond the grace period.
+    /// Waits until every watch is closed, but no longer than the grace period, since a client may not be
+    /// reading.
     pub(super) async fn watches_are_over(&self) {
         if let Some(pace) = self.pace.get() {
             let _ = timeout_at(pace.began + self.grace, self.watches.wait()).await;
         }
     }
 
-    /// The answer to a request that comes too late, if it does.
+    /// The rejection for a request that arrives during shutdown, if it is rejected.
     pub(super) fn refusal(&self, peer: &Peer, info: &RequestInfo) -> Option<Response<Body>> {
         self.pace.get()?;
-        // What the server asks of itself may be part of a request in flight.
+        // A loopback request may be part of a request in flight.
         let is_spared =
             matches!(peer, Peer::Identity(_)) || PROBES.iter().any(|probe| info.path.starts_with(probe));
         let (mut refusal, seconds) = if self.sends_retry_after && !is_spared {
@@ -92,13 +95,13 @@ impl Ending {
             return None;
         };
         refusal.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static(seconds));
-        // The next try is to find another server.
+        // Make the retry go to another server.
         refusal.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         Some(refusal)
     }
 }
 
-/// Of one watch among those that are to be let go.
+/// One watch's slot in the paced shutdown.
 pub(crate) struct Place {
     ending: Arc<Ending>,
     _counted: TaskTrackerToken,
@@ -106,7 +109,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// For a watch that has said its last word: ready when its answer may end.
+    /// For a watch that has sent its last event: ready when its response may end.
     pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() {
             self.turn = self.ending.next_turn().map(|at| Box::pin(sleep_until(at)));
@@ -131,12 +134,12 @@ mod tests {
         for (counted, late, expect) in [
             (3, 0, vec![0, 5, 10]),
             (5, 0, vec![0, 4, 8, 12, 16]),
-            // They were on their way in when the others were counted.
+            // These watches started after the others were counted.
             (4, 2, vec![0, 5, 10, 15, 20, 20]),
         ] {
             let ending = Ending::new(Duration::from_millis(20), false);
             let mut places: Vec<Place> = (0..counted).map(|_| ending.place().unwrap()).collect();
-            // Until then a watch ends when it likes.
+            // Before shutdown, a watch can end immediately.
             assert!(poll_fn(|cx| places[0].poll_turn(cx)).now_or_never().is_some());
             ending.begin();
             places.extend((0..late).map(|_| ending.place().unwrap()));

@@ -1,6 +1,5 @@
-//! `--feature-gates`: the names that v1.36 knows, with their stages and defaults, and which of them can be
-//! changed here. A gate that we cannot change is refused with the reason, unless it is set to what it is anyway
-//! or only switches insides of upstream.
+//! `--feature-gates`: the gates of v1.36 with their stages and defaults, and which of them Corten can change.
+//! Changing any other gate is an error, unless it only affects upstream's internals.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,9 +7,10 @@ use std::sync::LazyLock;
 /// `Name stage on|off [locked]`, sorted by name. From the `kube_features.go` of v1.36.
 const TABLE: &str = include_str!("features.txt");
 
-/// Gates of which both sides are built. They decide whether a version that `--runtime-config` turns on has the
-/// resource, whether a page is served, or by which rules objects are judged (`kinds::strategy::Strategy::gated`),
-/// which fields pods keep, which roles there are, and what the server sees to by itself (`bootstrap`).
+/// Gates that are supported both on and off. They decide whether a version enabled by `--runtime-config` has
+/// a resource, whether an endpoint is served, which rules validate objects
+/// (`kinds::strategy::Strategy::gated`), which fields pods keep, which roles exist, and which controllers run
+/// (`bootstrap`).
 const CHANGEABLE: [&str; 14] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
@@ -28,8 +28,8 @@ const CHANGEABLE: [&str; 14] = [
     "UnknownVersionInteroperabilityProxy",
 ];
 
-/// Gates that only choose how upstream's watch cache does its work. Here the store is that cache, and clients are promised
-/// the same either way. Every component takes them, as installers give all the same list.
+/// Gates that only affect the internals of upstream's watch cache. Here the store is that cache, and clients
+/// get the same guarantees either way. Every component accepts them, since installers pass one list to all.
 const IDLE: [&str; 4] = [
     "ConcurrentWatchObjectDecode",
     "DetectCacheInconsistency",
@@ -37,7 +37,7 @@ const IDLE: [&str; 4] = [
     "SizeBasedListCostEstimate",
 ];
 
-/// A feature as the table says.
+/// One row of the feature table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {
     pub name: &'static str,
@@ -56,7 +56,7 @@ pub fn all() -> impl Iterator<Item = Feature> {
     })
 }
 
-/// Why a gate cannot be set. Texts are upstream's (`component-base/featuregate`) as far as it has them.
+/// Why a gate cannot be set. Messages follow upstream's `component-base/featuregate` where it has one.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("missing bool value for {0}")]
@@ -67,7 +67,7 @@ pub enum Error {
     Unknown(String),
     #[error("cannot set feature gate {0} to {1}, feature is locked to {2}")]
     Locked(&'static str, bool, bool),
-    #[error("feature gate {0}={1} is not built: it is {2} here, and cannot be changed")]
+    #[error("feature gate {0}={1} is not supported: it is always {2} in Corten")]
     NotBuilt(String, bool, bool),
     #[error(
         "ClusterTrustBundleProjection is enabled, but depends on features that are disabled: [ClusterTrustBundle]"
@@ -75,23 +75,23 @@ pub enum Error {
     NoBundles,
 }
 
-/// The features that are not as by default.
+/// The feature gates that differ from their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates(BTreeMap<&'static str, bool>);
 
 impl Gates {
-    /// Reads `A=true,B=false` for an API server.
+    /// Parses `A=true,B=false` for an API server.
     ///
     /// # Errors
-    /// The first gate that cannot be set so.
+    /// The first gate that cannot have the given value.
     pub fn parse(text: &str) -> Result<Self, Error> {
         Self::parse_among(text, &CHANGEABLE)
     }
 
-    /// The same for a component that can change these.
+    /// The same for a component that can change the gates in `changeable`.
     ///
     /// # Errors
-    /// The first gate that cannot be set so.
+    /// The first gate that cannot have the given value.
     pub fn parse_among(text: &str, changeable: &[&str]) -> Result<Self, Error> {
         let mut gates = Self::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
@@ -101,7 +101,8 @@ impl Gates {
             let (name, value) = (name.trim(), value.trim());
             let wanted = boolean(value).ok_or_else(|| Error::NoBool(name.to_owned(), value.to_owned()))?;
             if matches!(name, "AllAlpha" | "AllBeta") {
-                // Off is what alphas are; most of what either would change is not built.
+                // Alpha gates are already off. Most gates that the other settings would change are not
+                // supported.
                 if (name, wanted) != ("AllAlpha", false) {
                     return Err(Error::NotBuilt(name.to_owned(), wanted, false));
                 }
@@ -124,14 +125,14 @@ impl Gates {
         Ok(gates)
     }
 
-    /// Those that were changed to no effect.
+    /// The gates that were changed, but have no effect.
     pub fn idle(&self) -> impl Iterator<Item = &'static str> {
         self.0.keys().copied().filter(|name| IDLE.contains(name))
     }
 
     /// Whether a feature is on. Unknown ones are off.
     pub fn enabled(&self, name: &str) -> bool {
-        // Every write of a Lease asks, so the table is read once.
+        // Every Lease write calls this, so the table is parsed only once.
         static ON: LazyLock<Vec<&str>> =
             LazyLock::new(|| all().filter(|f| f.default).map(|f| f.name).collect());
         self.0.get(name).copied().unwrap_or_else(|| ON.binary_search_by(|on| str::cmp(on, name)).is_ok())
@@ -186,12 +187,9 @@ mod tests {
             ),
             (
                 "GangScheduling=true",
-                Err("feature gate GangScheduling=true is not built: it is false here, and cannot be changed"),
+                Err("feature gate GangScheduling=true is not supported: it is always false in Corten"),
             ),
-            (
-                "AllBeta=true",
-                Err("feature gate AllBeta=true is not built: it is false here, and cannot be changed"),
-            ),
+            ("AllBeta=true", Err("feature gate AllBeta=true is not supported: it is always false in Corten")),
         ];
         for (text, expect) in table {
             let got = Gates::parse(text).map(|g| g.enabled("ClusterTrustBundle")).map_err(|e| e.to_string());

@@ -1,4 +1,4 @@
-//! Headers for browsers: which other origins' pages may read answers (CORS), and that this host speaks TLS only (HSTS).
+//! Response headers for browsers: CORS and HSTS.
 
 use http::{HeaderMap, HeaderValue, Method, header};
 
@@ -8,7 +8,7 @@ const PINNED: &str = "List of allowed origins for CORS, comma separated. An allo
     or including the ':' port separator suffix. Examples of valid expressions are '//example\\.com(:|$)' and \
     '^https://example\\.com(:|$)'";
 
-/// What upstream's `WithCORS` says of everything.
+/// The fixed headers of upstream's `WithCORS`.
 const ALLOWED: [(header::HeaderName, &str); 4] = [
     (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE, PATCH"),
     (
@@ -19,7 +19,7 @@ const ALLOWED: [(header::HeaderName, &str); 4] = [
     (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true"),
 ];
 
-/// Headers that every answer gets.
+/// The CORS and HSTS settings for all responses.
 #[derive(Clone, Debug, Default)]
 pub struct Extra {
     origins: Vec<regex::Regex>,
@@ -27,11 +27,11 @@ pub struct Extra {
 }
 
 impl Extra {
-    /// From the values of `--cors-allowed-origins`, regular expressions, and
+    /// Parses the regular expressions of `--cors-allowed-origins`, and
     /// `--strict-transport-security-directives`.
     ///
     /// # Errors
-    /// The first value that is none, in upstream's words.
+    /// The first invalid value, in upstream's wording.
     pub fn new(origins: &[String], directives: &[String]) -> Result<Self, String> {
         let mut extra = Self::default();
         for origin in origins {
@@ -69,19 +69,19 @@ impl Extra {
         Ok(extra)
     }
 
-    /// The request's origin, if its pages may read answers.
+    /// The request's `Origin`, if it is allowed.
     pub fn origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
         let origin = request.get(header::ORIGIN).filter(|_| !self.origins.is_empty())?;
         let text = origin.to_str().ok().filter(|text| !text.is_empty())?;
         self.origins.iter().any(|allowed| allowed.is_match(text)).then(|| origin.clone())
     }
 
-    /// Whether it only asks what it might ask for: then these headers are all of the answer.
+    /// Whether this is a preflight request, whose response consists only of these headers.
     pub fn is_preflight(origin: Option<&HeaderValue>, method: &Method) -> bool {
         origin.is_some() && method == Method::OPTIONS
     }
 
-    /// Adds them to an answer.
+    /// Adds the headers to a response.
     pub fn add(&self, origin: Option<HeaderValue>, answer: &mut HeaderMap) {
         if let Some(origin) = origin {
             answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -1,4 +1,4 @@
-//! The way to the server within its own process: through its whole chain, under a typed identity.
+//! The in-process transport: requests pass through the whole pipeline, with a typed identity.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl Transport for InProcess {
 }
 
 impl ApiServer {
-    /// A client that needs no connection. Authentication takes `user` as given; authorization, admission and everything
-    /// behind them treat it as anybody. `agent` is its `User-Agent`.
+    /// A client that needs no connection. Authentication accepts `user` as given; authorization and admission
+    /// apply as usual. `agent` is its `User-Agent`.
     pub fn client(self: &Arc<Self>, user: UserInfo, agent: &str) -> Client {
         Client::new(Arc::new(InProcess { server: self.clone(), user: user.into() }), agent)
     }

@@ -1,4 +1,5 @@
-//! A text and the end of its line, as a body. The text is mostly a slice of what is kept, in which no such end follows it.
+//! A body that consists of text and a trailing newline. The text is usually a slice of a cached buffer, which
+//! has no newline at that position.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,7 +10,7 @@ use http_body_util::BodyExt as _;
 
 use super::{Body, BoxError, body};
 
-/// Up to so many bytes a copy costs less than another frame.
+/// Up to this size, a copy is cheaper than a second frame.
 const SHORT: usize = 8 << 10;
 
 pub fn line(text: Bytes) -> Body {

@@ -1,4 +1,7 @@
-//! Connections: accept, TLS, HTTP/1.1 or HTTP/2, and an orderly end.
+//! The HTTPS listener: accepts connections, runs TLS, serves HTTP/1.1 or HTTP/2, and shuts down gracefully.
+//!
+//! A connection and all its streams are one task (`Turns`), so an event for 100 watches wakes it once. The
+//! task yields after 2 ms.
 
 use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -33,28 +36,32 @@ use crate::response;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// A connection over which nothing was asked by then is dropped; one of HTTP/2 that has had no stream for so long is told to go.
+/// A connection that has sent no request by then is closed. An HTTP/2 connection that has had no stream for
+/// this long gets a GOAWAY.
 const SILENCE: Duration = Duration::from_secs(90);
-/// Between pings, and for their answers. Long, since a ping waits behind all that a slow client has yet to read; TCP finds
-/// one that is gone. Upstream sends none, but hyper would wait for ever for a mute client that it has told to go.
+/// The ping interval and timeout. It is long, because a ping queues behind everything that a slow client has
+/// yet to read, and TCP detects dead peers. Upstream sends no pings, but without them hyper would wait
+/// forever for a silent client after a GOAWAY.
 const PING: Duration = Duration::from_secs(10 * 60);
 /// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
 /// several connections; here a watch costs little.
 const MAX_STREAMS: u32 = 1024;
-/// Requests that are taken back before they were looked at; more end the connection, with its watches. A client that cancels
-/// its work while the server is busy soon has hyper's twenty. Upstream lets 400 requests wait.
+/// Limit on streams that are reset before they are accepted. Exceeding it closes the connection, with its
+/// watches. A client that cancels its work while the server is busy quickly reaches hyper's default of 20.
+/// Upstream lets 400 requests wait.
 const MAX_TAKEN_BACK: usize = 400;
 const MAX_HEADER_BYTES: u32 = 1 << 20;
-/// What is taken of a body before it is read; upstream's.
+/// How much of a request body is buffered before it is read, as upstream.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// Room for all streams. Else the bodies of requests that wait for a seat keep out the bodies of those that have one.
+/// Covers all streams. Otherwise the bodies of queued requests would block the bodies of executing ones.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * MAX_STREAMS;
-/// After the end was asked for, what stays open has this long; other requests have their time.
+/// How long long-running requests may continue after shutdown begins. Other requests get their full timeout.
 const DRAIN: Duration = Duration::from_secs(10);
-/// In place of that, where requests in flight were waited for before the connections were told to go.
+/// Replaces that period if in-flight requests were already awaited before the GOAWAY.
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
-/// Serves connections, and looks after the store, until `shutdown`, then lets requests in flight and watches end (`ending`) and returns.
+/// Serves connections and runs the background tasks until `shutdown`. Then it drains requests and watches
+/// (`ending`), and returns.
 #[inline(never)]
 pub fn serve(
     server: Arc<ApiServer>,
@@ -76,7 +83,7 @@ async fn accept(
     connections.spawn(super::upkeep::sweep(server.clone(), shutdown.clone()));
     connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
     let sends_retry_after = server.ending.sends_retry_after;
-    // Tells the connections to go.
+    // Cancelling this closes the connections gracefully.
     let closing = if sends_retry_after { CancellationToken::new() } else { shutdown.clone() };
     let mut has_listened_enough = pin!(async {
         shutdown.cancelled().await;
@@ -103,8 +110,8 @@ async fn accept(
                 ));
             }
             Err(error) => {
-                // Out of file descriptors or the like: give the others time to close theirs.
-                tracing::warn!(%error, "accepting a connection");
+                // Probably out of file descriptors: wait for other connections to close.
+                tracing::warn!(%error, "failed to accept a connection");
                 sleep(Duration::from_millis(50)).await;
             }
         }
@@ -119,7 +126,7 @@ async fn accept(
         } else {
             sleep(DRAIN).await;
             at_rest(&server, server.settings.request_timeout.saturating_sub(DRAIN)).await;
-            // The last answer is still on its way.
+            // Let the last response reach its client.
             sleep(Duration::from_secs(1)).await;
         }
     };
@@ -130,7 +137,7 @@ async fn accept(
     }
 }
 
-/// Until no request is at work, or `patience` is over.
+/// Waits until no request is in flight, or `patience` has passed.
 async fn at_rest(server: &ApiServer, patience: Duration) {
     let last = Instant::now() + patience;
     while server.flow.is_busy() && Instant::now() < last {
@@ -138,11 +145,11 @@ async fn at_rest(server: &ApiServer, patience: Duration) {
     }
 }
 
-/// Who speaks plain HTTP is told so, in the words of Go's server, which people search for.
+/// Runs the TLS handshake. A plain HTTP client gets the error text of Go's server, which users search for.
 async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsStream<ReadAhead<TcpStream>>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
-    // A method begins with a letter, a record of TLS never.
+    // An HTTP method starts with a letter; a TLS record never does.
     if !first[0].is_ascii_uppercase() {
         return tls::accept(tls, ReadAhead::new(stream)).await;
     }
@@ -150,9 +157,9 @@ async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsS
         .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
         .await?;
     stream.shutdown().await?;
-    // To close with something unread is to reset, and the answer could be lost.
+    // Closing with unread data resets the connection, which could lose the response.
     io::copy(&mut stream, &mut io::sink()).await?;
-    Err(io::Error::other("the client speaks plain HTTP"))
+    Err(io::Error::other("the client sent plain HTTP to the HTTPS port"))
 }
 
 async fn connection(
@@ -194,7 +201,7 @@ async fn connection(
         let answer = server.handle(peer.clone(), request.map(response::incoming));
         async move {
             let answered = if long {
-                // Not on the turn of the connection's other streams.
+                // Use a separate task, so that the connection's other streams are not delayed.
                 AbortOnDropHandle::new(tokio::spawn(answer)).await
             } else {
                 Ok(answer.await)
@@ -211,7 +218,8 @@ async fn connection(
     builder
         .http1()
         .timer(TokioTimer::new())
-        // It runs between requests too, and balancers count on a connection for a minute.
+        // This timeout also runs between requests, and load balancers expect idle connections to last a
+        // minute.
         .header_read_timeout(SILENCE)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEADER_BYTES as usize);
@@ -226,7 +234,7 @@ async fn connection(
         .keep_alive_interval(PING)
         .keep_alive_timeout(PING);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
-    // What is in flight is still answered.
+    // Requests in flight still get their responses.
     let turns = Turns::new(connection, wire, begun);
     let ending = async {
         tokio::select! {
@@ -236,7 +244,7 @@ async fn connection(
         }
     };
     let mut served = pin!(turns.until(ending, |connection| connection.graceful_shutdown()));
-    // More than can have been under way when the first of them was told to go.
+    // That is more than can have been in flight when the first GOAWAY was sent.
     let mut served = poll_fn(|cx| match conduct.strangers() > MAX_STREAMS {
         true => Poll::Ready(Ok(())),
         false => served.as_mut().poll(cx),
@@ -251,8 +259,9 @@ async fn connection(
     }
 }
 
-/// Lists, deletions of whole collections and documents take milliseconds of processor time; single objects and
-/// the beginning of a watch take far less than going to another thread and back would be worth.
+/// Whether a request deserves its own task. Lists, collection deletions and discovery documents take
+/// milliseconds of CPU time. Single objects and the start of a watch take too little to be worth a thread
+/// switch.
 fn takes_long<B>(request: &http::Request<B>) -> bool {
     let uri = request.uri();
     if !matches!(*request.method(), http::Method::GET | http::Method::DELETE)
@@ -270,7 +279,7 @@ fn takes_long<B>(request: &http::Request<B>) -> bool {
         return true;
     }
     match (parts.next(), parts.count()) {
-        // Or a subresource of a namespace, which does no harm.
+        // This also matches a namespace's subresources, which is harmless.
         (Some("namespaces"), more) => matches!(more, 0 | 2),
         (_, more) => more == 0,
     }

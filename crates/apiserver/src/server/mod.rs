@@ -67,37 +67,38 @@ pub fn body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Who is at the other end of a connection, as far as the connection tells.
+/// What the transport knows about the client.
 #[derive(Clone, Debug)]
 pub enum Peer {
     /// Over TLS. The certificates are what the client sent, leaf first, in DER and *not verified*: that is the
     /// authenticator's part.
     Tls { address: SocketAddr, certificates: Arc<[Vec<u8>]> },
-    /// In this process, with an identity given by the wiring; authorization and admission apply as to anybody.
+    /// An in-process client, with an identity from the wiring. Authorization and admission apply as usual.
     Identity(Arc<UserInfo>),
     /// In this process or a test, without an identity: only headers can authenticate it.
     Plain,
 }
 
-/// What a server is built from. [`Config::new`] has upstream's defaults.
+/// The server's configuration. [`Config::new`] has upstream's defaults.
 pub struct Config {
     pub authentication: authentication::Config,
     pub authorization: Vec<authorization::Asked>,
     pub admission: admission::Chain,
-    /// Makes tokens of service accounts; without it TokenRequest is refused.
+    /// Issues service account tokens. Without it, TokenRequests fail.
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
-    /// `--service-cluster-ip-range`: one range, or one of each family.
+    /// `--service-cluster-ip-range`: one CIDR, or one per IP family.
     pub service_cidrs: Vec<Cidr>,
     /// `--service-node-port-range`: first and last.
     pub node_ports: (u16, u16),
-    /// Where clients reach this server: what the `kubernetes` Service points at.
+    /// The address that the `kubernetes` Service points at.
     pub advertise: Option<(IpAddr, u16)>,
-    /// For connections to kubelets: whom it trusts, and what it shows them. By default anybody, and nothing.
+    /// TLS configuration for connections to kubelets. By default, their certificates are not verified, and no
+    /// client certificate is sent.
     pub kubelet_tls: Arc<rustls::ClientConfig>,
-    /// Serve `metrics.k8s.io` from the kubelets' figures, unless an extension server does.
+    /// Serve `metrics.k8s.io` from kubelet statistics, unless an extension server does.
     pub metrics_api: bool,
-    /// `--kubelet-preferred-address-types`. Upstream begins with the host name, which a cluster of one command
-    /// cannot expect to resolve.
+    /// `--kubelet-preferred-address-types`. Upstream's default starts with the host name, which may not
+    /// resolve in a `corten up` cluster.
     pub kubelet_address_types: Vec<String>,
     /// `--kubelet-port`, for nodes that name none.
     pub kubelet_port: u16,
@@ -111,11 +112,11 @@ pub struct Config {
     pub watch_grace: Duration,
     /// `--shutdown-send-retry-after`.
     pub sends_retry_after: bool,
-    /// Request bodies up to this many bytes.
+    /// Size limit for request bodies, in bytes.
     pub max_body: usize,
-    /// JSON of stored objects kept in memory, in bytes.
+    /// Size limit of the encoding cache, in bytes.
     pub encoding_bytes: usize,
-    /// This machine's name: what tells API servers apart.
+    /// The host name, which identifies this API server among its peers.
     pub hostname: String,
     /// `--endpoint-reconciler-type=lease`: the `kubernetes` Service leads to [`Config::advertise`].
     pub publish_endpoints: bool,
@@ -123,7 +124,7 @@ pub struct Config {
     pub max_in_flight: (u32, u32),
     /// `--enable-priority-and-fairness`.
     pub fair: bool,
-    /// `--goaway-chance`: the part of HTTP/2 requests after which their client is asked to connect again.
+    /// `--goaway-chance`: the fraction of HTTP/2 requests that trigger a GOAWAY.
     pub goaway_chance: f64,
     /// `--etcd-compaction-interval`; zero: nothing is compacted.
     pub compaction: Duration,
@@ -131,29 +132,31 @@ pub struct Config {
     pub served: Served,
     /// `--feature-gates`.
     pub gates: features::Gates,
-    /// `--coordinated-leadership-*`: how the servers choose the one that holds elections. Each makes its own identity.
+    /// `--coordinated-leadership-*`: the leader election for the server that runs coordinated elections. Each
+    /// server generates its own identity.
     pub coordinator: LeaderConfig,
-    /// `--livez-grace-period`: for so long `/livez` does not mind that the start is unfinished.
+    /// `--livez-grace-period`: how long `/livez` tolerates unfinished startup hooks.
     pub livez_grace: Duration,
     /// `--service-account-jwks-uri`: where relying parties find the keys, if not at this server.
     pub jwks_uri: Option<String>,
     /// `--cors-allowed-origins` and `--strict-transport-security-directives`.
     pub headers: headers::Extra,
-    /// `--allow-privileged`: whether containers may be.
+    /// `--allow-privileged`.
     pub allow_privileged: bool,
-    /// The way to extension servers.
+    /// The connection settings for extension servers.
     pub aggregator: crate::aggregator::Config,
-    /// The other API servers of the cluster. They are shown what extension servers are.
+    /// The connection settings for peer API servers. They get the same client certificate as extension
+    /// servers.
     pub peers: peers::Config,
-    /// `--egress-selector-config-file`: how others are reached.
+    /// `--egress-selector-config-file`.
     pub egress: Egress,
-    /// The controller manager and the scheduler run in this process, too, so that it need not ask how they are.
+    /// The controller manager and the scheduler run in this process, so ComponentStatus need not probe them.
     pub whole: bool,
-    /// `--audit-policy-file` and where events go.
+    /// `--audit-policy-file` and the audit backends.
     pub auditor: Option<Arc<audit::Auditor>>,
-    /// `--encryption-provider-config`, started over the store that the server is built over.
+    /// `--encryption-provider-config`. It must have been started on the same store as the server.
     pub encryption: Option<Arc<Encryption>>,
-    /// The command line by name, for `/flagz`.
+    /// The flag values by name, for `/flagz`.
     pub flags: BTreeMap<String, String>,
 }
 
@@ -216,20 +219,21 @@ pub struct ApiServer {
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
     pub allocators: Arc<Allocators>,
     pub kubelets: Backend,
-    /// Ends watches.
+    /// Cancelled on shutdown, which ends all watches.
     pub shutdown: CancellationToken,
     pub(crate) ending: Arc<ending::Ending>,
-    /// Set once what must exist before the first request exists.
+    /// Set once the bootstrap objects exist.
     pub ready: AtomicBool,
-    /// This process, as its Lease names it. Locked while that is written, so that no renewal undoes its deletion.
+    /// This process's holder identity in its Lease. Locked while the Lease is written, so that no renewal
+    /// undoes its deletion.
     pub(crate) lease_holder: tokio::sync::Mutex<String>,
-    /// The `kubernetes` Service has been given this server's port, which is done once.
+    /// Whether this server has written its port to the `kubernetes` Service, which it does once.
     pub(crate) has_told_its_port: AtomicBool,
-    /// It has yet to say in which versions it writes (`bootstrap::storage_versions`).
+    /// The server has not published its storage versions yet (`bootstrap::storage_versions`).
     pub(crate) owes_versions: AtomicBool,
-    /// Set when the end was asked for: `/readyz` says so, requests are still answered.
+    /// Set when shutdown begins. `/readyz` then fails, but requests are still served.
     pub terminating: AtomicBool,
-    /// The steps of `bootstrap::run` that are done.
+    /// The post-start hooks of `bootstrap::run` that have finished.
     hooks: Mutex<BTreeSet<String>>,
     pub flow: flow::FlowControl,
     audit_ids: audit::ids::AuditIds,
@@ -239,11 +243,11 @@ pub struct ApiServer {
     pub served: Served,
     pub gates: features::Gates,
     pub openapi: crate::openapi::Documents,
-    /// Who answers for what is not served here.
+    /// Routes requests to extension servers.
     pub aggregator: crate::aggregator::Aggregator,
-    /// The other API servers, if they are to be asked.
+    /// The peer API servers, if proxying to them is enabled.
     pub peers: Option<Peers>,
-    /// What kubelets said last of what is used.
+    /// The cached kubelet statistics.
     pub scrapes: crate::metrics_api::Scrapes,
     /// The custom resources.
     pub catalog: crate::custom::Catalog,
@@ -257,7 +261,7 @@ pub struct ApiServer {
 pub struct Settings {
     pub service_cidrs: Vec<Cidr>,
     pub advertise: Option<(IpAddr, u16)>,
-    /// Where other API servers reach this one; `None`: they are not told.
+    /// The address at which peers reach this server; `None` if it is not published.
     pub peer_address: Option<Address>,
     pub kubelet_address_types: Vec<String>,
     pub kubelet_port: u16,
@@ -280,8 +284,8 @@ pub struct Settings {
 }
 
 impl ApiServer {
-    /// Builds the server over a store. Reads what is stored (Services, for their addresses; roles), writes
-    /// nothing: that is `bootstrap::run`'s part.
+    /// Builds the server on a store. It reads Services (for their allocations) and RBAC objects, but writes
+    /// nothing: `bootstrap::run` does that.
     pub fn build(
         config: Config,
         store: Store,
@@ -365,12 +369,12 @@ impl ApiServer {
         server
     }
 
-    /// Answers a request that this server has for itself.
+    /// Handles a loopback request.
     fn ask(own: Weak<Self>, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
         Box::pin(async move {
             match own.upgrade() {
                 Some(server) => server.handle(Peer::Identity(UserInfo::loopback().into()), request).await,
-                None => crate::response::text(503, "the server is gone"),
+                None => crate::response::text(503, "the API server has stopped"),
             }
         })
     }
@@ -381,7 +385,7 @@ impl ApiServer {
         self.served.iter().map(ResourceRef::from).chain(custom).collect()
     }
 
-    /// From now on `/readyz` fails, so that nobody sends anything new; everything is still answered.
+    /// Makes `/readyz` fail, so that load balancers stop sending requests. Requests are still served.
     pub fn begin_shutdown(&self) {
         self.terminating.store(true, Ordering::Release);
     }
@@ -391,12 +395,13 @@ impl ApiServer {
         hooks.extend(names.map(str::to_owned));
     }
 
-    /// A step of the start is done.
+    /// Whether a post-start hook has finished.
     pub(crate) fn hook_is_finished(&self, name: &str) -> bool {
         self.hooks.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
     }
 
-    /// `--goaway-chance` met: the client of this request is to connect again, elsewhere if there are others.
+    /// Draws whether this request triggers a GOAWAY (`--goaway-chance`), so that its client reconnects,
+    /// possibly to another server.
     pub(crate) fn wants_goaway(&self) -> bool {
         let chance = self.settings.goaway_chance;
         if chance <= 0.0 {
@@ -407,7 +412,7 @@ impl ApiServer {
         f64::from(u32::from_le_bytes(bytes)) / f64::from(u32::MAX) < chance
     }
 
-    /// Ends every watch. Further requests are still answered, but for those that `ending` turns away.
+    /// Ends every watch. Further requests are still served, except for those that `ending` rejects.
     pub fn stop(&self) {
         self.begin_shutdown();
         self.ending.begin();

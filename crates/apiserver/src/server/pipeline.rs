@@ -1,4 +1,5 @@
-//! The way of a request, in one function: what is asked → who asks → may they → answer.
+//! The request pipeline: parse, authenticate, impersonate, flow control, authorize, dispatch. It corresponds
+//! to upstream's handler chain (`DefaultBuildHandlerChain`).
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,26 +20,29 @@ use crate::{
     response, storage, zpages,
 };
 
-/// How long a token waits at most for what other servers have written.
+/// How long token authentication waits for the store to catch up with other servers' writes.
 const CATCHING_UP: Duration = Duration::from_secs(10);
-/// Bytes of what a stranger is told about a fault. It quotes the request, and waits in memory, without a seat, until it is read.
+/// Size limit for an error response to an unauthenticated client. Errors quote the request, and stay in
+/// memory without a seat until they are read.
 const MOST_TOLD: u64 = 16 << 10;
-/// Headers of one request: enough for a proxy to name a thousand groups. In HTTP/2 one takes a byte to send, and far more to keep.
+/// Limit on headers per request, enough for a front proxy to name a thousand groups. In HTTP/2 a header can
+/// take one byte to send, and far more to store.
 pub(super) const MAX_HEADERS: usize = 2048;
 
-/// From where a request came, and how long it may take.
+/// A request's source address, audit ID and deadline.
 struct Arrived<'a> {
     address: Option<IpAddr>,
     audit_id: &'a HeaderValue,
-    /// `None` for what stays open.
+    /// `None` for long-running requests.
     patience: Option<Duration>,
     deadline: Option<Instant>,
 }
 
 impl ApiServer {
-    /// Answers one request. Never fails: every fault is an answer.
+    /// Handles one request. Every error becomes a response.
     ///
-    /// In a box, so that all of it is compiled once, here, and for speed (docs/decisions/0009-size.md).
+    /// The future is boxed for speed, and so that it is compiled only once, in this crate
+    /// (docs/decisions/0009-size.md).
     #[inline(never)]
     pub fn handle(
         self: &Arc<Self>,
@@ -75,7 +79,7 @@ impl ApiServer {
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
                 metrics::finish(measured, waited, response)
             }
-            // Before there is anything to negotiate: upstream's `InternalError`.
+            // Upstream's `InternalError`, which comes before content negotiation.
             Err(why) => {
                 let path = field::quote(request.uri().path());
                 to_a_stranger(response::text(
@@ -164,7 +168,7 @@ impl ApiServer {
             Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
         };
         let _in_flight = metrics::in_flight(self, info);
-        // Pinned where it is made: each move would copy it, and take its room once more.
+        // Pinned in place: each move would copy the future, and need its size again.
         let answer = std::pin::pin!(self.dispatch(&user, info, query, request, arrived));
         let answer = until(arrived.deadline, answer).await;
         let answer = answer.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
@@ -182,8 +186,8 @@ impl ApiServer {
         mut request: Request<Body>,
         arrived: &Arrived<'_>,
     ) -> Result<Response<Body>, Status> {
-        // Others may write to the same store: what somebody has seen there must be seen here. A reader who names a
-        // version takes it from here, or waits for it.
+        // Other servers may write to the same store, and what a client saw there must be visible here. A read
+        // with a resourceVersion is served from local state, or waits for that version.
         let names_version = query.get("resourceVersion").is_some_and(|version| !version.is_empty());
         if info.is_resource_request && !(names_version && info.reads()) {
             self.storage.store().linearizable().await.map_err(|e| storage::store_error(&e))?;
@@ -205,12 +209,13 @@ impl ApiServer {
         if let Err(status) = self.check(user, &attributes, &decision) {
             return Ok(refusal(&status, negotiation::for_error(request.headers(), query)));
         }
-        // A filter in front, like that of `kubectl proxy`, does not know these for the paths that they would be taken for.
+        // A filter in front, like that of `kubectl proxy`, would not recognize these as the paths that they
+        // resolve to.
         if info.path.starts_with("//") || info.path.starts_with("/apis//") {
             return Ok(response::not_found());
         }
         let store = self.storage.store();
-        // Not what audit was told on arrival: that was before the queue, and before the store had caught up.
+        // Look it up again: the lookup for audit came before queuing, and before the store caught up.
         let elsewhere = self.aggregator.elsewhere(store, &info.path);
         if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
             self.hand_over(request.headers_mut(), arrived);
@@ -238,13 +243,13 @@ impl ApiServer {
             .or_else(|| flow::handle(self, info, query));
         match special {
             Some(answer) => Ok(answer),
-            // A route was looked for there.
+            // Upstream would have tried its routes for this path.
             None if self.has_routes(&info.path) => Err(response::no_route()),
             None => Ok(response::not_found()),
         }
     }
 
-    /// For a resource that is not served here: a peer may have it.
+    /// Handles a resource that this server does not serve, but a peer may.
     async fn not_served(
         self: &Arc<Self>,
         user: &UserInfo,
@@ -260,13 +265,14 @@ impl ApiServer {
         Ok(peers.forward(self, &address, user, info, query, request).await)
     }
 
-    /// [`Self::sign_over`] to another API server, whose audit events of the request get the same name.
+    /// Like [`Self::sign_over`], for another API server, which also gets the audit ID.
     fn hand_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
         self.sign_over(headers, arrived);
         headers.insert(audit::ids::HEADER, arrived.audit_id.clone());
     }
 
-    /// For a request that goes on to another server: what only a proxy may say is gone, as is what was meant for this hop, and where it came from is added.
+    /// Prepares headers for forwarding: removes front-proxy and hop-by-hop headers, and adds the client to
+    /// `X-Forwarded-For`.
     fn sign_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
         const WAY: &str = "x-forwarded-for";
         self.authenticator.request_header().inspect(|proxies| proxies.strip(headers));
@@ -296,7 +302,7 @@ impl ApiServer {
         let store = self.storage.store();
         let seen = store.revision();
         let catch_up = move || async move {
-            // If the store does not answer, what is known here counts.
+            // If the store does not respond, use the local state.
             let _ = apart(|| timeout(CATCHING_UP, store.linearizable())).await;
             store.revision() != seen
         };
@@ -306,7 +312,7 @@ impl ApiServer {
         found
     }
 
-    /// The user that a request is carried out as: the one who sent it, or another, by its headers.
+    /// Applies the impersonation headers, and returns the effective user.
     fn act_as(
         self: &Arc<Self>,
         sender: Arc<UserInfo>,
@@ -326,7 +332,7 @@ impl ApiServer {
         Ok(Arc::new(taken.user))
     }
 
-    /// 403 in upstream's words, unless the user may.
+    /// Authorizes a request, and returns upstream's 403 if it is denied.
     pub fn authorize(
         &self,
         user: &UserInfo,
@@ -348,7 +354,7 @@ impl ApiServer {
         Err(authorization::forbidden(user, attributes, decision.reason()))
     }
 
-    /// An update that makes the object needs the right to create it, too.
+    /// An update that creates the object also needs the `create` permission.
     pub fn authorize_create(&self, scope: &Scope<'_>) -> Result<(), Status> {
         let attributes = authorization::Attributes {
             is_resource: true,
@@ -372,15 +378,15 @@ impl ApiServer {
         move |plural, namespace, name| server.read_core(plural, namespace, name)
     }
 
-    /// One of them, if it is there and can be read.
+    /// Reads one object of the core group; `None` if it is missing or unreadable.
     pub(crate) fn read_core(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         self.storage.read(api::resource("", "v1", plural)?, namespace, name).ok().flatten()
     }
 
-    /// A request of the server itself or of its tests: the whole chain, with JSON in and out.
+    /// Sends a JSON request through the whole pipeline, for the server itself and for tests.
     ///
     /// # Errors
-    /// The Status of an answer that is not a success.
+    /// The Status of an error response.
     pub async fn call(
         self: &Arc<Self>,
         user: UserInfo,
@@ -393,7 +399,7 @@ impl ApiServer {
         self.call_with(user, method, path, content_type, body).await
     }
 
-    /// [`Self::call`] with a body of this type.
+    /// Like [`Self::call`], with the given content type.
     pub(crate) async fn call_with(
         self: &Arc<Self>,
         user: UserInfo,
@@ -413,9 +419,9 @@ impl ApiServer {
         let response = self.handle(Peer::Identity(user.into()), request).await;
         let code = response.status();
         let bytes = response::read(response.into_body(), usize::MAX).await?;
-        // Not serde's reader, which takes fewer levels than an object may have.
+        // serde's parser allows less nesting than an object may have.
         let (value, _) = apimachinery::codec::json::parse(&bytes)
-            .map_err(|e| Status::internal(format_args!("reading the answer to {path}: {e}")))?;
+            .map_err(|e| Status::internal(format_args!("failed to decode the response from {path}: {e}")))?;
         if code.is_success() {
             return Ok(value);
         }
@@ -423,7 +429,7 @@ impl ApiServer {
     }
 }
 
-/// The authorizer's no. It quotes what was asked for, which a browser must not take for a page.
+/// The response for a denied request. It quotes the request, so a browser must not sniff it as HTML.
 fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
     let mut answer = response::status(why, output);
     answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -435,7 +441,8 @@ fn not_let_in(mut answer: Response<Body>) -> Response<Body> {
     answer
 }
 
-/// Also what is answered before anybody is asked who they are: else one such request would make a connection known.
+/// Marks a response as unauthenticated, and caps the size of an error. Responses sent before authentication
+/// are marked too, or one such request would make its connection count as authenticated.
 fn to_a_stranger(mut answer: Response<Body>) -> Response<Body> {
     let code = answer.status();
     if code.as_u16() >= 400 && http_body::Body::size_hint(answer.body()).lower() > MOST_TOLD {
@@ -452,14 +459,14 @@ fn terminated(mut answer: Response<Body>) -> Response<Body> {
     answer
 }
 
-/// 504 if the work is not done by then.
+/// Runs `work`, and returns 504 at the deadline.
 async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Result<T, Status> {
     let Some(deadline) = deadline else { return Ok(work.await) };
     let why = "request did not complete within the requested timeout - context deadline exceeded";
     timeout_at(deadline, work).await.map_err(|_| Status::timeout(why, 0))
 }
 
-/// How long a request may take: `?timeout=`, but not longer than the server allows.
+/// The request's timeout: `?timeout=`, capped by the server's limit.
 fn patience(query: &Query, most: Duration) -> Result<Duration, Status> {
     let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else { return Ok(most) };
     let bad = |why: &dyn std::fmt::Display| {
@@ -470,7 +477,7 @@ fn patience(query: &Query, most: Duration) -> Result<Duration, Status> {
     match u64::try_from(asked) {
         Ok(0) => Ok(most),
         Ok(nanoseconds) => Ok(Duration::from_nanos(nanoseconds).min(most)),
-        // Upstream lets a time before now pass.
+        // Upstream accepts a negative timeout.
         Err(_) => Ok(most),
     }
 }

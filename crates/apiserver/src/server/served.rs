@@ -1,5 +1,5 @@
-//! Which resources are served: the stable versions, and what `--runtime-config` says otherwise (upstream
-//! `apiserver/pkg/server/resourceconfig`).
+//! Decides which built-in resources are served: the stable versions, as modified by `--runtime-config`
+//! (upstream's `apiserver/pkg/server/resourceconfig`).
 
 use apimachinery::gvk;
 use apimachinery::schema::Resource;
@@ -16,14 +16,15 @@ const GATED: [(&str, &str, &str); 5] = [
     ("storagemigration.k8s.io", "storageversionmigrations", "StorageVersionMigrator"),
 ];
 
-/// Features with which the server itself uses a resource: the feature, and the group, version and plural. Without the
-/// resource upstream's server starts and is never ready.
+/// Features for which the server itself needs a resource, as `(feature, group, version, plural)`. Without the
+/// resource, upstream's server starts but never becomes ready.
 const NEEDED: [(&str, &str, &str, &str); 2] = [
     ("CoordinatedLeaderElection", "coordination.k8s.io", "v1beta1", "leasecandidates"),
     ("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions"),
 ];
 
-/// Versions that upstream knows and has no resource in, by group. Flags from older releases still name them, to no effect.
+/// Versions that upstream knows but that have no resources, by group. Flags from older releases still name
+/// them, to no effect.
 const EMPTY: [(&str, &[&str]); 17] = [
     ("admission.k8s.io", &["v1", "v1beta1"]),
     ("apiextensions.k8s.io", &["v1beta1"]),
@@ -44,10 +45,10 @@ const EMPTY: [(&str, &[&str]); 17] = [
     ("storage.k8s.io", &["v1alpha1"]),
 ];
 
-/// A key, and the versions that it is about.
+/// A key, and a predicate for the versions that it covers.
 type Class = (&'static str, fn(&str) -> bool);
 
-/// Keys for many versions at once, in the order in which they count.
+/// Keys that cover many versions, in the order in which they are applied.
 const CLASSES: [Class; 4] = [
     ("api/all", |_| true),
     ("api/ga", |version| !version.contains("alpha") && !version.contains("beta")),
@@ -55,7 +56,7 @@ const CLASSES: [Class; 4] = [
     ("api/alpha", |version| version.contains("alpha")),
 ];
 
-/// `--runtime-config` that cannot be used. Texts are upstream's as far as it has them.
+/// An invalid `--runtime-config`. Messages follow upstream where it has one.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("runtime-config invalid key {0}")]
@@ -72,22 +73,22 @@ pub enum Error {
     Resource(String, String),
     #[error("invalid key with only api/all=false")]
     Nothing,
-    #[error("feature gate {0} needs a resource that is off: add {1}=true")]
+    #[error("feature gate {0} needs a resource that is disabled: add {1}=true")]
     Needed(&'static str, String),
 }
 
-/// The resources whose switch is not where their version's stability puts it. Few, and mostly none.
+/// The set of served resources, stored as overrides of the defaults. There are usually none.
 #[derive(Clone, Debug, Default)]
 pub struct Served {
     except: Vec<(&'static Resource, bool)>,
 }
 
 impl Served {
-    /// Reads `api/beta=true,group/version=false,group/version/resource=true`; `=true` may be left out. The core
-    /// group's version is `/v1`, `v1` or `api/v1`; `api/legacy` says nothing any more.
+    /// Parses `api/beta=true,group/version=false,group/version/resource=true`; `=true` is optional. The core
+    /// group's version is `/v1`, `v1` or `api/v1`. `api/legacy` has no effect.
     ///
     /// # Errors
-    /// The first key or value that means nothing, or a resource that is off though a feature needs it.
+    /// The first invalid key or value, or a disabled resource that a feature needs.
     pub fn parse(text: &str, gates: &Gates) -> Result<Self, Error> {
         let pairs: Vec<(&str, &str)> = text
             .split(',')
@@ -116,7 +117,7 @@ impl Served {
                 exact.push(Rule::parse(key, value)?);
             }
         }
-        // What names one resource counts most.
+        // A key for a single resource takes precedence.
         exact.sort_by_key(|rule| matches!(rule.of, Of::Resource(..)));
         rules.extend(exact);
         let mut served = Self::default();
@@ -166,7 +167,7 @@ impl<'a> Rule<'a> {
     fn parse(key: &'a str, value: &str) -> Result<Self, Error> {
         let parts: Vec<&str> = key.split('/').collect();
         let (group, version, resource) = match parts[..] {
-            // Upstream takes the whole version even where a resource follows.
+            // Upstream applies the key to the whole version, even if a resource follows.
             ["v1", ..] | ["api", "v1", ..] => ("", "v1", None),
             [group, version] => (group, version, None),
             [group, version, resource] => (group, version, Some(resource)),
@@ -242,7 +243,7 @@ mod tests {
                 "api/beta=true",
                 "StorageVersionAPI=true",
                 Err(
-                    "feature gate StorageVersionAPI needs a resource that is off: add internal.apiserver.k8s.io/v1alpha1/storageversions=true",
+                    "feature gate StorageVersionAPI needs a resource that is disabled: add internal.apiserver.k8s.io/v1alpha1/storageversions=true",
                 ),
             ),
             ("api/beta=1", "", Err("invalid value api/beta=1")),

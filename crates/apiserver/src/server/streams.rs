@@ -1,4 +1,5 @@
-//! When a connection of HTTP/2 has had nothing to do for long. hyper does not tell, but it hands each stream to an executor.
+//! Detects idle HTTP/2 connections. hyper does not report that, but it passes each stream to an executor,
+//! which can count them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use http_plumbing::server::Begun;
 use hyper::rt::Executor;
 use tokio::time::{Instant, sleep};
 
-/// An executor that counts the streams of one connection, and has another run them.
+/// An executor that counts the streams of one connection, and delegates to another executor.
 #[derive(Clone)]
 pub struct Streams {
     executor: Begun,
@@ -18,11 +19,11 @@ pub struct Streams {
 #[derive(Default)]
 struct Count {
     open: u32,
-    /// When the last one ended, if none is open. Never with HTTP/1.1, which has no streams.
+    /// When the last stream ended, if none is open. Always `None` for HTTP/1.1.
     idle_since: Option<Instant>,
 }
 
-/// A stream counts while this lives.
+/// Counts a stream as open until it is dropped.
 struct Open(Arc<Mutex<Count>>);
 
 fn lock(count: &Mutex<Count>) -> MutexGuard<'_, Count> {
@@ -51,7 +52,8 @@ impl Streams {
         Self { executor, count: Arc::default() }
     }
 
-    /// Returns when there have been streams, and none for so long. It looks now and then, so that no request has to wake it.
+    /// Returns once the connection has had streams, and then none for `patience`. It polls periodically, so
+    /// that requests need not wake it.
     pub async fn idle_for(&self, patience: Duration) {
         loop {
             let since = lock(&self.count).idle_since;

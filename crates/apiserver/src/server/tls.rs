@@ -1,5 +1,5 @@
-//! TLS as Go's `RequestClientCert`: a client may send a certificate, the handshake only checks that it owns
-//! the key, and the authenticator decides what the certificate is worth.
+//! The server's TLS configuration, like Go's `RequestClientCert`: a client certificate is optional, the
+//! handshake only checks that the client has its key, and the authenticator verifies it.
 
 use std::sync::Arc;
 
@@ -12,11 +12,12 @@ use rustls::{
 pub use tls::Agreement;
 use tls::{AnyClient, AnyServer};
 
-/// Bytes of authorities' names in a handshake. Of more, none are named, which lets clients show any certificate.
+/// Size limit for the CA names in a handshake. Above it none are sent, which lets clients present any
+/// certificate.
 const MOST_NAMED: usize = 16 << 10;
 
-/// What [`super::serve`] accepts connections with. A handshake names the authorities whose certificates count, so that a
-/// browser or a keystore knows which to show; they may change while the server runs.
+/// The TLS configuration for [`super::serve`]. The handshake lists the client CAs, so that a browser or
+/// keystore can choose a certificate. They may change at run time.
 pub struct Acceptor {
     agreement: Agreement,
     named: Vec<Vec<u8>>,
@@ -24,18 +25,18 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// `certificates` is asked at every handshake, so that rotation needs no restart.
+    /// `certificates` is called on every handshake, so rotation needs no restart.
     ///
     /// # Errors
-    /// When nothing is left to agree on.
+    /// No usable TLS version or cipher suite remains.
     pub fn new(certificates: Arc<dyn ResolvesServerCert>, agreement: &Agreement) -> Result<Self, Error> {
         let config = config(certificates, agreement, &[])?;
         Ok(Self { agreement: agreement.clone(), named: Vec::new(), config })
     }
 
-    /// For a connection at a time when these authorities count: their subjects, in DER.
+    /// The configuration for the current client CAs, given as DER subjects.
     pub fn naming(&mut self, authorities: Vec<Vec<u8>>) -> Arc<ServerConfig> {
-        // It could be made before, and names are no reason why not.
+        // Building it succeeded before, and other CA names cannot make it fail.
         if authorities != self.named
             && let Ok(config) = config(self.config.cert_resolver.clone(), &self.agreement, &authorities)
         {
@@ -45,10 +46,10 @@ impl Acceptor {
     }
 }
 
-/// A server configuration that names no authorities.
+/// A server configuration that lists no client CAs.
 ///
 /// # Errors
-/// When nothing is left to agree on.
+/// No usable TLS version or cipher suite remains.
 pub fn server_config(
     certificates: Arc<dyn ResolvesServerCert>,
     agreement: &Agreement,
@@ -56,7 +57,7 @@ pub fn server_config(
     config(certificates, agreement, &[])
 }
 
-/// The cipher suites that there are, by the names that upstream's flags use, and whether they are of TLS 1.3.
+/// The supported cipher suites under the names of upstream's flags, and whether each is for TLS 1.3.
 pub fn suites() -> Vec<(String, CipherSuite, bool)> {
     let each = provider().cipher_suites.clone().into_iter();
     each.filter_map(|suite| {
@@ -78,7 +79,7 @@ fn config(
     let verifier = Arc::new(AnyClient { named, algorithms });
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would go on with the client's first certificate, however long ago that ran out.
+    // A resumed session would keep the client's first certificate, even after that expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Arc::new(config))
 }
@@ -88,12 +89,12 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(tls::provider())
 }
 
-/// Takes any server for who it says it is: what upstream does with kubelets when no CA of theirs is given.
+/// A verifier that accepts any server certificate, as upstream does for kubelets if no CA is configured.
 pub fn any_server() -> Arc<dyn ServerCertVerifier> {
     Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
 }
 
-/// A client that takes [`any_server`]; what it shows of itself is still to be said.
+/// A client configuration builder that uses [`any_server`]. The caller adds the client certificate.
 pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())

@@ -1,4 +1,4 @@
-//! The client's connection when it speaks another protocol.
+//! A client's connection after an HTTP upgrade.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,8 @@ use tokio_util::sync::DropGuard;
 
 use crate::audit::Trail;
 
-/// A connection that may switch protocols once the answer says so. What is recorded of the request ends with it.
+/// A pending upgrade, which completes after the 101 response. The request's audit event completes when the
+/// connection closes.
 pub(crate) struct Upgrade {
     connection: Option<OnUpgrade>,
     trail: Option<Trail>,
@@ -24,26 +25,27 @@ impl Upgrade {
         Self { connection: extensions.remove::<OnUpgrade>(), trail: extensions.get::<Trail>().cloned() }
     }
 
-    /// Whether the connection is one that can.
+    /// Whether the connection supports upgrades.
     pub fn is_possible(&self) -> bool {
         self.connection.is_some()
     }
 
-    /// The connection, when the client has the answer.
+    /// Waits until the response is sent, and returns the connection.
     ///
     /// # Errors
-    /// It is gone, or cannot switch.
+    /// The connection is closed, or cannot be upgraded.
     pub async fn connection(self) -> io::Result<Connection> {
-        let connection = self.connection.ok_or_else(|| io::Error::other("it is no connection that could"))?;
+        let connection =
+            self.connection.ok_or_else(|| io::Error::other("the connection does not support upgrades"))?;
         let io = connection.await.map_err(io::Error::other)?;
         Ok(Connection { io: TokioIo::new(io), _recorded: self.trail.map(Trail::switched) })
     }
 }
 
-/// Bytes both ways.
+/// An upgraded connection.
 pub(crate) struct Connection {
     io: TokioIo<Upgraded>,
-    /// The request is complete when this goes.
+    /// Dropping this completes the request's audit event.
     _recorded: Option<DropGuard>,
 }
 

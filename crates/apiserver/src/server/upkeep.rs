@@ -1,4 +1,4 @@
-//! What a server does on its own while it runs.
+//! The server's periodic background tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::ApiServer;
 
-/// How often metrics and encodings are looked at. Not at once: whoever collects metrics may still get their last values.
+/// How often stale metrics and encodings are removed. The delay lets a scraper collect the last values.
 const SWEEP: Duration = Duration::from_secs(300);
 
-/// Forgets, every `--etcd-compaction-interval`, what was superseded longer ago than that. Until `shutdown`.
+/// Every `--etcd-compaction-interval`, compacts the revisions that were superseded more than one interval
+/// ago. Runs until `shutdown`.
 pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken) {
     let interval = server.settings.compaction;
     if interval.is_zero() {
@@ -27,13 +28,13 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
         match store.compact(known).await {
             Ok(_) | Err(etcd::Error::Compacted { .. }) => {}
             Err(etcd::Error::Stopped) => return,
-            Err(error) => tracing::warn!(%error, "compacting the store"),
+            Err(error) => tracing::warn!(%error, "failed to compact the store"),
         }
         known = store.revision();
     }
 }
 
-/// Forgets the metrics of what has gone, and encodings that nobody reads. Until `shutdown`.
+/// Removes the metrics of deleted resources, and unread encodings. Runs until `shutdown`.
 pub(super) async fn sweep(server: Arc<ApiServer>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
         crate::metrics::forget_gone(&server);
@@ -41,7 +42,7 @@ pub(super) async fn sweep(server: Arc<ApiServer>, shutdown: CancellationToken) {
     }
 }
 
-/// Follows the plugins and the configuration of encryption. Until `shutdown`.
+/// Polls the KMS plugins and the encryption configuration. Runs until `shutdown`.
 pub(super) async fn encryption(server: Arc<ApiServer>, shutdown: CancellationToken) {
     if let Some(encryption) = &server.storage.encryption {
         shutdown.run_until_cancelled(encryption.keep()).await;

@@ -1,4 +1,4 @@
-//! `apimachinery::codec` over the built-in types, with errors as text.
+//! Wrappers around `apimachinery::codec` for the built-in types, with errors as strings.
 
 use apimachinery::{
     codec::{
@@ -10,27 +10,27 @@ use apimachinery::{
 use bytes::Bytes;
 use tree::{Text, Value};
 
-/// A stored message as a value in normal form, without kind and apiVersion.
+/// Decodes a stored protobuf message into normal form, without kind and apiVersion.
 pub fn decode(ty: TypeId, raw: &[u8]) -> Result<Value, String> {
     protobuf::decode(api::schema(), ty, raw).map_err(|e| e.to_string())
 }
 
-/// Of a stored message only what the JSON pointers lead to; `None` if it is damaged.
+/// Decodes only the fields at the given JSON pointers; `None` if the message is corrupt.
 pub fn pick(ty: TypeId, raw: &[u8], wanted: &[&str]) -> Option<Value> {
     protobuf::pick(api::schema(), ty, raw, wanted).ok()
 }
 
-/// A value as a message, without an envelope.
+/// Encodes a value as a protobuf message, without an envelope.
 pub fn message(ty: TypeId, object: &Value) -> Result<Vec<u8>, String> {
     protobuf::encode(api::schema(), ty, object).map_err(|e| e.to_string())
 }
 
-/// A value as it is stored: the envelope around the message.
+/// Encodes a value for storage: a protobuf message in its envelope.
 pub fn encode(ty: TypeId, api_version: &str, kind: &str, object: &Value) -> Result<Bytes, String> {
     encode_after(ty, api_version, kind, object, None)
 }
 
-/// [`encode`] for less, if most of the object is as it was `earlier`.
+/// Like [`encode`], but faster if most of the object is unchanged since `earlier`.
 pub fn encode_after(
     ty: TypeId,
     api_version: &str,
@@ -42,7 +42,7 @@ pub fn encode_after(
     Ok(bytes.map_err(|e| e.to_string())?.into())
 }
 
-/// A stored message as JSON, without a value in between.
+/// Transcodes a stored message directly to JSON.
 pub fn transcode(
     ty: TypeId,
     head: &Head<'_>,
@@ -67,7 +67,7 @@ pub fn write_json(ty: TypeId, object: &Value, out: &mut Vec<u8>) {
     json::write(api::schema(), ty, object, out);
 }
 
-/// Brings a value that was changed by hand back into normal form.
+/// Restores the normal form of a value that was modified directly.
 pub fn normalize(ty: TypeId, object: &mut Value) -> Result<(), String> {
     normal::normalize(api::schema(), ty, object).map_err(|e| e.to_string())
 }

@@ -1,10 +1,10 @@
-//! Finding things in compact JSON as we write it, without parsing it.
+//! Locates fields in the compact JSON that this server writes, without parsing it.
 
 use std::ops::Range;
 
 use apimachinery::codec::json::skim::skip;
 
-/// Where the value of a key begins; `at` is where a key of the same object begins.
+/// The offset of a key's value. `at` is the offset of a key in the same object.
 fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
     loop {
         let (key, value) = key_at(json, at)?;
@@ -15,7 +15,7 @@ fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
     }
 }
 
-/// Where the digits of `metadata.resourceVersion` lie. `from` is inside the object, before `metadata`.
+/// The range of the digits of `metadata.resourceVersion`. `from` is inside the object, before `metadata`.
 pub(super) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
     let metadata = find(json, from, b"metadata")?;
     let version = find(json, metadata + 1, b"resourceVersion")?;
@@ -23,7 +23,7 @@ pub(super) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
     Some(version + 1..end - 1)
 }
 
-/// Where the value of `metadata` lies; empty if there is none.
+/// The range of the value of `metadata`; empty if there is none.
 pub(super) fn metadata_in(json: &[u8], from: usize) -> Range<usize> {
     let found = find(json, from, b"metadata").and_then(|start| Some(start..skip(json, start)?));
     found.unwrap_or(0..0)
@@ -67,7 +67,7 @@ mod tests {
     fn labels() {
         let json = br#"{"apiVersion":"a/v1","kind":"K","metadata":{"annotations":{"labels":"{}"},"labels":{"a":"b","c/d":""},"name":"n"},"spec":{"labels":{"x":"y"}}}"#;
         assert_eq!(super::labels(json), [("a", "b"), ("c/d", "")]);
-        // Broken in any place: fewer labels, no panic.
+        // Truncation at any offset gives fewer labels, and no panic.
         for cut in 0..json.len() {
             super::labels(&json[..cut]);
         }

@@ -11,7 +11,7 @@ use base64::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Go does not look at the bits that are left over at the end.
+/// Go ignores non-zero trailing bits.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
@@ -29,8 +29,7 @@ struct Token {
     start: String,
 }
 
-/// Where to go on: the first key not yet given, below the list's prefix, and the revision of the list
-/// (-1: whatever is newest).
+/// A decoded token: the next key, relative to the list's prefix, and the list's revision (-1 for the latest).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Continue {
     pub start: String,
@@ -42,14 +41,14 @@ pub fn encode_after(last: &str, revision: i64) -> String {
     encode(&format!("{last}\0"), revision)
 }
 
-/// A token that goes on at `start`.
+/// A token that resumes at `start`.
 pub fn encode(start: &str, revision: i64) -> String {
     let token = Token { v: "meta.k8s.io/v1".into(), rv: revision, start: start.to_owned() };
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
 }
 
 /// # Errors
-/// 400 in upstream's words.
+/// 400, in upstream's wording.
 pub fn decode(text: &str) -> Result<Continue, Status> {
     let bad =
         |why: &str| Status::bad_request(format!("invalid continue token: continue key is not valid{why}"));
@@ -65,7 +64,7 @@ pub fn decode(text: &str) -> Result<Continue, Status> {
     if token.start.is_empty() {
         return Err(bad(": encoded start key empty (version meta.k8s.io/v1)"));
     }
-    // A cleaned path stays below the prefix: no way up.
+    // Only a clean path is accepted, so that it cannot escape the prefix.
     let relative = token.start.strip_prefix('/').unwrap_or(&token.start);
     let clean = !relative.is_empty()
         && relative.split('/').all(|part| !matches!(part, "." | ".."))

@@ -1,10 +1,12 @@
-//! Encodings of stored objects, made once per revision for all readers.
+//! The encoding cache: each revision of an object is encoded once for all readers.
 //!
-//! One buffer of JSON per revision is a whole watch frame, `{"type":"ADDED","object":{…}}⏎`; an answer to GET is
-//! a slice of it, a list's item the same slice without `kind` and `apiVersion`, its metadata a slice in that.
-//! Frames in other forms and rows of tables are kept beside it once somebody wants them; protobuf answers and
-//! lists are not: the stored bytes are spliced (`splice`). The buffers hang on the store's key-values, so they
-//! die with the revision; [`Encodings`] keeps their sum below a limit, and lets go of those that nobody reads.
+//! A revision's JSON buffer is a whole watch frame, `{"type":"ADDED","object":{…}}⏎`. A GET response is a
+//! slice of it, a list item is that slice without `kind` and `apiVersion`, and the metadata is a smaller
+//! slice. Frames in other formats and table rows are cached on first use. Protobuf responses and lists are
+//! not cached: the stored bytes are spliced (`splice`).
+//!
+//! The buffers are attached to the store's key-values, so they are freed with the revision. [`Encodings`]
+//! limits their total size, and evicts unread ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,12 +29,13 @@ use super::{
     compact::{metadata_in, version_in},
 };
 
-/// So much room may stay unused behind a frame.
+/// The unused capacity that a frame's buffer may keep.
 const SLACK: usize = 96;
-/// A frame of so many bytes is shared for as long as somebody holds it, whether there is room to keep it or not.
+/// A frame of at least this size is shared for as long as any reader holds it, even if it does not fit into
+/// the cache.
 pub const LONG: usize = 64 << 10;
 
-/// The same bytes, which keep `held` alive.
+/// Returns the same bytes, which keep `held` alive.
 pub fn holding<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
     struct Holding<T> {
         bytes: Bytes,
@@ -46,7 +49,7 @@ pub fn holding<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
     Bytes::from_owner(Holding { bytes, _held: held })
 }
 
-/// A watch frame and where its parts lie.
+/// A JSON watch frame, with the offsets of its parts.
 #[derive(Clone, Debug)]
 pub struct Frame {
     bytes: Bytes,
@@ -58,7 +61,7 @@ pub struct Frame {
     metadata: Range<usize>,
 }
 
-/// A frame, and what its object's next state may copy of it.
+/// A frame, with the parts that the object's next revision can copy from it.
 #[derive(Clone, Debug)]
 pub struct Made {
     pub frame: Frame,
@@ -71,7 +74,7 @@ impl From<Frame> for Made {
     }
 }
 
-/// Why stored bytes have no JSON form.
+/// Why stored bytes cannot be encoded as JSON.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -81,8 +84,9 @@ pub enum Error {
 }
 
 impl Frame {
-    /// Builds the frame around what `write` appends: the object's JSON with its resourceVersion, beginning with
-    /// `{` and `head` (`"kind":"…","apiVersion":"…",`). If it knows where the metadata lie, they need not be looked for.
+    /// Builds a frame around the output of `write`: the object's JSON with its resourceVersion, starting with
+    /// `{` and `head` (`"kind":"…","apiVersion":"…",`). `write` may return the position of the metadata,
+    /// which saves a search.
     pub fn build(
         event: &str,
         head: &str,
@@ -104,7 +108,7 @@ impl Frame {
         Ok(Made { frame: Self { bytes: out.into(), object: start..end, rest, metadata }, parts })
     }
 
-    /// The same object under another event type, and for deletions another version.
+    /// Copies the frame with another event type, and for deletions another resourceVersion.
     pub fn derive(&self, event: &str, revision: Option<i64>) -> Self {
         let mut out = Vec::with_capacity(self.bytes.len() + 16);
         let start = prefix(&mut out, event);
@@ -130,12 +134,12 @@ impl Frame {
         self.bytes.clone()
     }
 
-    /// The object as GET answers it.
+    /// The object, as a GET returns it.
     pub fn object(&self) -> Bytes {
         self.bytes.slice(self.object.clone())
     }
 
-    /// The object as an item of a list is written: `{` and these bytes.
+    /// The object as a list item, without the opening `{`.
     pub fn item(&self) -> &[u8] {
         &self.bytes[self.rest..self.object.end]
     }
@@ -166,7 +170,7 @@ fn prefix(out: &mut Vec<u8>, event: &str) -> usize {
     out.len()
 }
 
-/// A form of frames besides that of JSON.
+/// A frame format other than plain JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Protobuf,
@@ -176,22 +180,22 @@ pub enum Form {
     ProtobufMetadata(&'static str),
 }
 
-/// A row of a table, all but what is included of the object.
+/// A table row, without the included object.
 #[derive(Debug)]
 pub struct Row {
     /// `"cells":[…]`, and conditions.
     pub text: Vec<u8>,
-    /// Where in it the time since the object's creation goes, and that creation in seconds.
+    /// The offset at which the age is inserted, and the creation time in Unix seconds.
     pub age: Option<(usize, i64)>,
 }
 
 #[derive(Clone)]
 enum Kept {
-    /// For built-in kinds 0, for the others what they are told apart by.
+    /// The tag is 0 for built-in kinds, and the CRD version's tag for custom ones.
     Json(u64, Made),
     Other(Form, Bytes),
     Row(Arc<Row>),
-    /// In the version of the record with this tag, as its webhook has made it.
+    /// The result of a webhook conversion to the CRD version with this tag.
     Converted(u64, Arc<KeyValue>),
 }
 
@@ -205,7 +209,7 @@ impl Kept {
         }
     }
 
-    /// The same, with a frame that keeps this alive.
+    /// Clones the entry, with a frame that keeps `self` alive.
     fn lend(self: &Arc<Self>) -> Self {
         let mut lent = Self::clone(self);
         if let Self::Json(_, Made { frame: Frame { bytes, .. }, .. }) | Self::Other(_, bytes) = &mut lent {
@@ -215,27 +219,28 @@ impl Kept {
     }
 }
 
-/// What is kept with a key-value: its encodings, while there is room, and its selectable fields.
+/// The cache entry of a key-value: its encodings, unless evicted, and its selectable fields.
 pub struct Cell {
     kept: Mutex<Vec<Kept>>,
-    /// Held while a frame is made, in JSON or in another form (which may need the one in JSON): who wants the same
-    /// one at the same moment waits for it. In it is the last long one, for as long as somebody holds that.
+    /// Locks held while a frame is built, so that concurrent readers wait for it: one for JSON, and one for
+    /// other formats, which may need the JSON. Each has a weak reference to the last large frame.
     making: [Mutex<Weak<Kept>>; 2],
     read_lately: AtomicBool,
     fields: OnceLock<BTreeMap<String, String>>,
     object: OnceLock<Option<Arc<Value>>>,
     written: Mutex<Option<Written>>,
-    /// Applies that changed nothing, by their hashes, and what they were warned of.
+    /// The hashes of no-op applies, with their warnings.
     unchanged: Mutex<Vec<([u8; 32], Vec<String>)>>,
     owner: Arc<Encodings>,
 }
 
-/// What is at hand of a version for a short time after it was written.
+/// The data that is kept for a short time after a revision is written.
 struct Written {
-    /// For the next write.
+    /// The decoded object, for the next write.
     object: Value,
     known: Known,
-    /// For its own JSON, as long as the store has it among its recent events.
+    /// The previous revision, whose JSON speeds up encoding this one. It lives while the store has it among
+    /// its recent events.
     replaced: Option<Weak<KeyValue>>,
 }
 
@@ -262,8 +267,9 @@ impl Drop for Cell {
     }
 }
 
-/// Looks at the kept frame with this tag, and at the row if that is kept too. It is for lists: under one lock, and without counting
-/// a reference. Whether `look` has had what it needs; it is not shown a long frame, for whose copy others would have to wait.
+/// Calls `look` with the cached frame for this tag, and the cached row if any. This is the fast path for
+/// lists: one lock, and no reference counting. Returns whether `look` found what it needs. Large frames are
+/// skipped, since other readers would wait for their copy.
 pub(super) fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Row>) -> bool) -> bool {
     let Some(cell) = kv.derived.get::<Cell>() else { return false };
     let all = lock(&cell.kept);
@@ -278,7 +284,7 @@ pub(super) fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Ro
     frame.inspect(|_| cell.note_read()).is_some_and(|frame| look(frame, row))
 }
 
-/// What an apply was warned of that changed nothing; `None`: it may change something.
+/// The warnings of a recorded no-op apply; `None` if the apply may change something.
 pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> Option<[u8; 32]>) -> Option<Vec<String>> {
     let cell = kv.derived.get::<Cell>().filter(|cell| !lock(&cell.unchanged).is_empty())?;
     let apply = apply()?;
@@ -286,7 +292,7 @@ pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> Option<[u8; 32]>) -> 
     unchanged.iter().find(|(known, _)| *known == apply).map(|(_, warnings)| warnings.clone())
 }
 
-/// The version that a lately written one has replaced, if its JSON as a built-in kind is kept.
+/// The revision that a recent write replaced, with its JSON, if that is cached for a built-in kind.
 pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
     let replaced = lock(&kv.derived.get::<Cell>()?.written).as_ref()?.replaced.as_ref()?.upgrade()?;
     let made = lock(&replaced.derived.get::<Cell>()?.kept).iter().find_map(|kept| match kept {
@@ -296,35 +302,38 @@ pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
     Some((replaced, made))
 }
 
-/// Lets go of what was kept for the next write, which has happened; that goes on with what is known.
+/// Drops the data that was kept for the next write, which has now happened. Returns the write cache, which
+/// passes to the new revision.
 pub fn overwritten(kv: &KeyValue) -> Option<Known> {
     let written = lock(&kv.derived.get::<Cell>()?.written).take();
     written.map(|written| written.known)
 }
 
-/// Looks at what is known of a lately written version, or changes it, under its lock.
+/// Reads or modifies the write cache of a recently written revision, under its lock.
 pub fn known<T>(kv: &KeyValue, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
     lock(&kv.derived.get::<Cell>()?.written).as_mut().map(|written| look(&mut written.known))
 }
 
-/// All encodings that are kept, oldest first; those not read since the last look go first.
+/// All cached encodings, oldest first. Eviction gives a second chance to those that were read since the last
+/// pass.
 pub struct Encodings {
     limit: usize,
     used: AtomicUsize,
     kept: AtomicUsize,
     made: AtomicU64,
     queue: Mutex<VecDeque<Weak<Cell>>>,
-    /// What was written lately, and when.
+    /// Recent writes, with their times.
     written: Mutex<VecDeque<(Instant, Weak<Cell>)>>,
 }
 
-/// An object is mostly written several times in short order: made, bound, started. So long its value is kept.
+/// How long a written object stays decoded. Objects are often written several times in quick succession: a
+/// pod is created, bound and started.
 const WRITTEN: Duration = Duration::from_secs(5);
-/// Of so many objects at most.
+/// Limit on the number of such objects.
 const MOST_WRITTEN: usize = 1024;
 
 impl Encodings {
-    /// `limit`: bytes kept at most.
+    /// `limit` is the cache's capacity in bytes.
     pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
@@ -336,22 +345,22 @@ impl Encodings {
         })
     }
 
-    /// Bytes kept at most.
+    /// The cache's capacity in bytes.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Bytes kept now.
+    /// The bytes in the cache.
     pub fn used(&self) -> usize {
         self.used.load(Relaxed)
     }
 
-    /// How many encodings were made so far, kept or not.
+    /// How many encodings have been built, cached or not.
     pub fn made(&self) -> u64 {
         self.made.load(Relaxed)
     }
 
-    /// The frame of a key-value, made by `make` if it is not kept.
+    /// The JSON frame of a key-value, built by `make` on a cache miss.
     pub fn frame(
         self: &Arc<Self>,
         kv: &KeyValue,
@@ -366,7 +375,7 @@ impl Encodings {
         self.find_or(kv, 0, find, || make().map(|(frame, made)| (Kept::Json(tag, made), frame)))
     }
 
-    /// A frame in another form.
+    /// The same for a frame in another format.
     pub fn other<E>(
         self: &Arc<Self>,
         kv: &KeyValue,
@@ -380,7 +389,7 @@ impl Encodings {
         self.find_or(kv, 1, find, || make().map(|bytes| (Kept::Other(form, bytes.clone()), bytes)))
     }
 
-    /// What a webhook has made of a key-value.
+    /// The cached webhook conversion of a key-value.
     pub fn converted(&self, kv: &KeyValue, tag: u64) -> Option<Arc<KeyValue>> {
         let cell = kv.derived.get::<Cell>()?;
         let kept = lock(&cell.kept);
@@ -390,12 +399,12 @@ impl Encodings {
         })
     }
 
-    /// Keeps it for the next reader.
+    /// Caches a webhook conversion.
     pub fn keep_converted(self: &Arc<Self>, kv: &KeyValue, tag: u64, converted: Arc<KeyValue>) {
         self.add(&self.cell(kv), Kept::Converted(tag, converted));
     }
 
-    /// The kept row.
+    /// The cached table row.
     pub fn row(&self, kv: &KeyValue) -> Option<Arc<Row>> {
         let cell = kv.derived.get::<Cell>()?;
         let kept = lock(&cell.kept);
@@ -405,7 +414,7 @@ impl Encodings {
         })
     }
 
-    /// Keeps a row.
+    /// Caches a table row.
     pub fn keep_row(self: &Arc<Self>, kv: &KeyValue, row: Arc<Row>) {
         self.add(&self.cell(kv), Kept::Row(row));
     }
@@ -454,7 +463,7 @@ impl Encodings {
             let mut kept = lock(&cell.kept);
             kept.reserve_exact(1);
             kept.push(new);
-            // While it is locked: who takes it out subtracts.
+            // Add under the lock, since eviction subtracts what it removes.
             self.used.fetch_add(size, Relaxed);
             if kept.len() == 1 {
                 self.kept.fetch_add(1, Relaxed);
@@ -464,7 +473,7 @@ impl Encodings {
         self.make_room(first.then_some(cell));
     }
 
-    /// The selectable fields of a key-value, worked out once.
+    /// The selectable fields of a key-value, computed once.
     pub fn fields<T>(
         self: &Arc<Self>,
         kv: &KeyValue,
@@ -474,8 +483,8 @@ impl Encodings {
         read(self.cell(kv).fields.get_or_init(make))
     }
 
-    /// The decoded object of a key-value, decoded once; `None` if that is impossible. For kinds of which there are
-    /// few objects, since nothing limits what is kept.
+    /// The decoded object of a key-value, decoded once; `None` if decoding fails. Only for kinds with few
+    /// objects, since this cache has no limit.
     pub fn object(
         self: &Arc<Self>,
         kv: &KeyValue,
@@ -484,7 +493,7 @@ impl Encodings {
         self.cell(kv).object.get_or_init(|| make().map(Arc::new)).clone()
     }
 
-    /// Keeps what was just written, for the next write of the same object, and the version that it has replaced.
+    /// Caches a written object for its next write, together with the revision that it replaced.
     pub fn note_written(
         self: &Arc<Self>,
         kv: &KeyValue,
@@ -494,7 +503,7 @@ impl Encodings {
     ) {
         let (cell, now) = (self.cell(kv), Instant::now());
         *lock(&cell.written) = Some(Written { object, known, replaced: replaced.map(Arc::downgrade) });
-        // Cells are dropped after the lock: their own drop wants other locks.
+        // Cells are dropped after the lock is released, because their destructor takes other locks.
         let mut old = Vec::new();
         let mut written = lock(&self.written);
         written.push_back((now, Arc::downgrade(&cell)));
@@ -505,12 +514,12 @@ impl Encodings {
         old.iter().for_each(|cell| drop(lock(&cell.written).take()));
     }
 
-    /// What [`Encodings::note_written`] has kept.
+    /// The object that [`Encodings::note_written`] cached.
     pub fn written(&self, kv: &KeyValue) -> Option<Value> {
         Some(lock(&kv.derived.get::<Cell>()?.written).as_ref()?.object.clone())
     }
 
-    /// Notes an apply that changed nothing. Of several appliers the last few count.
+    /// Records a no-op apply. Only the last few are kept.
     pub fn note_unchanged(self: &Arc<Self>, kv: &KeyValue, apply: [u8; 32], warnings: Vec<String>) {
         const MOST: usize = 4;
         let cell = self.cell(kv);
@@ -534,10 +543,11 @@ impl Encodings {
         })
     }
 
-    /// Lets go of what nobody has asked for again since the last call: most objects are sent to their watchers once, and then
-    /// rest. What a webhook has made stays, since the webhook may be away when it is wanted.
+    /// Evicts the encodings that were not read again since the last call. Most objects are sent to their
+    /// watchers once, and then stay idle. Webhook conversions are kept, since the webhook may be down when
+    /// they are needed.
     pub fn forget_unread(&self) {
-        // Not under the lock, which every new encoding takes.
+        // Scan outside the lock, which every new encoding takes.
         let mut old = std::mem::take(&mut *lock(&self.queue));
         old.retain(|cell| {
             let Some(cell) = cell.upgrade() else { return false };
@@ -556,7 +566,7 @@ impl Encodings {
         if new.is_none() && self.used.load(Relaxed) <= self.limit {
             return;
         }
-        // Cells are dropped after the lock: their own drop wants other locks.
+        // Cells are dropped after the lock is released, because their destructor takes other locks.
         let mut dropped = Vec::new();
         let mut queue = lock(&self.queue);
         queue.extend(new.map(Arc::downgrade));
@@ -570,7 +580,7 @@ impl Encodings {
             }
             dropped.push(cell);
         }
-        // Cells of dead revisions leave their places behind.
+        // Freed revisions leave dead entries in the queue.
         if queue.len() > 1024 && queue.len() / 2 > self.kept.load(Relaxed) {
             queue.retain(|cell| cell.strong_count() > 0);
         }
@@ -629,7 +639,7 @@ mod tests {
         let read = || {
             both.wait();
             encodings.frame(&kv, 0, || frame(r#""metadata":{}}"#)).unwrap();
-            // a frame in another form is made of the one in JSON
+            // A frame in another format is built from the JSON frame.
             let other = || encodings.frame(&kv, 0, || Err(Error::Head)).map(|frame| frame.bytes());
             encodings.other(&kv, Form::Metadata("v1"), other).unwrap();
         };
@@ -696,7 +706,7 @@ mod tests {
         }
         let used = encodings.used();
         assert!(used > 3000);
-        // Kept: not made again.
+        // It is cached, so `make` is not called.
         encodings.frame(&kvs[99], 0, || Err(Error::Head)).unwrap();
         drop(kvs);
         assert_eq!(encodings.used(), 0);

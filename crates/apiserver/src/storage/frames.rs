@@ -1,5 +1,5 @@
-//! What readers are sent of a stored object: its JSON, its messages, frames of watches, rows of tables; most of it made
-//! once and kept with the revision.
+//! The representations of a stored object that readers get: JSON, protobuf and watch frames. Most are built
+//! once, and cached with the revision.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -20,7 +20,7 @@ use super::{
 use crate::{custom, registry::strategy};
 
 impl Storage {
-    /// The JSON of a stored object, in the resource's version. Kept for the next reader.
+    /// The JSON of a stored object in the resource's version, cached for the next reader.
     pub fn frame(&self, resource: &Resource, kv: &KeyValue) -> Result<Frame, Status> {
         let event = usual_event(kv);
         let made = match kept_as(resource) {
@@ -30,7 +30,8 @@ impl Storage {
         made.map_err(|e| unreadable(kv, &e))
     }
 
-    /// The frame of a deletion: the last state with the deletion's version. Kept on the tombstone.
+    /// The frame of a deletion: the last state, with the deletion's resourceVersion. It is cached on the
+    /// tombstone.
     pub fn deleted_frame(
         &self,
         resource: &Resource,
@@ -39,7 +40,8 @@ impl Storage {
     ) -> Result<Frame, Status> {
         let tag = kept_as(resource);
         let last_frame = || {
-            // It is kept, and is what a watcher who comes later gets for that version.
+            // This frame is cached, and later watchers get it for that revision, so it needs the usual event
+            // type.
             let make = || self.make(resource, last, usual_event(last));
             let frame = match tag {
                 Some(tag) => self.encodings.frame(last, tag, make)?,
@@ -90,11 +92,11 @@ impl Storage {
         })
     }
 
-    /// The message of a stored object in the resource's version; without a resourceVersion, which
-    /// [`Message::new`] puts in.
+    /// The protobuf message of a stored object in the resource's version. It has no resourceVersion;
+    /// [`Message::new`] inserts that.
     ///
     /// # Errors
-    /// 500 for bytes that cannot be decoded.
+    /// 500 if the stored bytes cannot be decoded.
     pub fn message<'a>(&self, resource: &Resource, kv: &'a KeyValue) -> Result<Cow<'a, [u8]>, Status> {
         if let Some(raw) = stored_message(resource, kv) {
             return Ok(Cow::Borrowed(raw));
@@ -102,11 +104,11 @@ impl Storage {
         let mut value = decode(resource, &kv.value)?;
         let ty = match custom::of(resource) {
             None => resource.object,
-            // Only its metadata has a form in protobuf.
+            // Only the metadata of a custom object has a protobuf form.
             Some(_) => {
                 value = tree::json!({"metadata": value["metadata"].take()});
                 api::object_type("meta.k8s.io", "v1", METADATA_ONLY)
-                    .ok_or_else(|| Status::internal("the type of metadata is missing"))?
+                    .ok_or_else(|| Status::internal("the PartialObjectMetadata type is missing"))?
             }
         };
         let message = codec::message(ty, &value);
@@ -123,7 +125,7 @@ impl Storage {
         Ok(out.into())
     }
 
-    /// As [`Storage::watch_frame`], in JSON.
+    /// Like [`Storage::watch_frame`], in JSON.
     pub fn json_frame(
         &self,
         resource: &Resource,
@@ -142,8 +144,9 @@ impl Storage {
         Ok(frame.derive(event, later.then_some(at.mod_revision)).bytes())
     }
 
-    /// A watch's frame: `event` happened to the object, which was or is `state`, at the version of `at` (`state`
-    /// itself, or what ended it). Kept with `at` if it is what everybody sees of it.
+    /// The watch frame for `event`, with the object's `state` and the resourceVersion of `at`. `at` is
+    /// `state` itself, or the revision that superseded it. The frame is cached on `at` if an unfiltered watch
+    /// would get the same.
     pub fn watch_frame(
         &self,
         resource: &Resource,
@@ -186,7 +189,7 @@ impl Storage {
         Ok(splice::frame(event, &object).into())
     }
 
-    /// What a webhook has made of a stored object for the record with this tag, if it is kept.
+    /// The cached webhook conversion of a stored object to the CRD version with this tag.
     pub fn converted(&self, kv: &KeyValue, tag: u64) -> Option<Arc<KeyValue>> {
         self.encodings.converted(kv, tag)
     }
@@ -196,10 +199,10 @@ impl Storage {
     }
 }
 
-/// The kind of objects of which only the metadata is told.
+/// The kind of metadata-only objects.
 pub const METADATA_ONLY: &str = "PartialObjectMetadata";
 
-/// An object's JSON cut down to its metadata.
+/// Writes an object's JSON as `PartialObjectMetadata`.
 pub fn metadata_only(frame: &Frame, version: &str, out: &mut Vec<u8>) {
     out.reserve(frame.metadata().len() + 96);
     out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"meta.k8s.io/");
@@ -209,7 +212,7 @@ pub fn metadata_only(frame: &Frame, version: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// What happened when this version came to be, for who watches everything. A deletion has no version.
+/// The event type that an unfiltered watch sees for this revision. A tombstone has version 0.
 fn usual_event(kv: &KeyValue) -> &'static str {
     match kv.version {
         0 => "DELETED",
@@ -218,7 +221,7 @@ fn usual_event(kv: &KeyValue) -> &'static str {
     }
 }
 
-/// The stored message, if it is the object's in the resource's version as it stands.
+/// The stored message, if it is already in the resource's version.
 pub(super) fn stored_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option<&'a [u8]> {
     let at = resource.storage.as_ref()?;
     let [api_version, kind, raw] = scan::open(&kv.value)?;
@@ -231,20 +234,22 @@ pub(super) fn stored_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Optio
     same.then_some(raw)
 }
 
-/// The same, unless more is shown of the kind than is stored.
+/// The same, unless reads add fields that are not stored.
 pub(super) fn shown_message<'a>(resource: &Resource, kv: &'a KeyValue) -> Option<&'a [u8]> {
     stored_message(resource, kv).filter(|_| strategy::of(resource).complete.is_none())
 }
 
-/// What the JSON pointers lead to. `None`: the whole object has to be decoded, which also says what is wrong with it.
+/// Decodes only the fields at the JSON pointers. On `None`, the caller decodes the whole object, which also
+/// reports any error.
 pub(super) fn picked(resource: &Resource, kv: &KeyValue, wanted: &[&str]) -> Option<Value> {
     codec::pick(resource.object, shown_message(resource, kv)?, wanted)
 }
 
-/// The tag of a built-in kind in the version in which it is stored. Rows are kept of that alone.
+/// The tag of a built-in kind in its storage version. Rows are cached only for this tag.
 pub(super) const STORED_VERSION: u64 = 0;
 
-/// Under what the JSON of a resource's objects is kept; `None`: it is not, since several share the objects.
+/// The cache tag for the JSON of a resource's objects. `None` means that it is not cached, since several
+/// resources share the objects.
 pub(super) fn kept_as(resource: &Resource) -> Option<u64> {
     let plain = resource.storage.as_ref().is_some_and(|at| is_plain(resource, at));
     plain.then_some(STORED_VERSION).or_else(|| custom::of(resource).map(|custom| custom.tag))

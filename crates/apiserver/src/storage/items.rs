@@ -1,5 +1,5 @@
-//! The items of one list, each for as little as it can be had: what is kept of it, or else only the parts that are shown.
-//! A row has a few fields of a pod, and most of the pod need not be read.
+//! Reads the items of a list as cheaply as possible: from the encoding cache, or else by decoding only the
+//! needed fields. A table row, for example, needs only a few fields of a pod.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -11,26 +11,26 @@ use super::encoding::{self, Error, Frame, Row};
 use super::frames::{STORED_VERSION, kept_as, picked, shown_message};
 use super::{METADATA_ONLY, Storage, codec, scan};
 
-/// So many objects stand for the size of all.
+/// How many objects are sampled to estimate the size of a collection.
 const SAMPLE: usize = 16;
 
-/// Reads stored objects of one resource. Its errors are 500, for bytes that cannot be decoded.
+/// Reads stored objects of one resource. Its errors are 500s for bytes that cannot be decoded.
 pub struct ItemReader {
     storage: Storage,
     resource: ResourceRef,
     /// See [`kept_as`].
     tag: Option<u64>,
-    /// Only the metadata of an object is turned into JSON, and that is not kept.
+    /// Whether only the metadata is encoded as JSON, without caching it.
     skims: bool,
 }
 
-/// How the rows of a table come about.
+/// How to build the rows of a table.
 pub struct Rows<'a> {
-    /// JSON pointers to all that `make` reads; `None`: anything.
+    /// JSON pointers to every field that `make` reads; `None` means any field.
     pub reads: Option<&'a [&'a str]>,
-    /// An object's row, and whether that will still hold later.
+    /// Builds an object's row, and returns whether it is cacheable.
     pub make: &'a dyn Fn(&Value) -> (Row, bool),
-    /// Whether any of the object's JSON is sent with it.
+    /// Whether each row includes any of the object's JSON.
     pub with_json: bool,
 }
 
@@ -43,12 +43,14 @@ impl ItemReader {
         &self.resource
     }
 
-    /// Promises that of frames only [`Frame::metadata`] is read. `some` are objects of the namespace (empty: of all).
+    /// Declares that the caller reads only [`Frame::metadata`]. `some` are sample objects from `namespace`,
+    /// which is empty for all namespaces.
     pub fn only_metadata(&mut self, namespace: &str, some: &[Arc<KeyValue>]) {
         self.skims = self.is_too_large_to_keep(namespace, some) == Some(true);
     }
 
-    /// Whether the collection has more JSON than is kept: each list would push out what the next needs.
+    /// Whether the collection's JSON exceeds the cache, so that each list would evict what the next one
+    /// needs.
     fn is_too_large_to_keep(&self, namespace: &str, some: &[Arc<KeyValue>]) -> Option<bool> {
         let (storage, sample) = (&self.storage, some.get(..SAMPLE)?);
         let all = Range::prefix(super::prefix(&self.resource, namespace).ok()?).count_only();
@@ -68,7 +70,7 @@ impl ItemReader {
         self.storage.message(&self.resource, kv)
     }
 
-    /// Shows the object's JSON to `write`, once. Other readers of the object may have to wait meanwhile.
+    /// Calls `write` once with the object's JSON. Other readers of the object may be blocked meanwhile.
     pub fn json(&self, kv: &KeyValue, mut write: impl FnMut(&Frame)) -> Result<(), Status> {
         let look = |frame: &_, _: Option<&_>| {
             write(frame);
@@ -80,7 +82,7 @@ impl ItemReader {
         Ok(())
     }
 
-    /// As [`Self::json`], for the object's row.
+    /// Like [`Self::json`], for the object's table row.
     pub fn row(
         &self,
         kv: &KeyValue,
@@ -113,7 +115,7 @@ impl ItemReader {
         skimmed.map_or_else(|| self.storage.frame(&self.resource, kv), Ok)
     }
 
-    /// A frame of which only [`Frame::metadata`] is the object's. `None` as of [`picked`].
+    /// A frame in which only [`Frame::metadata`] is valid. `None` has the same meaning as for [`picked`].
     fn metadata(&self, kv: &KeyValue) -> Option<Frame> {
         let message = shown_message(&self.resource, kv)?;
         let (field, _) = scan::place(message, |tag| tag == 1)?;

@@ -1,6 +1,8 @@
-//! Built-in objects as JSON. Upstream stores two kinds so: APIServices, and CustomResourceDefinitions, these in version
-//! v1beta1, which it no longer serves. An etcd that it has written is read as it is; what is written here is protobuf and
-//! v1, which upstream reads too. Other kinds are JSON in a cluster that began on etcd 2, or was told to store so.
+//! Decodes built-in objects that are stored as JSON.
+//!
+//! Upstream stores two kinds that way: APIServices, and CRDs (in `v1beta1`, which it no longer serves).
+//! Corten reads those as they are, and writes protobuf in `v1`, which upstream also reads. Other kinds are
+//! JSON in clusters that started on etcd 2, or were configured to store JSON.
 
 use apimachinery::codec::json;
 use apimachinery::managed_fields;
@@ -9,12 +11,12 @@ use tree::{Value, json};
 
 use super::{codec, version::Written};
 
-/// What every such object begins with.
+/// Whether a stored value starts like a JSON object.
 pub fn is_json(value: &[u8]) -> bool {
     value.first() == Some(&b'{')
 }
 
-/// A stored object in normal form, in the resource's version.
+/// Decodes a stored object into normal form, in the resource's version.
 pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Value, String> {
     let (mut object, _) = json::parse(value).map_err(|error| error.to_string())?;
     managed_fields::fold(&mut object);
@@ -27,13 +29,13 @@ pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Va
     if written.is_of_today() {
         codec::normalize(written.ty, &mut object)?;
     } else {
-        // Conversions count on the shape. A copy is judged, since the type may not know the old names.
+        // Conversions rely on a valid shape. Check a copy, since the type may not know the old field names.
         codec::normalize(written.ty, &mut object.clone())?;
     }
     written.shown_as(resource, object)
 }
 
-/// The spec of a CustomResourceDefinition: in v1beta1, what all versions have in common stands beside them.
+/// Converts a CRD's spec from `v1beta1`, where the fields that all versions share are at the top level.
 fn to_v1(spec: &mut Value) {
     let Some(fields) = spec.as_object_mut() else { return };
     let mut versions = match fields.remove("versions") {

@@ -1,4 +1,4 @@
-//! Where objects lie in the store.
+//! The store keys of objects.
 
 use apimachinery::{field, names, schema::Resource, status::Status};
 use bytes::Bytes;
@@ -30,15 +30,14 @@ pub fn key(resource: &Resource, namespace: &str, name: &str) -> Result<Bytes, St
     Ok(key.into())
 }
 
-/// What the keys of a resource's objects begin with, those of one namespace if one is given.
+/// The key prefix of a resource's objects, within one namespace if that is given.
 pub fn prefix(resource: &Resource, namespace: &str) -> Result<Bytes, Status> {
     Ok(prefix_string(resource, namespace, 0)?.into())
 }
 
-/// The prefix, with room for `more` bytes and no others: keys stay in memory as they are made.
+/// The prefix, with capacity for exactly `more` further bytes. The store keeps a key's allocation as it is.
 pub(super) fn prefix_string(resource: &Resource, namespace: &str, more: usize) -> Result<String, Status> {
-    let at =
-        resource.storage.as_ref().ok_or_else(|| Status::internal("nothing of this resource is stored"))?;
+    let at = resource.storage.as_ref().ok_or_else(|| Status::internal("this resource is not stored"))?;
     let inner = if resource.namespaced && !namespace.is_empty() { namespace.len() + 1 } else { 0 };
     let mut key = String::with_capacity(ROOT.len() + at.prefix.len() + 2 + inner + more);
     key.push_str(ROOT);
@@ -60,7 +59,7 @@ pub(super) fn prefix_string(resource: &Resource, namespace: &str, more: usize) -
     Ok(key)
 }
 
-/// The range of keys of a resource's objects, or exactly one object's if the name can be one's.
+/// The key range of a resource's objects, or of a single object if `name` is a valid name.
 pub fn range(resource: &Resource, namespace: &str, name: Option<&str>) -> Result<KeyRange, Status> {
     match name.filter(|name| !name.is_empty() && names::is_path_segment_name(name).is_empty()) {
         Some(name) if !resource.namespaced || !namespace.is_empty() => {
@@ -70,7 +69,7 @@ pub fn range(resource: &Resource, namespace: &str, name: Option<&str>) -> Result
     }
 }
 
-/// Namespace and name as they stand in a key.
+/// The namespace and name in a key.
 pub fn name_in<'a>(resource: &Resource, key: &'a [u8]) -> (&'a str, &'a str) {
     let key = std::str::from_utf8(key).unwrap_or_default();
     let Some((rest, name)) = key.rsplit_once('/') else { return ("", key) };

@@ -1,14 +1,16 @@
-//! What one write of an object has worked out and the next need not work out again.
+//! The write cache: results that one write of an object computes, and the next write can reuse.
 
 use std::sync::Arc;
 
 use apimachinery::{codec::json, managed_fields::Configured};
 use tree::Value;
 
-/// It goes from each lately written version to the next, and ends with `Storage::note_written`'s object. All of it
-/// is true whatever has become of the object: it saves work, and changes no answer.
+/// Reusable results of recent writes. They pass from each revision to the next, and expire with the object
+/// that `Storage::note_written` caches. They stay valid whatever happens to the object, so they save work but
+/// never change a response.
 ///
-/// Only built-in kinds have it (`keeps_written`). [`Configured`] holds under one schema, and a custom kind's changes.
+/// Only built-in kinds have them (`keeps_written`): [`Configured`] is valid for one schema, and a CRD's
+/// schema can change.
 #[derive(Clone, Default)]
 pub struct Known {
     /// See [`apimachinery::field::ErrorList::unless_passed`].
@@ -18,7 +20,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// With what was known `before` where nothing newer is.
+    /// Fills the missing entries from `before`.
     pub(super) fn or(self, before: Known) -> Known {
         Known {
             passed: self.passed.or(before.passed),
@@ -28,17 +30,18 @@ impl Known {
     }
 }
 
-/// The warnings of a change, and the part that they follow from: see [`kinds::strategy::Strategy::warned_of`].
+/// An update's warnings, and the part of the object that they depend on: see
+/// [`kinds::strategy::Strategy::warned_of`].
 pub struct Warned {
     pub of: Value,
     pub texts: Vec<String>,
 }
 
-/// The configuration that was applied last, by whomever.
+/// The last applied configuration, from any field manager.
 #[derive(Default)]
 pub struct LastApplied {
     pub text: json::Parts,
     pub fields: Option<Configured>,
-    /// The pod spec as defaults have left it; null if there was none.
+    /// The pod spec after defaulting; null if there was none.
     pub defaulted: Value,
 }

@@ -1,12 +1,12 @@
-//! Leases of objects that expire (Events). As upstream's lease manager, one lease serves all objects written
-//! within a while, so that a thousand events do not make a thousand leases.
+//! etcd leases for objects that expire (Events). As in upstream's lease manager, objects written close
+//! together share one lease, so a thousand events do not need a thousand leases.
 
 use std::time::Duration;
 
 use etcd::Store;
 use tokio::{sync::Mutex, time::Instant};
 
-/// A lease is used for so long, or for so many objects, before the next is made.
+/// A lease is reused for this long, or for this many objects.
 const REUSE: Duration = Duration::from_secs(60);
 const MAX_OBJECTS: u32 = 1000;
 
@@ -38,7 +38,7 @@ impl Leases {
         Ok(granted.id)
     }
 
-    /// The store no longer knows this lease: the next object gets a new one.
+    /// Forgets a lease that the store no longer has, so that the next object gets a new one.
     pub async fn forget(&self, id: i64) {
         self.0.lock().await.take_if(|current| current.id == id);
     }

@@ -1,4 +1,6 @@
-//! Lists: which objects, at which revision, in which pieces.
+//! Reads lists from the store: selection, resourceVersion semantics and pagination.
+//!
+//! A page reads no further than its last item, and the remainder is counted once for all pages.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,18 +12,18 @@ use tokio::time::timeout;
 use super::{Selection, Storage, continue_token, store_error};
 use crate::handlers::options::{ListOptions, Match};
 
-/// How long a read waits for a revision that is still to come.
+/// How long a read waits for a future revision.
 const WAIT: Duration = Duration::from_secs(3);
 
-/// What a list found.
+/// One page of a list.
 #[derive(Debug)]
 pub struct Listing {
     pub items: Vec<Arc<KeyValue>>,
     /// The list's resourceVersion.
     pub revision: i64,
-    /// Empty when this is the end.
+    /// Empty on the last page.
     pub continue_token: String,
-    /// How many more there are, where that is known.
+    /// The number of remaining items, if known.
     pub remaining: Option<usize>,
 }
 
@@ -33,10 +35,10 @@ const INCONSISTENT: &str = "The provided continue parameter is too old to displa
      the list.";
 
 impl Storage {
-    /// Lists the objects of a resource, of one namespace if one is given, only the one of `name` if given.
+    /// Lists a resource's objects, restricted to a namespace and to `name` if they are given.
     ///
     /// # Errors
-    /// 410 for a revision that is compacted, 504 for one that does not come, 400 for a bad token.
+    /// 410 if the revision is compacted, 504 if it is not reached in time, 400 for an invalid continue token.
     pub async fn list(
         &self,
         resource: &Resource,
@@ -58,7 +60,8 @@ impl Storage {
             revision = self.wait_for(token.revision.max(0).unsigned_abs()).await?;
         } else if wanted > 0 {
             let wanted = self.wait_for(wanted).await?;
-            // A first page at a given version is that version exactly, as it always was.
+            // A first page with a resourceVersion is read at exactly that version, for backward
+            // compatibility.
             let exact = options.resource_version_match == Some(Match::Exact)
                 || (options.limit > 0 && options.resource_version_match.is_none());
             if exact {
@@ -66,7 +69,7 @@ impl Storage {
             }
         }
         let selects = !(options.labels.is_everything() && options.fields.is_empty());
-        // Who takes any version gets all of it (upstream's `computeListLimit`).
+        // A list with resourceVersion 0 is not paginated (upstream's `computeListLimit`).
         let limit = if options.resource_version == Some(0) { 0 } else { options.limit };
         let began = tokio::time::Instant::now();
         let found = if selects {
@@ -103,7 +106,7 @@ impl Storage {
         Ok((Selected { revision, kvs: found.kvs, more: found.more }, remaining))
     }
 
-    /// Waits until the store has reached a version that a client names.
+    /// Waits until the store has reached the client's resourceVersion.
     ///
     /// # Errors
     /// 504 with the cause `ResourceVersionTooLarge`, as upstream.

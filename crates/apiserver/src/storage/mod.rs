@@ -1,7 +1,12 @@
-//! Stored objects: their keys, their bytes, their encodings, and how a read finds them. This is the watch
-//! cache: it reads the store directly, and nothing stands between.
+//! The storage layer: keys, encodings, reads and conditional writes of objects. There is no separate watch
+//! cache: lists and watches read the store directly.
 //!
-//! Keys and bytes are upstream's: `/registry/<prefix>[/<namespace>]/<name>`, `k8s\0` and protobuf.
+//! Keys and values match upstream's: `/registry/<prefix>[/<namespace>]/<name>`, and protobuf in a `k8s\0`
+//! envelope.
+//!
+//! **Invariants.** Nothing is stored that cannot be read back ([`check_readable`]). The hot path does not
+//! parse: stored bytes are spliced, and other encodings are built once per revision. The exception is JSON
+//! for kinds with `Strategy::complete`.
 
 pub mod codec;
 mod compact;
@@ -53,22 +58,23 @@ pub use self::{
     writes::Beside,
 };
 
-/// The store, and the encodings made from it.
+/// The store, with its encoding cache.
 #[derive(Clone)]
 pub struct Storage {
     store: Store,
-    /// What `store` is seen through.
+    /// The encryption layer that `store` goes through.
     pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
     leases: Arc<leases::Leases>,
-    /// Seconds that Events stay; 0: for ever.
+    /// The TTL of Events in seconds; 0 means none.
     event_ttl: i64,
-    /// How long the store took.
+    /// The metrics of store operations.
     pub times: StoreTimes,
 }
 
 impl Storage {
-    /// `encoding_bytes`: JSON kept in memory at most; `event_ttl`: how long objects that expire stay.
+    /// `encoding_bytes` is the capacity of the encoding cache, and `event_ttl` the TTL of objects that
+    /// expire.
     pub fn new(
         store: Store,
         encryption: Option<Arc<Encryption>>,
@@ -88,12 +94,13 @@ impl Storage {
         }
     }
 
-    /// The store itself, for those who follow it by watch or read keys of their own.
+    /// The underlying store, for watches and for keys that are not objects.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Whether an object is encrypted as it would not be now. Then any write stores it anew: that is how keys are changed.
+    /// Whether an object is encrypted with an outdated key or provider. Then even a no-op write stores it
+    /// again, which is how keys are rotated.
     pub fn is_stale(&self, kv: &KeyValue) -> bool {
         self.encryption.as_ref().is_some_and(|encryption| encryption.is_stale(&kv.key))
     }
@@ -116,18 +123,17 @@ impl Storage {
         self.encodings.forget_unread();
     }
 
-    /// Bytes of JSON kept now.
+    /// The bytes in the encoding cache.
     pub fn encoding_bytes(&self) -> usize {
         self.encodings.used()
     }
 
-    /// How many JSON documents, frames of watches and the like were made of objects so far; who shares one that
-    /// is kept makes none.
+    /// How many JSON documents, watch frames and other encodings have been built. Cache hits do not count.
     pub fn encodings_made(&self) -> u64 {
         self.encodings.made()
     }
 
-    /// The newest version of an object as it is stored.
+    /// The latest stored revision of an object.
     pub fn get(
         &self,
         resource: &Resource,
@@ -137,10 +143,10 @@ impl Storage {
         Ok(self.store.get(&key(resource, namespace, name)?))
     }
 
-    /// The newest version of an object, decoded, in the resource's version; `None` if it is not there.
+    /// The latest revision of an object, decoded into the resource's version; `None` if it does not exist.
     ///
     /// # Errors
-    /// 500 for bytes that cannot be decoded, 400 for impossible names.
+    /// 500 if it cannot be decoded, 400 for an invalid name.
     pub fn read(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
         self.get(resource, namespace, name)?.map(|kv| self.decode(resource, &kv)).transpose()
     }
@@ -160,18 +166,18 @@ impl Storage {
         decoded.collect()
     }
 
-    /// The newest version of an object, decoded once for all who ask, without managed fields. For kinds of which
-    /// there are few objects and that many writes look at: what is decoded stays as long as the revision.
+    /// The latest revision of an object, decoded once and cached, without managed fields. Meant for kinds
+    /// with few objects that many writes read, since the value lives as long as the revision.
     pub fn kept(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.keep(resource, &*self.get(resource, namespace, name).ok()??)
     }
 
-    /// [`Storage::kept`] of every object of a resource, in one namespace if one is given.
+    /// Like [`Storage::kept`], for every object of a resource, in one namespace if that is given.
     pub fn kept_all(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Value>> {
         self.all(resource, namespace).iter().filter_map(|kv| self.keep(resource, kv)).collect()
     }
 
-    /// The newest versions of every object of a resource, in one namespace if one is given.
+    /// The latest revisions of all objects of a resource, in one namespace if that is given.
     pub fn all(&self, resource: &Resource, namespace: &str) -> Vec<Arc<KeyValue>> {
         let Ok(prefix) = prefix(resource, namespace) else { return Vec::new() };
         self.store.range(&etcd::Range::prefix(prefix)).map(|r| r.kvs).unwrap_or_default()
@@ -182,7 +188,7 @@ impl Storage {
         prefix_string(resource, namespace, 0).is_ok_and(|prefix| self.store.has_prefix(prefix.as_bytes()))
     }
 
-    /// [`Storage::kept`] of a version at hand.
+    /// Like [`Storage::kept`], for a given revision.
     pub fn keep(&self, resource: &Resource, kv: &KeyValue) -> Option<Arc<Value>> {
         let make = || {
             let mut object = self.decode(resource, kv).ok()?;
@@ -190,14 +196,15 @@ impl Storage {
             Some(object)
         };
         let kept = self.encodings.object(kv, make)?;
-        // It is in the API version of who asked first, and a policy may name any for its parameters.
+        // The cached value has the first caller's API version, but a policy may name any version for its
+        // parameters.
         let named = kept["apiVersion"].as_str().and_then(|api_version| gvk::split(api_version).ok());
         let fits = named == Some((&*resource.group, &*resource.version));
         if fits { Some(kept) } else { make().map(Arc::new) }
     }
 
-    /// What an apply was warned of that changed nothing about this version; `None`: it may change something. The
-    /// apply's hash is asked for only if there was any such.
+    /// The warnings of a recorded no-op apply on this revision; `None` if the apply may change something.
+    /// `apply` computes the hash, and is called only if any apply is recorded.
     pub fn unchanged_by(
         &self,
         kv: &KeyValue,
@@ -206,7 +213,7 @@ impl Storage {
         encoding::unchanged_by(kv, apply)
     }
 
-    /// Notes such an apply by its hash, for [`Storage::unchanged_by`].
+    /// Records a no-op apply by its hash, for [`Storage::unchanged_by`].
     pub fn note_unchanged(&self, kv: &KeyValue, apply: [u8; 32], warnings: Vec<String>) {
         self.encodings.note_unchanged(kv, apply, warnings);
     }
@@ -227,7 +234,8 @@ impl Storage {
         self.recall(resource, kv).map(|(value, _)| value)
     }
 
-    /// [`Storage::decode`], and whether the value is what this server has written lately, not made of the bytes.
+    /// Like [`Storage::decode`]. Also returns whether the value came from a recent write on this server,
+    /// rather than from the bytes.
     pub(crate) fn recall(&self, resource: &Resource, kv: &KeyValue) -> Result<(Value, bool), Status> {
         match self.written(resource, kv) {
             Some(object) => Ok((object, true)),
@@ -235,8 +243,8 @@ impl Storage {
         }
     }
 
-    /// Keeps what was just written as a value, as [`encode`] left it: the next write finds it. `found` is
-    /// what the write has worked out.
+    /// Caches a written object, as [`encode`] left it, for the next write. `found` has the reusable results
+    /// of this write.
     pub(crate) fn note_written(
         &self,
         resource: &Resource,
@@ -251,34 +259,34 @@ impl Storage {
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
                 Ok(&object),
-                "what was written reads otherwise"
+                "a written object decodes to a different value"
             );
-            // Now, while nobody shares it: later that would take a copy.
+            // Set the resourceVersion while the value is unshared; later it would take a copy.
             self.encodings.note_written(kv, with_version(object, kv), known, replaced);
         }
     }
 
-    /// What is known of a version: nothing, unless it was written lately.
+    /// The write cache of a revision; empty unless it was written recently.
     pub fn known(&self, resource: &Resource, kv: &KeyValue) -> Known {
         encoding::known(kv, |known| known.clone()).filter(|_| keeps_written(resource)).unwrap_or_default()
     }
 
-    /// Adds [`Known::applied`] to a version that was written lately.
+    /// Sets [`Known::applied`] on a recently written revision.
     pub fn note_applied(&self, kv: &KeyValue, applied: Arc<LastApplied>) {
-        // The one before is let go of after the lock.
+        // The previous value is dropped after the lock is released.
         drop(encoding::known(kv, |known| known.applied.replace(applied)));
     }
 
-    /// What [`Storage::note_written`] has kept.
+    /// The object that [`Storage::note_written`] cached.
     fn written(&self, resource: &Resource, kv: &KeyValue) -> Option<Value> {
         self.encodings.written(kv).filter(|_| keeps_written(resource))
     }
 
-    /// One selectable field of the newest version of an object; `None` if the object is not there, empty if it
-    /// has no such field.
+    /// One selectable field of an object's latest revision. `None` if the object does not exist, and empty if
+    /// it lacks the field.
     ///
     /// # Errors
-    /// 400 for impossible names.
+    /// 400 for an invalid name.
     pub fn field(
         &self,
         resource: &Resource,
@@ -302,7 +310,7 @@ impl Storage {
             let object = object.or_else(|| decode(resource, &kv.value).ok());
             object.map(|object| strategy::selectable_fields(resource, &object)).unwrap_or_default()
         };
-        // Another version names its fields otherwise, so what is kept is the stored version's.
+        // Other versions have other field names, so only those of the storage version are cached.
         match &resource.storage {
             Some(at) if is_plain(resource, at) => self.encodings.fields(kv, make, read),
             _ => read(&make()),
@@ -315,10 +323,10 @@ fn with_version(mut object: Value, kv: &KeyValue) -> Value {
     object
 }
 
-/// The type of an object by what it calls itself.
+/// The type for an apiVersion and kind.
 pub fn type_of(api_version: &str, kind: &str) -> Option<TypeId> {
     let (group, version) = gvk::split(api_version).ok()?;
-    // Both versions of the kinds that only carry metadata are the same.
+    // The metadata-only kinds are the same in both versions.
     let version = if group == "meta.k8s.io" && version == "v1beta1" { "v1" } else { version };
     api::object_type(group, version, kind)
 }
@@ -327,20 +335,20 @@ fn at_version(at: &Location) -> String {
     gvk::api_version(&at.group, &at.version)
 }
 
-/// The resource is served in the version it is stored in, so the stored bytes are its bytes.
+/// Whether the resource is served in its storage version, so that the stored bytes need no conversion.
 fn is_plain(resource: &Resource, at: &Location) -> bool {
     resource.group == at.group && resource.version == at.version
 }
 
-/// Values of the resource are what is stored: there is neither another version in between nor a definition that may
-/// change. What expires is hardly written twice.
+/// Whether a resource uses the write cache. Its values must equal what is stored, with no conversion and no
+/// CRD that may change. Objects that expire are excluded, since they are rarely written twice.
 pub(crate) fn keeps_written(resource: &Resource) -> bool {
     custom::of(resource).is_none()
         && !crate::registry::hooks(resource).expires
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))
 }
 
-/// Stored bytes as a value in the resource's version, without a resourceVersion.
+/// Decodes stored bytes into the resource's version, without a resourceVersion.
 pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     let broken = |why: String| Status::internal(format_args!("unable to decode a stored object: {why}"));
     if let Some(why) = encryption::why_unreadable(value) {
@@ -349,7 +357,7 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     if let Some(custom) = custom::of(resource) {
         return custom.decode(value);
     }
-    let at = resource.storage.as_ref().ok_or_else(|| broken("nothing of this resource is stored".into()))?;
+    let at = resource.storage.as_ref().ok_or_else(|| broken("this resource is not stored".into()))?;
     if json::is_json(value) {
         return json::decode((resource, at), value).map_err(broken);
     }
@@ -363,16 +371,15 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     written.shown_as(resource, object).map_err(broken)
 }
 
-/// A value in the resource's version as bytes to store. Its resourceVersion is taken out: what is stored knows
-/// no revision.
+/// Encodes a value of the resource's version for storage. Removes its resourceVersion, which is not stored.
 pub fn encode(resource: &Resource, object: &mut Value) -> Result<Bytes, Status> {
     encode_after(resource, object, None)
 }
 
-/// What is written over: the stored version, and what [`Storage::decode`] has made of it.
+/// The revision that a write replaces, and its value from [`Storage::decode`].
 pub type Replaced<'a> = (&'a KeyValue, &'a Value);
 
-/// [`encode`] of an object that takes the place of another. What has not changed is not encoded again.
+/// Like [`encode`], for an object that replaces another. Unchanged parts are not encoded again.
 pub fn encode_after(
     resource: &Resource,
     object: &mut Value,
@@ -382,12 +389,11 @@ pub fn encode_after(
     if let Some(custom) = custom::of(resource) {
         return custom.encode(object);
     }
-    let at =
-        resource.storage.as_ref().ok_or_else(|| Status::internal("nothing of this resource is stored"))?;
+    let at = resource.storage.as_ref().ok_or_else(|| Status::internal("this resource is not stored"))?;
     let broken = |why: String| Status::internal(format_args!("unable to encode an object: {why}"));
     let stored = at_version(at);
     if is_plain(resource, at) {
-        // Of some kinds more is shown than was stored.
+        // For some kinds, the decoded value has fields that are not stored.
         let replaced = replaced.filter(|_| strategy::of(resource).complete.is_none());
         let earlier = replaced.and_then(|(kv, value)| {
             Some(protobuf::Earlier { value, message: frames::stored_message(resource, kv)? })
@@ -400,11 +406,12 @@ pub fn encode_after(
     }
     codec::set_type_meta(&mut converted, &stored, &resource.kind);
     let value = codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
-    // What is one annotation in a version may be a long list in another.
+    // One annotation in this version may be a long list in the storage version.
     check_readable(resource, &converted, value.len()).map(|()| value)
 }
 
-/// With the defaults of that version, which the writer's may not have. Upstream adds them when it reads.
+/// Converts to the storage version, and applies its defaults, which the writer's version may lack. Upstream
+/// applies them on read.
 fn in_stored_version(resource: &Resource, at: &Location, object: &Value) -> Value {
     let mut converted = object.clone();
     let from = (&*resource.group, &*resource.version);
@@ -413,8 +420,8 @@ fn in_stored_version(resource: &Resource, at: &Location, object: &Value) -> Valu
     converted
 }
 
-/// An older version cannot say all that is stored. A spec or status that its writer has left alone stays as it is stored,
-/// not as it comes back from that version.
+/// An older version cannot express everything that is stored. So a spec or status that the writer did not
+/// change keeps its stored value, instead of the round-tripped one.
 fn keep_unchanged(
     (resource, at): (&Resource, &Location),
     converted: &mut Value,
@@ -433,13 +440,13 @@ fn keep_unchanged(
     Ok(())
 }
 
-/// Looks whether an object can be read again from the `length` bytes that it is stored as. One that cannot would fail every
-/// list that it is in.
+/// Checks that an object can be decoded again from its `length` stored bytes. An undecodable object would
+/// fail every list that includes it.
 ///
 /// # Errors
-/// 413 for such a one.
+/// 413 if it cannot.
 pub fn check_readable(resource: &Resource, object: &Value, length: usize) -> Result<(), Status> {
-    /// Nothing of fewer bytes has too many parts. A message's encoder has seen to its depth.
+    /// A smaller value cannot have too many elements, and the protobuf encoder has checked its depth.
     const LONG: usize = 128 << 10;
     let is_good = match (custom::of(resource), length >= LONG) {
         (None, false) => true,
@@ -447,9 +454,9 @@ pub fn check_readable(resource: &Resource, object: &Value, length: usize) -> Res
         (Some(_), false) => is_readable(object, Encoding::Json),
         (Some(_), true) => is_readable(&apimachinery::managed_fields::unfolded(object), Encoding::Json),
     };
-    is_good
-        .then_some(())
-        .ok_or_else(|| Status::request_entity_too_large("the object has too many parts or levels"))
+    is_good.then_some(()).ok_or_else(|| {
+        Status::request_entity_too_large("the object has too many elements or is nested too deeply")
+    })
 }
 
 fn unreadable(kv: &KeyValue, error: &encoding::Error) -> Status {
@@ -459,7 +466,7 @@ fn unreadable(kv: &KeyValue, error: &encoding::Error) -> Status {
     Status::internal(format_args!("unable to transform key {}: {error}", field::quote(&key)))
 }
 
-/// The store's refusal as an answer.
+/// Converts a store error into a Status.
 pub fn store_error(error: &etcd::Error) -> Status {
     match error {
         etcd::Error::Compacted { .. } => {
@@ -467,12 +474,12 @@ pub fn store_error(error: &etcd::Error) -> Status {
         }
         etcd::Error::TooManyRequests => Status::too_many_requests(error.to_string(), 1),
         etcd::Error::Stopped => Status::service_unavailable("the API server is shutting down"),
-        // Upstream passes etcd's text on, with no reason.
+        // Upstream passes etcd's message on, with an empty reason.
         _ => Status::failure(500, "", error.to_string()),
     }
 }
 
-/// Whether [`store_error`] made this of a value that the store does not take for its size.
+/// Whether this is the Status from [`store_error`] for a value that is too large.
 pub fn is_too_large(status: &Status) -> bool {
     *status == store_error(&etcd::Error::TooLarge)
 }
@@ -487,7 +494,7 @@ mod tests {
     fn a_spec_that_is_stored_without_its_defaults_is_left_alone_too() {
         let [v1, v2] = ["v1", "v2"]
             .map(|version| api::resource("autoscaling", version, "horizontalpodautoscalers").unwrap());
-        // `v1` has room for one target of the cpu.
+        // `v1` can express only one CPU target.
         let cpu = |percent: i64| {
             let target = json!({"type": "Utilization", "averageUtilization": percent});
             json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})

@@ -1,5 +1,5 @@
-//! Objects in versions that are served no more. An object stays in the version in which it was last written, so the etcd of
-//! a cluster that has been upgraded for years has some.
+//! Decodes objects that are stored in versions that are no longer served. An object keeps the version of its
+//! last write, so a cluster that has been upgraded for years has some.
 
 use apimachinery::schema::TypeId;
 use tree::Value;
@@ -7,7 +7,7 @@ use tree::Value;
 use super::{codec, scan};
 use crate::registry::conversion::retired;
 
-/// A message of an older version, by the type of [`retired::type_of`].
+/// Decodes a message of an old version, with the type from [`retired::type_of`].
 pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
     let Some(moved) = retired::moved(api_version, kind) else { return codec::decode(ty, raw) };
     let (mut message, mut rest) = (Vec::with_capacity(raw.len()), raw);
@@ -21,7 +21,8 @@ pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Resu
     codec::decode(ty, &message)
 }
 
-/// A message with other numbers for some fields, `(from, to)`. All are below 16, and so within the first byte of a key.
+/// Renumbers a message's fields by `(from, to)`. All numbers are below 16, so each fits into the first byte
+/// of its key.
 fn renumbered(message: &[u8], moves: &[(u8, u8)]) -> Vec<u8> {
     const NUMBER: u8 = 0b0111_1000;
     let (mut out, mut end) = (message.to_vec(), 0);
@@ -44,12 +45,12 @@ mod tests {
     use crate::registry::conversion::retired::{CLASSES, ROLES, SLICES};
     use crate::storage::{codec, decode};
 
-    /// The object as it is read in `v1`, if it is stored with this spec in that version.
+    /// Stores an object with this spec in that version, and reads it as `v1`.
     fn read(api_version: &str, plural: &str, spec: Value) -> Option<Value> {
         read_as(api_version.split_once('/').unwrap().0, api_version, plural, spec)
     }
 
-    /// The same for a kind that is in this group now.
+    /// The same for a kind that has moved to `group`.
     fn read_as(group: &str, api_version: &str, plural: &str, spec: Value) -> Option<Value> {
         let version = api_version.split_once('/').unwrap().1;
         let resource = api::resource(group, "v1", plural).unwrap();
@@ -69,7 +70,7 @@ mod tests {
         field(tag, &[text.as_bytes()])
     }
 
-    /// The object as it is read in `v1`, which is the same whether it is stored as these fields or as that JSON.
+    /// Reads an object as `v1` from both protobuf fields and JSON, and checks that the results agree.
     fn read_both(api_version: &str, plural: &str, fields: &[&[u8]], mut object: Value) -> Value {
         let resource = api::resource(api_version.split_once('/').unwrap().0, "v1", plural).unwrap();
         let raw = [field(1, &[&text(1, "a")]), fields.concat()].concat();
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!(decode(api::resource("", "v1", "events").unwrap(), &event).unwrap()["message"], "n");
     }
 
-    /// `v1` has none for this field.
+    /// `v1` has no default for this field.
     #[test]
     fn the_defaults_are_those_of_the_written_version() {
         let spec = field(2, &[&field(2, &[&text(1, "p")])]);

@@ -1,12 +1,12 @@
-//! Finding metadata in stored protobuf bytes without decoding the object.
+//! Reads metadata from stored protobuf bytes without decoding the object.
 //!
-//! Every kind's field 1 is `ObjectMeta`; the envelope is `k8s\0` and a `runtime.Unknown`.
+//! Field 1 of every kind is `ObjectMeta`. The envelope is `k8s\0` followed by a `runtime.Unknown`.
 
 use apimachinery::codec::protobuf::split_varint;
 
 use super::compact;
 
-/// What precedes every stored protobuf object.
+/// The prefix of every stored protobuf object.
 pub const MAGIC: &[u8] = b"k8s\0";
 
 /// The length-delimited fields of a message: tag and bytes.
@@ -15,7 +15,7 @@ struct Fields<'a>(&'a [u8]);
 impl<'a> Iterator for Fields<'a> {
     type Item = (u64, &'a [u8]);
 
-    /// Ends at the end of the message, or where it is broken.
+    /// Stops at the end of the message, or at the first corrupt field.
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -26,7 +26,7 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// Takes off the first field: its tag and, if it is length-delimited, its bytes.
+/// Consumes the first field, and returns its tag, and its bytes if it is length-delimited.
 #[inline(always)]
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Option<&'a [u8]>)> {
     let key = varint(rest)?;
@@ -62,8 +62,8 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }
 
-/// The first field of a message whose tag is wanted: where it lies, tag and all, and what is in it (nothing,
-/// unless it is length-delimited). `None` if there is none before the message's end or first fault.
+/// Finds the first field with a wanted tag. Returns its range including the tag, and its payload (empty
+/// unless it is length-delimited). `None` if the message ends or is corrupt before that.
 pub fn place(message: &[u8], wanted: impl Fn(u64) -> bool) -> Option<(std::ops::Range<usize>, &[u8])> {
     let mut rest = message;
     loop {
@@ -80,7 +80,7 @@ pub fn tag(mut field: &[u8]) -> Option<u64> {
     Some(varint(&mut field)? >> 3)
 }
 
-/// The object's own bytes inside the envelope; `None` for anything else, custom objects in JSON among it.
+/// The message inside the envelope; `None` for other values, such as custom objects in JSON.
 pub fn raw(value: &[u8]) -> Option<&[u8]> {
     field(value.strip_prefix(MAGIC)?, 2)
 }
@@ -91,8 +91,8 @@ pub fn type_meta(value: &[u8]) -> Option<(&str, &str)> {
     Some((text(field(meta, 1).unwrap_or_default()), text(field(meta, 2).unwrap_or_default())))
 }
 
-/// `apiVersion`, `kind` and the object's own bytes, of an envelope as we and upstream write it; `None` for any
-/// other. For lists, which open thousands: each value is touched once and nothing of it is checked twice.
+/// The `apiVersion`, `kind` and message of an envelope in the canonical layout that Corten and upstream
+/// write; `None` for any other. This is the single-pass path for lists, which open thousands.
 pub fn open(value: &[u8]) -> Option<[&[u8]; 3]> {
     let mut envelope = Fields(value.strip_prefix(MAGIC)?);
     let (Some((1, meta)), Some((2, raw))) = (envelope.next(), envelope.next()) else { return None };
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(type_meta(&value), Some(("v1", "ConfigMap")));
         assert_eq!(open(&value), Some([&b"v1"[..], b"ConfigMap", &object]));
         assert_eq!(open(&value[..value.len() - 1]), None);
-        // Broken in any place: fewer labels, no panic.
+        // Truncation at any offset gives fewer labels, and no panic.
         for cut in 0..value.len() {
             labels(&value[..cut]).for_each(drop);
         }

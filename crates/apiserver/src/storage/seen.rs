@@ -1,17 +1,18 @@
-//! How far somebody has come who keeps something level with the store.
+//! Tracks the last store revision that a cache has synced. Caches use it to catch up at lookup, and to reload
+//! when an encryption key becomes available again.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use etcd::Store;
 
-/// Everything through a revision has been taken in, as it read after so many of [`Store::rereadings`].
+/// A cache's sync position: the last applied revision, and the value of [`Store::rereadings`] at that time.
 #[derive(Default)]
 pub struct Seen {
     revision: AtomicI64,
     rereadings: AtomicU64,
 }
 
-/// Where the store is.
+/// The store's position.
 #[derive(Clone, Copy)]
 pub struct Mark {
     revision: i64,
@@ -19,13 +20,14 @@ pub struct Mark {
 }
 
 impl Seen {
-    /// Where the store is, if that is further. At least at every event that the caller has been woken by.
+    /// The store's position, if the cache is behind it. It covers at least every event that has woken the
+    /// caller.
     pub fn behind(&self, store: &Store) -> Option<Mark> {
         let now = Mark { revision: store.settled(), rereadings: store.rereadings() };
         (self.revision.load(Ordering::Acquire) < now.revision || !self.leads_to(now)).then_some(now)
     }
 
-    /// Whether events lead there. If not, everything has to be read anew.
+    /// Whether watch events can bring the cache to `mark`. If not, it must reload everything.
     pub fn leads_to(&self, mark: Mark) -> bool {
         self.rereadings.load(Ordering::Acquire) >= mark.rereadings
     }

@@ -1,5 +1,5 @@
-//! Which stored objects a list or a watch is about. How that is found out is settled once, since every write of a pod
-//! passes the watches of all kubelets and schedulers.
+//! Matches stored objects against the selectors of a list or watch. The cheapest method is chosen once, since
+//! every pod write is matched against the watches of all kubelets and schedulers.
 
 use apimachinery::{codec::protobuf::TextPath, fields, labels, schema::Resource};
 use etcd::KeyValue;
@@ -14,12 +14,12 @@ pub struct Selection {
     look: Look,
 }
 
-/// Where the selected fields are found at the least cost.
+/// The cheapest source of the selected fields.
 enum Look {
     Nowhere,
     /// Name and namespace.
     InKey,
-    /// Texts of the stored message, one for each term.
+    /// String fields of the stored message, one per term.
     InMessage(Vec<TextPath>),
     InObject,
 }
@@ -36,7 +36,7 @@ impl Selection {
         } else if terms.iter().all(|term| matches!(&*term.field, "metadata.name" | "metadata.namespace")) {
             Look::InKey
         } else if terms.len() > 8 {
-            // Each would walk all of the message.
+            // Each term would scan the whole message.
             Look::InObject
         } else {
             terms.iter().map(path).collect::<Option<_>>().map_or(Look::InObject, Look::InMessage)
@@ -44,8 +44,8 @@ impl Selection {
         Self { labels, fields, look }
     }
 
-    /// Whether an object is selected; `resource` is the one that this was made for.
-    /// One that cannot be decrypted may be, so that who asks gets an error in place of half an answer.
+    /// Whether an object matches. `resource` must be the one that the selection was built for. An object that
+    /// cannot be decrypted may match, so that the client gets an error instead of an incomplete result.
     pub fn has(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
         self.matches(storage, resource, kv) || crate::encryption::is_unreadable(&kv.value)
     }
@@ -83,7 +83,7 @@ impl Selection {
         self.labels.matches(|key| labels.get(key).copied())
     }
 
-    /// `None` for a damaged message.
+    /// `None` for a corrupt message.
     fn texts(&self, paths: &[TextPath], message: &[u8]) -> Option<bool> {
         for (term, path) in self.fields.terms().iter().zip(paths) {
             if (path.read(message)? == term.value.as_bytes()) == term.not {

@@ -1,5 +1,5 @@
-//! Stored messages as they are sent: the resourceVersion put in, an envelope or a frame put around, nothing
-//! decoded.
+//! Builds protobuf responses from stored messages without decoding them: inserts the resourceVersion, and
+//! adds an envelope or a watch frame.
 
 use apimachinery::codec::protobuf::{envelope, put_varint};
 
@@ -8,11 +8,11 @@ use super::scan;
 /// `ObjectMeta.resourceVersion`.
 const VERSION: u64 = 6;
 
-/// An object's message with a resourceVersion. What is stored has an empty one.
+/// An object's message with its resourceVersion inserted. The stored message has an empty one.
 pub struct Message<'a> {
-    /// Of the object: before the metadata and behind it.
+    /// The object's bytes before and after the metadata.
     outer: [&'a [u8]; 2],
-    /// Of the metadata: before the version and behind it.
+    /// The metadata's bytes before and after the resourceVersion.
     inner: [&'a [u8]; 2],
     version: Digits,
 }
@@ -42,13 +42,13 @@ impl Digits {
 }
 
 impl<'a> Message<'a> {
-    /// `raw`: the message as it is stored, without an envelope.
+    /// `raw` is the stored message, without its envelope.
     pub fn new(raw: &'a [u8], revision: i64) -> Self {
         let (outer, metadata) = match scan::place(raw, |tag| tag == 1) {
             Some((whole, bytes)) => ([&raw[..whole.start], &raw[whole.end..]], bytes),
             None => ([&[][..], raw], &[][..]),
         };
-        // Fields come in the order of their tags, so the version's place is before the first that is greater.
+        // Fields are ordered by tag, so the resourceVersion goes before the first greater one.
         let inner = match scan::place(metadata, |tag| tag >= VERSION) {
             Some((whole, _)) => {
                 let is_version = scan::tag(&metadata[whole.clone()]) == Some(VERSION);
@@ -64,7 +64,7 @@ impl<'a> Message<'a> {
         self.inner[0].len() + field_length(self.version.as_bytes().len()) + self.inner[1].len()
     }
 
-    /// Bytes of the message.
+    /// The length of the message in bytes.
     pub fn length(&self) -> usize {
         self.outer[0].len() + field_length(self.metadata_length()) + self.outer[1].len()
     }
@@ -75,12 +75,12 @@ impl<'a> Message<'a> {
         out.extend_from_slice(self.outer[1]);
     }
 
-    /// Bytes of a `PartialObjectMetadata` of the object.
+    /// The length of the object's `PartialObjectMetadata` in bytes.
     pub fn metadata_only_length(&self) -> usize {
         field_length(self.metadata_length())
     }
 
-    /// A `PartialObjectMetadata` of the object: it has the metadata in field 1, as every kind.
+    /// Writes the object as `PartialObjectMetadata`, which has the metadata in field 1, like every kind.
     pub fn write_metadata_only(&self, out: &mut Vec<u8>) {
         put_head(1, self.metadata_length(), out);
         out.extend_from_slice(self.inner[0]);
@@ -116,7 +116,7 @@ pub fn frame(event: &str, object: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Bytes of a field of fewer than 16 with `length` bytes in it.
+/// The encoded size of a field with a tag below 16 and a payload of `length` bytes.
 pub fn field_length(length: usize) -> usize {
     1 + varint_length(length) + length
 }
@@ -125,19 +125,19 @@ fn varint_length(value: usize) -> usize {
     (usize::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
 }
 
-/// Begins a field with bytes in it; `tag` is below 16.
+/// Writes the header of a length-delimited field; `tag` is below 16.
 pub fn put_head(tag: u8, length: usize, out: &mut Vec<u8>) {
     out.push(tag << 3 | 2);
     put_varint(length as u64, out);
 }
 
-/// A field with a number; `tag` is below 16.
+/// Writes a varint field; `tag` is below 16.
 pub fn put_number(tag: u8, number: u64, out: &mut Vec<u8>) {
     out.push(tag << 3);
     put_varint(number, out);
 }
 
-/// A field with bytes in it; `tag` is below 16.
+/// Writes a length-delimited field; `tag` is below 16.
 pub fn put_field(tag: u8, bytes: &[u8], out: &mut Vec<u8>) {
     put_head(tag, bytes.len(), out);
     out.extend_from_slice(bytes);

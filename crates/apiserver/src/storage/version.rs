@@ -1,4 +1,5 @@
-//! From the version that an object was written in to the one that is asked for, whether it is stored in protobuf or in JSON.
+//! Converts a stored object, in protobuf or JSON, from the version that it was written in to the requested
+//! one.
 
 use apimachinery::gvk;
 use apimachinery::schema::{Resource, Storage as Location, TypeId};
@@ -11,19 +12,19 @@ use crate::registry::{conversion, strategy};
 pub struct Written<'a> {
     api_version: &'a str,
     group_version: (&'a str, &'a str),
-    /// The type that reads it.
+    /// The type that decodes it.
     pub ty: TypeId,
-    /// The type that has its defaults; `None` for the version that is stored today, which is shown as it is.
+    /// The type that has its defaults; `None` for the current storage version, which is returned as stored.
     defaults: Option<TypeId>,
 }
 
 impl<'a> Written<'a> {
-    /// The version that is stored today.
+    /// The current storage version.
     pub fn today(at: &'a Location) -> Self {
         Self { api_version: "", group_version: (&*at.group, &*at.version), ty: at.object, defaults: None }
     }
 
-    /// By what an object calls itself; `None` if there is no such kind.
+    /// Resolves an object's apiVersion and kind; `None` if there is no such kind.
     pub fn named(
         (resource, at): (&Resource, &'a Location),
         api_version: &'a str,
@@ -36,7 +37,8 @@ impl<'a> Written<'a> {
         let (ty, defaults) = match conversion::retired::type_of((resource, at), api_version, kind) {
             Some(ty) => (ty, at.object),
             None => {
-                // The beta of this group has the messages of its `v1`, not those of core, in which events are stored.
+                // This beta has the messages of `events.k8s.io/v1`, not those of the core group, in which
+                // Events are stored.
                 let like = if api_version == "events.k8s.io/v1beta1" { "v1" } else { version };
                 api::object_type(group, like, kind).map(|ty| (ty, ty))?
             }
@@ -48,7 +50,7 @@ impl<'a> Written<'a> {
         self.defaults.is_none()
     }
 
-    /// A message of this version as a value.
+    /// Decodes a message of this version.
     pub fn decode(&self, kind: &str, raw: &[u8]) -> Result<Value, String> {
         match self.is_of_today() {
             true => codec::decode(self.ty, raw),
@@ -56,17 +58,17 @@ impl<'a> Written<'a> {
         }
     }
 
-    /// A value of this version in that of the resource. As upstream, it gets the defaults of its own version first and is
-    /// converted then: another version may mean something else by saying nothing.
+    /// Converts a value of this version to the resource's version. As upstream, it first gets the defaults of
+    /// its own version, since an absent field may mean something else in another.
     pub fn shown_as(&self, resource: &Resource, mut object: Value) -> Result<Value, String> {
         if let Some(complete) = strategy::of(resource).complete {
             complete(&mut object);
         }
         if let Some(defaults) = self.defaults {
-            // A retired version has those of `v1`, but for what this has filled in before.
+            // A retired version uses the defaults of `v1`, except for those that this call fills in first.
             conversion::of_retired(&mut object, &resource.kind, self.api_version);
             conversion::agree(&resource.group, &resource.kind, &mut object);
-            // Defaults go only into parts that are there, and JSON may leave the empty ones out.
+            // Defaults apply only inside existing structs, and JSON may omit empty ones.
             codec::normalize(defaults, &mut object)?;
             kinds::defaults::apply(defaults, &mut object);
         }

@@ -1,4 +1,4 @@
-//! Writes and deletions, each only if nobody was faster.
+//! Compare-and-swap writes and deletions.
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use etcd::{Compare, KeyRange, KeyValue, Op, OpResponse, Put, Relation, Target, T
 
 use super::{Storage, store_error};
 
-/// Operations or compares of one transaction. etcd has room for 128 in all that lie within each other: for three of these.
+/// Limit on operations or compares per transaction. etcd allows 128 in total along a chain of nested
+/// transactions, which fits three levels of this width.
 const WIDTH: usize = 40;
 
 impl Storage {
-    /// Writes if the newest version is still the one of `revision` (0: none). `Ok(Err(newest))` if not.
+    /// Writes if the key is still at `revision` (0: absent). Otherwise returns `Ok(Err(latest))`.
     ///
     /// # Errors
-    /// What the client gets when the store does not take the write.
+    /// The store's error, as a Status.
     pub async fn put(
         &self,
         resource: &Resource,
@@ -26,11 +27,11 @@ impl Storage {
         self.put_with(resource, key, value, revision, Beside::default()).await
     }
 
-    /// [`Storage::put`] together with what stands beside the object: all of it at one revision, or none. It also
-    /// comes to nothing when something that is to be made beside it is there already, or what is to be unchanged is not.
+    /// Like [`Storage::put`], atomically with the operations in `beside`. It also fails if a key to create
+    /// already exists, or the key that must be unchanged has changed.
     ///
     /// # Errors
-    /// What the client gets when the store does not take the write.
+    /// The store's error, as a Status.
     pub async fn put_with(
         &self,
         resource: &Resource,
@@ -79,9 +80,9 @@ impl Storage {
             let newest = match self.store.txn(txn).await?.responses.into_iter().next() {
                 Some(OpResponse::Put(response)) => return Ok(Ok(response.kv)),
                 Some(OpResponse::Range(mut response)) => response.kvs.pop(),
-                other => unreachable!("a put was answered with {other:?}"),
+                other => unreachable!("unexpected response to a put: {other:?}"),
             };
-            // Otherwise a neighbour of the new keys may have been all that was in the way.
+            // Otherwise the range compare may have failed only because of an unrelated key, so retry.
             if new.len() <= WIDTH
                 || beside.unchanged.is_some()
                 || newest.as_ref().map_or(0, |kv| kv.mod_revision) != revision
@@ -91,11 +92,11 @@ impl Storage {
         }
     }
 
-    /// Deletes if the newest version is still the one of `revision`, together with other keys: all of them at one
-    /// revision, or none. The revision of the deletion, or the newest version instead.
+    /// Deletes the key if it is still at `revision`, atomically with the keys in `beside`. Returns the
+    /// revision of the deletion, or else the key's latest state.
     ///
     /// # Errors
-    /// What the client gets when the store does not take the write.
+    /// The store's error, as a Status.
     pub async fn delete_with(
         &self,
         resource: &Resource,
@@ -116,7 +117,7 @@ impl Storage {
     }
 }
 
-/// The operations of a transaction, with as many of the others in inner ones as etcd needs.
+/// The operations of a transaction, nested as far as etcd's limit requires.
 fn together(first: Op, mut others: Vec<Op>) -> Vec<Op> {
     while others.len() > WIDTH {
         let inner = |ops: &[Op]| Op::Txn(Txn { success: ops.to_vec(), ..Txn::default() });
@@ -125,8 +126,8 @@ fn together(first: Op, mut others: Vec<Op>) -> Vec<Op> {
     [first].into_iter().chain(others).collect()
 }
 
-/// Holds only if keys that were absent at revision `seen` still are. Compares cannot be put into inner transactions, so that
-/// for many keys the last one asks that nothing was written anywhere among them.
+/// Compares that hold only if keys that were absent at revision `seen` still are. Compares cannot be nested,
+/// so for many keys the last compare requires that nothing in their range was written.
 fn still_absent(keys: &[&Bytes], seen: i64) -> Vec<Compare> {
     let (single, rest) = keys.split_at(keys.len().min(WIDTH));
     let mut compares: Vec<Compare> = single.iter().map(|key| Compare::absent((*key).clone())).collect();
@@ -137,13 +138,13 @@ fn still_absent(keys: &[&Bytes], seen: i64) -> Vec<Compare> {
     compares
 }
 
-/// What is written together with an object.
+/// Further operations in the transaction that writes an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beside {
-    /// Keys that must not be there yet, and their values.
+    /// Keys that must not exist yet, and their values.
     pub create: Vec<(Bytes, Bytes)>,
     pub delete: Vec<Bytes>,
-    /// A key whose newest version must still be the one of this revision.
+    /// A key that must still be at this revision.
     pub unchanged: Option<(Bytes, i64)>,
 }
 

@@ -1,7 +1,7 @@
-//! WebSockets of clients: commands and port-forwards that kubelets are asked for over SPDY, logs, and watches.
+//! WebSocket endpoints: exec, attach and port-forward (which reach the kubelet over SPDY), logs, and watches.
 //!
-//! The protocols themselves are in [`streaming`]; here they meet requests. Each stream is a task of its own
-//! once the client has its 101.
+//! The protocols are in crate `streaming`; this module connects them to requests. After the 101 response,
+//! each stream runs in its own task.
 
 mod watch;
 
@@ -31,13 +31,13 @@ use crate::{
     server::{ApiServer, Body, Connection, Upgrade, body},
 };
 
-/// What a log is asked for with, as upstream's `wsstream` has it.
+/// The subprotocols for logs, as in upstream's `wsstream`.
 const READER_PROTOCOLS: [&str; 3] = ["", "binary.k8s.io", BASE64];
 const BASE64: &str = "base64.binary.k8s.io";
-/// The longest message of a log.
+/// Size limit for one log message.
 const BLOCK: usize = 32 << 10;
 
-/// Runs `stream` on the client's connection once that is ours.
+/// Runs `stream` on the client's connection once the upgrade completes.
 fn take_over<F>(upgrade: Upgrade, stream: impl FnOnce(Connection) -> F + Send + 'static)
 where
     F: Future<Output = ()> + Send,
@@ -50,7 +50,8 @@ where
     });
 }
 
-/// exec and attach with `v5.channel.k8s.io`: answered at once; what goes wrong after that is told inside.
+/// Handles exec and attach with `v5.channel.k8s.io`. The upgrade succeeds immediately, and later errors are
+/// reported in the stream.
 pub(crate) fn command(
     server: &Arc<ApiServer>,
     kubelet: &Backend,
@@ -79,7 +80,8 @@ pub(crate) fn command(
     answer.map(|()| body(Bytes::new()))
 }
 
-/// A port-forward inside a WebSocket. The kubelet is asked first: what it refuses with is the answer.
+/// Tunnels a port-forward over a WebSocket. The kubelet is dialed first, so that its rejection becomes the
+/// response.
 pub(crate) async fn port_forward(
     server: &Arc<ApiServer>,
     kubelet: &Backend,
@@ -107,7 +109,7 @@ pub(crate) async fn port_forward(
     }
     let agreed = dialed.headers().get(PROTOCOL_VERSION).and_then(|v| v.to_str().ok());
     let agreed = agreed.map(str::trim).filter(|protocol| !protocol.is_empty()).map(tunnel::outer);
-    // A client that offered nothing of it gets none, as of upstream's upgrader.
+    // A client that did not offer the agreed protocol gets none, as with upstream's upgrader.
     let choose = |offered: &[&str]| Ok(agreed.filter(|agreed| offered.contains(&&**agreed)));
     let answer = match websocket::handshake(request.method(), request.headers(), choose) {
         Ok(answer) => answer,
@@ -125,7 +127,7 @@ pub(crate) async fn port_forward(
     Ok(answer.map(|()| body(Bytes::new())))
 }
 
-/// A log that a client asked for over WebSocket: `answer` is the log.
+/// Streams a log over WebSocket. `answer` is the HTTP response with the log.
 pub(crate) fn log(
     method: &Method,
     headers: &HeaderMap,
@@ -143,14 +145,14 @@ pub(crate) fn log(
         true => Message::text(STANDARD.encode(block)),
         false => Message::Binary(block),
     };
-    // An empty one first: the client is connected.
+    // An empty first message tells the client that it is connected.
     let blocks = bytes_of(answer.into_body()).flat_map(|bytes| stream::iter(blocks(bytes)));
     let messages = stream::iter([Bytes::new()]).chain(blocks).map(message);
     take_over(upgrade, async move |connection| websocket::send(connection, messages).await);
     switched.map(|()| body(Bytes::new()))
 }
 
-/// The bytes of a body, up to its end or to where it breaks off.
+/// The bytes of a body, up to its end or its first error.
 fn bytes_of(body: Body) -> BoxStream<'static, Bytes> {
     let next = |mut body: Body| async move {
         loop {
@@ -163,7 +165,7 @@ fn bytes_of(body: Body) -> BoxStream<'static, Bytes> {
     stream::unfold(body, next).boxed()
 }
 
-/// The bytes in pieces of no more than [`BLOCK`].
+/// Splits bytes into pieces of at most [`BLOCK`].
 fn blocks(mut bytes: Bytes) -> Vec<Bytes> {
     let mut out = Vec::new();
     while !bytes.is_empty() {

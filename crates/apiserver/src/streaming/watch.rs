@@ -12,7 +12,7 @@ use crate::{
     server::{Body, Upgrade, body},
 };
 
-/// A watch that a client asked for over WebSocket: `answer` is the watch over HTTP.
+/// Streams a watch over WebSocket. `answer` is the watch's HTTP response.
 pub(crate) fn watch(
     method: &Method,
     headers: &HeaderMap,
@@ -23,10 +23,10 @@ pub(crate) fn watch(
         return answer;
     }
     let choose = |offered: &[&str]| match offered {
-        // Only browsers are thought of, and they say where they come from.
+        // Upstream expects a browser here, and browsers send `Origin`.
         _ if !has_origin(headers) => Err(StatusCode::FORBIDDEN),
         [] => Ok(None),
-        // Whatever it is called.
+        // Any single subprotocol is accepted.
         [one] => Ok(Some((*one).to_owned())),
         _ => Err(StatusCode::BAD_REQUEST),
     };
@@ -53,7 +53,7 @@ pub(crate) fn watch(
     switched.map(|()| body(Bytes::new()))
 }
 
-/// Go's check: an address, or at least a path.
+/// Go's check: `Origin` must be a URL, or at least a path.
 fn has_origin(headers: &HeaderMap) -> bool {
     let origin = headers.get(header::ORIGIN).and_then(|v| v.to_str().ok());
     origin.is_some_and(|origin| {
@@ -61,10 +61,10 @@ fn has_origin(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Finds the events in what a watch over HTTP sends.
+/// Splits the body of an HTTP watch into events.
 struct Frames {
     buffer: BytesMut,
-    /// A length in four bytes before each; else a line each.
+    /// Whether each event has a four-byte length prefix. Otherwise each is one line.
     protobuf: bool,
 }
 

@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 
 use super::*;
 
-/// A server whose every address but one says back what it hears. It tells which connections were closed.
+/// An echo server for every address but one. It reports which connections were closed.
 #[derive(Clone)]
 struct Echo(mpsc::Sender<i64>);
 
@@ -53,7 +53,7 @@ async fn answer(mut asked: Streaming<Packet>, packets: mpsc::Sender<Packet>, clo
                 assert_eq!(protocol, "tcp");
                 let error =
                     if address == "[::1]:80" { "no agent is near it".to_owned() } else { String::new() };
-                // What is meant for somebody else does no harm.
+                // A packet for another dial is ignored.
                 let other = Dialled { error: "x".to_owned(), connection: 1, random: random ^ 1 };
                 packets.send(Payload::Dialled(other).into()).await.unwrap();
                 Payload::Dialled(Dialled { error, connection: 7, random })

@@ -1,4 +1,4 @@
-//! Kinds that ask who somebody is, and the tokens of service accounts: nothing here is stored.
+//! The virtual resources of `authentication.k8s.io`, and service account tokens. Nothing here is stored.
 
 mod token_request;
 
@@ -15,7 +15,7 @@ use crate::{
     request::{Operation, UserInfo},
 };
 
-/// Answers a create of a kind of `authentication.k8s.io`.
+/// Handles a create in `authentication.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {
     scope.admit(Operation::Create, &mut object, None, options.into()).await?;
     scope.check(Operation::Create, &object, None, options.into()).await?;
@@ -49,13 +49,13 @@ pub fn user_info(user: &UserInfo) -> Value {
     Value::Object(out)
 }
 
-/// Those that a TokenReview or a TokenRequest names.
+/// The audiences in a TokenReview or TokenRequest.
 fn audiences_of(object: &Value) -> Vec<String> {
     let named = object["spec"]["audiences"].as_array().into_iter().flatten();
     named.filter_map(Value::as_str).map(String::from).collect()
 }
 
-/// TokenReview: is this token good, for these audiences (the server's own, if none are given), and whose is it?
+/// Handles a TokenReview: authenticates the token for the given audiences, by default the server's own.
 async fn review(scope: &Scope<'_>, mut object: Value) -> Result<Value, Status> {
     let token = object["spec"]["token"].as_str().unwrap_or_default();
     if token.is_empty() {
@@ -70,7 +70,7 @@ async fn review(scope: &Scope<'_>, mut object: Value) -> Result<Value, Status> {
     let mut status = json!({"user": {}});
     match found {
         Ok(Some(found)) => {
-            // A token that knows no audience is for the server itself.
+            // A token without audiences is meant for the API server.
             let shared = match found.audiences.is_empty() {
                 true => server
                     .authenticator

@@ -1,4 +1,4 @@
-//! `serviceaccounts/token` (upstream `registry/core/serviceaccount/storage/token.go`).
+//! The `serviceaccounts/token` subresource (upstream's `registry/core/serviceaccount/storage/token.go`).
 
 use apimachinery::{
     field::{self, Path},
@@ -20,7 +20,7 @@ const KIND: &str = "TokenRequest";
 const DEFAULT_SECONDS: i64 = 3600;
 const MOST_SECONDS: i64 = 1 << 32;
 
-/// Answers a create of `serviceaccounts/token`: the scope names the account.
+/// Handles a TokenRequest for the service account that the scope names.
 pub async fn token_request(
     scope: &Scope<'_>,
     mut object: Value,
@@ -79,8 +79,8 @@ pub async fn token_request(
 
     let bound = bound(scope, &object["spec"]["boundObjectRef"])?;
     let audiences = super::audiences_of(&object);
-    // Clients of old never reload their token: they get a long one, and are only complained about.
-    // As upstream, the limit is on what may be asked for, not on this.
+    // Legacy clients never reload their token, so they get an extended one and only cause warnings. As
+    // upstream, the maximum limits the requested lifetime, not the extension.
     let extended = issuer.extend
         && matches!(bound, Bound::Pod(..))
         && seconds == WARN_ONLY_SECONDS
@@ -99,7 +99,7 @@ pub async fn token_request(
         })
         .await
         .map_err(|e| Status::internal(format_args!("failed to generate token: {e}")))?;
-    // The events of requests with this token name it likewise, and so lead back to this one (KEP-4193).
+    // Audit events of requests with this token carry the same ID, which links them to this event (KEP-4193).
     if let Some(trail) = scope.trail {
         trail.annotate("authentication.kubernetes.io/issued-credential-id", format!("JTI={jti}"));
     }
@@ -127,7 +127,7 @@ fn read(scope: &Scope<'_>, plural: &str, namespace: &str, name: &str) -> Result<
     found.ok_or_else(|| Status::not_found("", plural, name))
 }
 
-/// The object that the token shall die with. It must be there, and be the one that was meant.
+/// Resolves the object that the token is bound to. It must exist, and have the given UID.
 fn bound(scope: &Scope<'_>, reference: &Value) -> Result<Bound, Status> {
     if reference.is_null() {
         return Ok(Bound::Nothing);
@@ -148,7 +148,7 @@ fn bound(scope: &Scope<'_>, reference: &Value) -> Result<Bound, Status> {
                 "" => None,
                 node => Some(match read(scope, "nodes", "", node) {
                     Ok(found) => Ref::to(&found),
-                    // Gone or not there yet: its name is still worth telling.
+                    // The node is gone or not registered yet, but its name is still useful.
                     Err(status) if status.is_not_found() => Ref { name: node.into(), uid: String::new() },
                     Err(status) => return Err(status),
                 }),

@@ -1,4 +1,5 @@
-//! Writes of roles and bindings: nobody grants what they do not have (upstream `registry/rbac/*/policybased`).
+//! Privilege escalation checks for RBAC writes: a user cannot grant permissions that they lack (upstream's
+//! `registry/rbac/*/policybased`).
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -18,7 +19,7 @@ fn attributes<'a>(scope: &'a Scope<'_>) -> Attributes<'a> {
         version: "*",
         resource: &scope.resource.plural,
         namespace: scope.namespace,
-        // That of the path, as for the request itself.
+        // The name from the path, as in the authorization of the request itself.
         name: if scope.verb == "create" { "" } else { scope.name },
         ..Attributes::default()
     }
@@ -28,7 +29,7 @@ fn forbidden(scope: &Scope<'_>, object: &Value, why: &str) -> Status {
     Status::forbidden(&scope.resource.group, &scope.resource.plural, meta::name(object), why)
 }
 
-/// Owner references and finalizers are the garbage collector's business.
+/// Whether only owner references and finalizers change, which the garbage collector must be able to do.
 pub fn only_owners_change(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
@@ -40,14 +41,14 @@ pub fn only_owners_change(new: &Value, old: &Value) -> bool {
     rest(new) == rest(old)
 }
 
-/// Before a Role or ClusterRole is written.
+/// Checks a write of a Role or ClusterRole.
 pub fn role(
     scope: &Scope<'_>,
     new: &mut Value,
     old: Option<&Value>,
     _dry_run: bool,
 ) -> Result<Option<Reservation>, Status> {
-    // Any other change needs all the rights that the role has: a label may get them into an aggregated role.
+    // Any other change needs all of the role's permissions, since a label can add them to an aggregated role.
     if old.is_some_and(|old| only_owners_change(new, old)) {
         return Ok(None);
     }
@@ -56,7 +57,8 @@ pub fn role(
     check(&Rule::list(new)).map_err(|why| forbidden(scope, new, &why))?;
     let gathers = |role: &Value| role.pointer("/aggregationRule/clusterRoleSelectors/0").is_some();
     if gathers(new) || old.is_some_and(gathers) {
-        // It may gather any right there is; and without the rule it keeps what is taken from its parts.
+        // An aggregation rule can collect any permission, and removing it keeps permissions that its source
+        // roles later lose.
         let all = [Rule::resources(&["*"], &["*"], &["*"], &[]), Rule::urls(&["*"], &["*"])];
         let why = "must have cluster-admin privileges to use the aggregationRule";
         check(&all).map_err(|_| forbidden(scope, new, why))?;
@@ -64,7 +66,7 @@ pub fn role(
     Ok(None)
 }
 
-/// Before a RoleBinding or ClusterRoleBinding is written.
+/// Checks a write of a RoleBinding or ClusterRoleBinding.
 pub fn binding(
     scope: &Scope<'_>,
     new: &mut Value,

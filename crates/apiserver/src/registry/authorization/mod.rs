@@ -1,4 +1,5 @@
-//! Kinds that ask what somebody may do; nothing here is stored. [`escalation`] guards who hands out rights.
+//! The virtual resources of `authorization.k8s.io`; nothing here is stored. [`escalation`] has the checks for
+//! RBAC writes.
 
 pub mod escalation;
 
@@ -14,9 +15,9 @@ use crate::{
     request::{Operation, UserInfo},
 };
 
-/// Answers a create of a kind of `authorization.k8s.io`.
+/// Handles a create in `authorization.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {
-    // As of any new object. Left in, they would make the review invalid.
+    // As for any new object. These fields would make the review invalid.
     meta::wipe_system_fields(&mut object);
     meta::match_namespace(&mut object, scope.namespace)?;
     scope.admit(Operation::Create, &mut object, None, options.into()).await?;
@@ -111,11 +112,11 @@ async fn answer(scope: &Scope<'_>, user: &UserInfo, spec: &Value) -> Value {
     status
 }
 
-/// A selector of a review, which has either a text or requirements.
+/// A selector in a review, given either as a raw string or as requirements.
 struct Selector {
-    /// For the authorizers, whichever way it was given.
+    /// The string form, for the authorizers.
     text: String,
-    /// How it is ignored, if not all of it could be read.
+    /// How much of it is ignored, if it could not be parsed completely.
     ignored: Option<&'static str>,
 }
 
@@ -137,7 +138,7 @@ impl Selector {
         Self { text: join(terms), ignored }
     }
 
-    /// What the review is told then: it was answered as if it had asked for more.
+    /// The evaluation error for an ignored selector. The review is then decided as a broader request.
     fn fault(&self, name: &str) -> Option<String> {
         self.ignored.map(|how| format!("spec.resourceAttributes.{name} {how} due to parse error"))
     }
@@ -151,7 +152,7 @@ fn field_selector(given: &Value) -> Selector {
 fn field_term(given: &Value) -> Option<String> {
     let values: Vec<String> = strings(&given["values"]).collect();
     match (text(given, "operator"), values.as_slice()) {
-        // Neither may bring a term of its own.
+        // Escape both, so that neither can inject another term.
         ("In", [value]) => Some(format!("{}={}", escape(text(given, "key")), escape(value))),
         ("NotIn", [value]) => Some(format!("{}!={}", escape(text(given, "key")), escape(value))),
         _ => None,

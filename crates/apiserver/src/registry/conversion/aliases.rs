@@ -1,5 +1,5 @@
-//! Fields that say the same in two ways. Upstream's conversions to and from the internal types keep them equal
-//! (`pkg/apis/core/v1/conversion.go`); here that is done to the one object there is.
+//! Keeps alias fields in sync. Upstream does this while converting to and from its internal types
+//! (`pkg/apis/core/v1/conversion.go`); here it is done in place.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kinds::apps::TEMPLATE_GENERATION;
@@ -21,7 +21,8 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
         }
         ("", "ReplicationController") | ("apps", _) | ("batch", "Job") => {
             service_account(object.pointer_mut("/spec/template/spec"));
-            // Or the writer would seem to take away what every reader is shown, and come to own it.
+            // Otherwise the writer would appear to remove a field that every reader sees, and would become
+            // its owner.
             if let Some(complete) = kinds::strategy(group, kind).complete {
                 complete(object);
             }
@@ -32,8 +33,8 @@ pub fn agree(group: &str, kind: &str, object: &mut Value) {
     }
 }
 
-/// Upstream keeps this annotation as a number, so every DaemonSet has it from the start: its writer owns it, and webhooks
-/// find annotations to add theirs to.
+/// Upstream stores this annotation as a number internally, so every DaemonSet has it from the start. Its
+/// writer owns it, and webhooks find an existing annotations map to patch.
 fn template_generation(set: &mut Value) {
     if set["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
         set["metadata"]["annotations"][TEMPLATE_GENERATION] = "0".into();
@@ -42,7 +43,8 @@ fn template_generation(set: &mut Value) {
 
 const MARK: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 
-/// A disruption budget that is stored in `policy/v1beta1`, as `v1` says it. There, all pods were those without the mark.
+/// Converts a PodDisruptionBudget stored as `policy/v1beta1` to `v1`. An empty selector becomes one that
+/// requires the marker label.
 pub fn budget_of_v1beta1(budget: &mut Value) {
     let Some(selector) = budget.pointer_mut("/spec/selector") else { return };
     let has_no_terms = selector["matchLabels"].as_object().is_none_or(tree::Map::is_empty)
@@ -54,8 +56,9 @@ pub fn budget_of_v1beta1(budget: &mut Value) {
     }
 }
 
-/// An empty selector of `policy/v1beta1` matched no pod, which `v1` says by a label that no pod has. Beside anything else
-/// the label goes, or a budget that is given a selector later would still protect nothing.
+/// An empty selector in `policy/v1beta1` matched no pod, which `v1` expresses with a label that no pod has.
+/// The label is removed if there are other requirements, or a budget that gets a selector later would still
+/// protect nothing.
 fn empty_selector_mark(selector: Option<&mut Value>) {
     let Some(selector) = selector else { return };
     if *selector == json!({"matchExpressions": [{"key": MARK, "operator": "Exists"}]}) {
@@ -69,7 +72,7 @@ fn empty_selector_mark(selector: Option<&mut Value>) {
     }
 }
 
-/// `stringData` is written only: it goes into `data`.
+/// `stringData` is write-only: it is merged into `data`.
 fn string_data(secret: &mut Value) {
     let Some(fields) = secret.as_object_mut() else { return };
     let Some(Value::Object(texts)) = fields.remove("stringData") else { return };
@@ -101,8 +104,8 @@ fn service_account(spec: Option<&mut Value>) {
     }
 }
 
-/// The single field is the first of the list; where they differ, the single one came from an older client and
-/// counts.
+/// The singular field mirrors the first list entry. If they differ, the singular one came from an older
+/// client and wins.
 fn first_of_list(parent: Option<&mut Value>, single: &str, list: &str, inner: Option<&str>) {
     let Some(parent) = parent.filter(|p| p.is_object()) else { return };
     let text_of = |entry: &Value| match inner {

@@ -1,11 +1,12 @@
-//! `certificates.k8s.io/v1beta1` has defaults for what `v1` demands, and a request may be older than those fields.
+//! Conversion of CertificateSigningRequests from `v1beta1`, which defaults fields that `v1` requires. A
+//! stored request may predate those fields.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kinds::certificates::signers::{Asked, KUBELET_CLIENT, LEGACY, SERVING, fault};
 use kinds::check::{items, text};
 use tree::{Value, json};
 
-/// A request that is stored in that version, with what it means by saying nothing.
+/// Applies the `v1beta1` defaults to a stored request.
 pub fn to_v1(request: &mut Value) {
     let spec = &mut request["spec"];
     if items(spec, "usages").is_empty() {
@@ -23,7 +24,7 @@ pub fn to_v1(request: &mut Value) {
     }
 }
 
-/// The signer for kubelets that takes this request, if one does.
+/// The kubelet signer whose profile this request matches, if any.
 fn kubelet_signer(spec: &Value) -> Option<&'static str> {
     let asked = Asked::parse(&STANDARD.decode(text(spec, "request")).ok()?).ok()?;
     let usages: Vec<String> =

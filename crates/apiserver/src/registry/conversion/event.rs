@@ -1,8 +1,8 @@
-//! Events of the core group and of `events.k8s.io` are the same objects under other field names.
+//! Conversion of Events between the core group and `events.k8s.io`, which differ in field names.
 
 use tree::Value;
 
-/// Core's names and those of `events.k8s.io`.
+/// Field names in the core group and in `events.k8s.io`.
 const NAMES: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),

@@ -1,8 +1,9 @@
-//! The betas of Ingress name the Service of a backend in two fields, and have another name for the default one.
+//! Conversion of Ingresses from the beta versions, which name a backend's Service in two flat fields, and
+//! have another name for the default backend.
 
 use tree::{Value, json};
 
-/// An Ingress that is stored in one of them, as `v1` says it.
+/// Converts a stored beta Ingress to `v1`.
 pub fn to_v1(ingress: &mut Value) {
     let Some(spec) = ingress.get_mut("spec") else { return };
     if let Some(mut default) = spec.as_object_mut().and_then(|fields| fields.remove("backend")) {
@@ -12,7 +13,7 @@ pub fn to_v1(ingress: &mut Value) {
     for rule in spec.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten() {
         for path in rule.pointer_mut("/http/paths").and_then(Value::as_array_mut).into_iter().flatten() {
             backend(&mut path["backend"]);
-            // Before v1.18 there was no other.
+            // Before v1.18 this was the only path type.
             if path["pathType"].is_null() {
                 path["pathType"] = "ImplementationSpecific".into();
             }

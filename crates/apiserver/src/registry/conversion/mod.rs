@@ -1,5 +1,5 @@
-//! One object in another version of its kind. Most versions have one shape and only change their name; the
-//! exceptions are here, one file each, but for the autoscaler, which `kinds` knows.
+//! Conversion of built-in objects between API versions. Most versions differ only in name. Each exception has
+//! a file here, except for HorizontalPodAutoscaler, which is in crate `kinds`.
 
 mod aliases;
 mod certificate_request;
@@ -19,9 +19,8 @@ use tree::Value;
 
 pub use aliases::agree;
 
-/// Rewrites an object between two `(group, version)` pairs. What the target version cannot say goes into
-/// annotations where upstream does so, else it is dropped by whoever writes the target's fields. `apiVersion`
-/// is left to the caller.
+/// Converts an object between two `(group, version)` pairs. Fields that the target version lacks go into
+/// annotations where upstream does that; otherwise the encoder drops them. The caller sets `apiVersion`.
 pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &str)) {
     if from == to {
         return;
@@ -37,7 +36,7 @@ pub fn convert(object: &mut Value, kind: &str, from: (&str, &str), to: (&str, &s
     }
 }
 
-/// Rewrites what a stored object says otherwise than `v1`, if its version is served no more. Nothing goes the other way.
+/// Converts a stored object from a version that is no longer served to `v1`. There is no reverse conversion.
 pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
     if matches!(kind, "DaemonSet" | "Deployment" | "ReplicaSet" | "StatefulSet")
         && matches!(api_version, "extensions/v1beta1" | "apps/v1beta1")
@@ -71,8 +70,8 @@ pub fn of_retired(object: &mut Value, kind: &str, api_version: &str) {
     }
 }
 
-/// The version whose shape the rules of `kinds` are written for, where it is not the one served: upstream's internal
-/// one, after which fields are named in errors.
+/// The version that the rules in crate `kinds` are written for, if it is not the served one. It matches
+/// upstream's internal version, whose field names appear in errors.
 pub fn rules_version(group: &str, version: &str) -> Option<&'static str> {
     matches!((group, version), ("resource.k8s.io", "v1beta1")).then_some("v1")
 }
@@ -125,7 +124,7 @@ mod tests {
             json!({"spec": {"driver": "d", "devices": [{"name": "x", "basic": {"attributes": {"k": {"int": 1}}}}]}}),
             json!({"spec": {"driver": "d", "devices": [{"name": "x", "attributes": {"k": {"int": 1}}}]}}),
         );
-        // Between the later ones nothing moves.
+        // The later versions have the same shape.
         let same = json!({"spec": after});
         there_and_back("ResourceClaim", ("resource.k8s.io", "v1beta2"), stable, same.clone(), same);
     }

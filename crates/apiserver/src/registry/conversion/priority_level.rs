@@ -1,9 +1,10 @@
-//! The betas of `flowcontrol.apiserver.k8s.io` have other ways to say the shares of a priority level.
+//! Conversion of priority levels from the beta versions of `flowcontrol.apiserver.k8s.io`, which express
+//! concurrency shares differently.
 
 use kinds::ZERO_SHARES;
 use tree::Value;
 
-/// The first two call them assured. That shows only in JSON.
+/// The first two betas call the shares "assured". Only JSON has field names, so only it is affected.
 pub fn of_assured(level: &mut Value) {
     if let Some(limited) = level.pointer_mut("/spec/limited").and_then(Value::as_object_mut)
         && let Some(shares) = limited.remove("assuredConcurrencyShares")
@@ -13,7 +14,8 @@ pub fn of_assured(level: &mut Value) {
     zero_is_the_default(level);
 }
 
-/// `v1` says zero by itself, and refuses the annotation: with it, the level could not be written again.
+/// `v1` can express zero directly and rejects the annotation, which would make the object impossible to
+/// update.
 pub fn of_v1beta3(level: &mut Value) {
     let annotations = level.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     if annotations.and_then(|annotations| annotations.remove(ZERO_SHARES)).is_none() {

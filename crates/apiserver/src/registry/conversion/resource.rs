@@ -1,9 +1,10 @@
-//! `resource.k8s.io/v1beta1` says in other places what the later versions say: an exact request stands in the
-//! request itself, and a device's properties in `basic` (upstream `pkg/apis/resource/v1beta1/conversion.go`).
+//! Conversion between `resource.k8s.io/v1beta1` and later versions. In `v1beta1`, the fields of `exactly` are
+//! inline in the request, and a device's properties are under `basic` (upstream's
+//! `pkg/apis/resource/v1beta1/conversion.go`).
 
 use tree::{Map, Value};
 
-/// What `exactly` holds in the later versions.
+/// The fields of `exactly` in the later versions.
 const EXACTLY: [&str; 7] =
     ["deviceClassName", "selectors", "allocationMode", "count", "adminAccess", "tolerations", "capacity"];
 
@@ -15,7 +16,7 @@ pub fn to_v1(kind: &str, object: &mut Value) {
                 exactly.insert(key.into(), value);
             }
         }
-        // Empty is what an absent text reads as.
+        // An absent string decodes as empty.
         if exactly.iter().any(|(key, value)| key != "deviceClassName" || value != "") {
             request.insert("exactly".into(), exactly.into());
         }

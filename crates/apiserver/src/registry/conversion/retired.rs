@@ -1,8 +1,9 @@
-//! Which versions that are served no more can still be read, and how their messages differ from those of `v1`.
+//! The versions that are no longer served but can still be read from storage, and how their protobuf messages
+//! differ from `v1`.
 
 use apimachinery::schema::{Resource, Storage as Location, TypeId};
 
-/// Those whose messages are, number for number, what `v1` has. [`moved`] has the exceptions.
+/// Versions whose field numbers equal those of `v1`. [`moved`] has the exceptions.
 const LIKE_V1: [&str; 19] = [
     "admissionregistration.k8s.io/v1beta1",
     "apiregistration.k8s.io/v1beta1",
@@ -27,10 +28,10 @@ const LIKE_V1: [&str; 19] = [
 pub const SLICES: &str = "discovery.k8s.io/v1beta1";
 pub const CLASSES: &str = "node.k8s.io/v1alpha1";
 pub const ROLES: &str = "rbac.authorization.k8s.io/v1alpha1";
-/// Where the kinds of `extensions/v1beta1` have gone, with their messages.
+/// The groups to which the kinds of `extensions/v1beta1` moved, with the same messages.
 const HEIRS: [&str; 2] = ["apps", "networking.k8s.io"];
 
-/// The type that reads what is stored for this resource in such a version.
+/// The type that decodes this resource's objects when they are stored in such a version.
 pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: &str) -> Option<TypeId> {
     let (group, version) = api_version.split_once('/')?;
     let is_ours = match api_version {
@@ -42,20 +43,21 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
     fits.then(|| api::object_type(&at.group, version, kind).unwrap_or(at.object))
 }
 
-/// What has other numbers in `v1`. All of it lies in field 2 of the object.
+/// Fields that have other numbers in `v1`. All of them are inside field 2 of the object.
 pub struct Moved {
     /// `(from, to)`
     pub numbers: &'static [(u8, u8)],
-    /// What is in that field takes the field's place.
+    /// The contents of that field move up into the object.
     pub is_lifted: bool,
 }
 
 /// `None`: the message is as in `v1`.
 pub fn moved(api_version: &str, kind: &str) -> Option<Moved> {
     let numbers: &[(u8, u8)] = match (api_version, kind) {
-        // An endpoint's hints, whose number the zone has taken.
+        // An endpoint's hints, whose number `v1` uses for the zone.
         (SLICES, _) => &[(7, 8)],
-        // A rule once had restrictions of attributes. They get a number that nothing has, or they would be its API groups.
+        // Rules once had `attributeRestrictions`. It gets an unused number, or it would decode as
+        // `apiGroups`.
         (ROLES, "Role" | "ClusterRole") => &[(2, 15), (3, 2), (4, 3), (5, 4), (6, 5)],
         (CLASSES, _) => &[(1, 2), (2, 3), (3, 4)],
         _ => return None,

@@ -1,8 +1,8 @@
-//! `node.k8s.io/v1alpha1` has the fields of a runtime class in a spec.
+//! Conversion of RuntimeClasses from `node.k8s.io/v1alpha1`, which has the fields under `spec`.
 
 use tree::Value;
 
-/// A class that is stored in that version, as `v1` says it. One in protobuf has been read so already.
+/// Converts a stored RuntimeClass to `v1`. For protobuf, the decoder has already done so.
 pub fn to_v1(class: &mut Value) {
     let Some(fields) = class.as_object_mut() else { return };
     let Some(spec) = fields.remove("spec") else { return };

@@ -1,9 +1,10 @@
-//! `admissionregistration.k8s.io/v1beta1` has other defaults than `v1`, and a webhook may be older than their fields.
+//! Conversion of webhook configurations from `admissionregistration.k8s.io/v1beta1`, whose defaults differ
+//! from those of `v1`. A stored webhook may predate the defaulted fields.
 
 use tree::{Value, json};
 
-/// A configuration that is stored in that version, with what its webhooks mean by saying nothing. One without versions of
-/// the review could not be called.
+/// Applies the `v1beta1` defaults to a stored configuration. A webhook without `admissionReviewVersions`
+/// could not be called.
 pub fn to_v1(configuration: &mut Value) {
     for hook in configuration.get_mut("webhooks").and_then(Value::as_array_mut).into_iter().flatten() {
         for (field, default) in [

@@ -1,8 +1,9 @@
-//! The first betas of workloads meant otherwise than `apps/v1` by saying nothing, and an object may be older than a field.
+//! Defaults of the early workload betas, which differ from those of `apps/v1`. A stored object may predate a
+//! defaulted field.
 
 use tree::{Map, Value, json};
 
-/// Without labels or a selector of its own, a workload has the labels of its pods for them.
+/// A workload's labels and selector default to the labels of its pod template.
 pub fn labelled_as_its_pods(workload: &mut Value) {
     let labels = workload["spec"]["template"]["metadata"]["labels"].clone();
     if labels.is_object() {
@@ -13,7 +14,8 @@ pub fn labelled_as_its_pods(workload: &mut Value) {
     }
 }
 
-/// A Deployment of `extensions/v1beta1` keeps all its history, has all the time that it needs, and goes pod by pod.
+/// A Deployment of `extensions/v1beta1` defaults to unlimited history, no progress deadline, and rolling one
+/// pod at a time.
 pub fn unlimited(deployment: &mut Value) {
     let spec = &mut deployment["spec"];
     for field in ["progressDeadlineSeconds", "revisionHistoryLimit"] {
@@ -26,12 +28,12 @@ pub fn unlimited(deployment: &mut Value) {
     }
 }
 
-/// One of `apps/v1beta1` keeps two revisions.
+/// A Deployment of `apps/v1beta1` defaults to a history of two revisions.
 pub fn short_history(deployment: &mut Value) {
     fill(&mut deployment["spec"]["revisionHistoryLimit"], 2);
 }
 
-/// A set from before rolling updates does not replace its pods.
+/// A set that predates rolling updates defaults to `OnDelete`.
 pub fn on_delete(set: &mut Value) {
     fill(&mut set["spec"]["updateStrategy"]["type"], "OnDelete");
 }

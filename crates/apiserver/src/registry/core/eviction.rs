@@ -1,8 +1,9 @@
-//! Eviction: a deletion that asks the pod's disruption budget first (upstream's
+//! The `pods/eviction` subresource: a deletion that respects the pod's PodDisruptionBudget (upstream's
 //! `registry/core/pod/storage/eviction.go`).
 //!
-//! A pod that runs nowhere, has ended or is going disturbs nobody and just goes. For others the budget gives one
-//! disruption away and remembers for whom, until its controller has seen the pod go.
+//! A pod that is not running, has finished or is terminating is simply deleted. For other pods, the budget's
+//! allowed disruptions are decremented, and the pod is recorded in it until the disruption controller sees
+//! the deletion.
 
 use std::time::Duration;
 
@@ -21,12 +22,12 @@ use crate::{
     request::Operation,
 };
 
-/// How long a client should wait before it tries again, in seconds.
+/// The `Retry-After` value, in seconds.
 const RETRY: u32 = 10;
-/// How often, and after how long, an eviction that met another writer is tried again.
+/// How often, and after what delay, an eviction is retried on a conflict.
 const ATTEMPTS: usize = 20;
 const PAUSE: Duration = Duration::from_millis(500);
-/// Pods that a budget lets go without having seen them gone.
+/// Limit on the entries in a budget's `disruptedPods`.
 const MAX_DISRUPTED: usize = 2000;
 const REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
@@ -37,7 +38,7 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
     let asked =
         WriteOptions { dry_run: delete_options(scope, &eviction, options)?.dry_run, ..options.clone() };
     scope.admit(Operation::Create, &mut eviction, None, (&asked).into()).await?;
-    // As admission has left them; but what was admitted as a dry run stays one.
+    // Use the options that admission returned, but a request that was admitted as a dry run stays one.
     let mut delete = delete_options(scope, &eviction, options)?;
     delete.dry_run |= asked.dry_run;
     scope.check(Operation::Create, &eviction, None, (&asked).into()).await?;
@@ -48,7 +49,7 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
         if !ignores_budgets(&pod) {
             break pod;
         }
-        // What is only not running yet could have begun to, and then its budget is to be asked.
+        // A pending pod may have started meanwhile, and then its budget applies.
         let pinned = pinned(&delete, &pod);
         let options = if is_only_pending(&pod) { &pinned } else { &delete };
         attempts -= 1;
@@ -62,7 +63,7 @@ pub async fn evict(scope: &Scope<'_>, mut eviction: Value, options: &WriteOption
     let Some(budget) = budget_of(scope, &pod)? else { return end(scope, &delete).await };
     if is_free(&pod, &budget) {
         return match end(scope, &pinned(&delete, &pod)).await {
-            // The pod may have become ready: then it is no longer free.
+            // The pod may have become ready, and then its budget applies.
             Err(status) if status.is_conflict() && delete.resource_version.is_none() => {
                 Err(still_processed(meta::name(&budget)))
             }
@@ -94,14 +95,14 @@ fn delete_options(
     Ok(delete)
 }
 
-/// The same options for just this version of the pod, unless they name one already.
+/// Adds a precondition on the pod's current resourceVersion, unless the options have one.
 fn pinned(delete: &DeleteOptions, pod: &Value) -> DeleteOptions {
     let version = meta::text(pod, "resourceVersion").to_owned();
     let resource_version = delete.resource_version.clone().or(Some(version));
     DeleteOptions { resource_version, ..delete.clone() }
 }
 
-/// Pods that run nowhere, or go anyway, disturb nobody.
+/// Whether the pod is not running or already terminating, so that evicting it disrupts nothing.
 fn ignores_budgets(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed" | "Pending"))
         || meta::is_being_deleted(pod)
@@ -111,8 +112,8 @@ fn is_only_pending(pod: &Value) -> bool {
     !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) && !meta::is_being_deleted(pod)
 }
 
-/// A pod that is not ready adds nothing to what the budget protects, where the budget has enough without it or says
-/// that such pods may always go (KEP-3017).
+/// Whether an unready pod can be evicted without using the budget: the budget has enough healthy pods without
+/// it, or always allows that (KEP-3017).
 fn is_free(pod: &Value, budget: &Value) -> bool {
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
@@ -123,7 +124,7 @@ fn is_free(pod: &Value, budget: &Value) -> bool {
         || number("currentHealthy") >= number("desiredHealthy") && number("desiredHealthy") > 0
 }
 
-/// Says why the pod goes, and deletes it.
+/// Records the reason on the pod, and deletes it.
 async fn end(scope: &Scope<'_>, options: &DeleteOptions) -> Result<(), Status> {
     let pod_scope = Scope { subresource: "", kind: "Pod", ..*scope };
     let mut options = options.clone();
@@ -136,7 +137,7 @@ async fn end(scope: &Scope<'_>, options: &DeleteOptions) -> Result<(), Status> {
     pod_scope.delete_unasked(&options).await.map(drop)
 }
 
-/// Puts the condition DisruptionTarget on the pod (KEP-3329). The revision of the pod with it.
+/// Adds the DisruptionTarget condition (KEP-3329), and returns the pod's new revision.
 async fn mark(scope: &Scope<'_>, options: &DeleteOptions) -> Result<i64, Status> {
     let change = |pod: Option<&Value>| -> Result<Value, Status> {
         let mut pod = pod.ok_or_else(|| scope.not_found())?.clone();
@@ -160,10 +161,10 @@ async fn mark(scope: &Scope<'_>, options: &DeleteOptions) -> Result<i64, Status>
     }
 }
 
-/// The pod's budget.
+/// The pod's PodDisruptionBudget.
 ///
 /// # Errors
-/// 500 when there are several.
+/// 500 if it has several.
 fn budget_of(scope: &Scope<'_>, pod: &Value) -> Result<Option<Value>, Status> {
     let Some(budgets) = api::resource("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
     let mut mine = scope.server.storage.read_all(budgets, scope.namespace);
@@ -178,7 +179,7 @@ fn budget_of(scope: &Scope<'_>, pod: &Value) -> Result<Option<Value>, Status> {
     Ok(mine.pop())
 }
 
-/// Takes one disruption from the budget, for this pod.
+/// Consumes one of the budget's allowed disruptions for this pod.
 async fn spend(scope: &Scope<'_>, budget: &Value, pod: &str, dry_run: bool) -> Result<(), Status> {
     let Some(budgets) = api::resource("policy", "v1", "poddisruptionbudgets") else { return Ok(()) };
     let budget_scope = Scope {
@@ -209,10 +210,10 @@ fn still_processed(budget: &str) -> Status {
     refused(budget, "is still being processed by the server.", RETRY)
 }
 
-/// The budget with one disruption less.
+/// Returns the budget with one disruption consumed.
 ///
 /// # Errors
-/// 429 with the cause when none is left, 403 for a budget that cannot be right.
+/// 429 with the cause if none is allowed, 403 if the budget's status is inconsistent.
 fn spent(budget: &Value, pod: &str, now: Timestamp) -> Result<Value, Status> {
     let (name, status) = (meta::name(budget), &budget["status"]);
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
@@ -243,7 +244,7 @@ fn spent(budget: &Value, pod: &str, now: Timestamp) -> Result<Value, Status> {
     Ok(budget)
 }
 
-/// Why a budget has no disruption to give, in the words that follow its name.
+/// Why a budget allows no disruption, as the text that follows its name.
 fn why_none(status: &Value) -> String {
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -262,7 +263,8 @@ fn why_none(status: &Value) -> String {
     }
 }
 
-/// The condition DisruptionAllowed of a budget that has nothing left. Its time changes only with its status.
+/// Sets the DisruptionAllowed condition of an exhausted budget. The transition time changes only with the
+/// status.
 fn set_insufficient(status: &mut Value, now: Timestamp) {
     let mut condition = json!({
         "type": "DisruptionAllowed",

@@ -1,4 +1,4 @@
-//! Kinds of the core group.
+//! Registry hooks and subresources of the core group.
 
 pub mod eviction;
 pub mod namespace;

@@ -1,6 +1,6 @@
-//! A namespace goes in phases: a first deletion marks it Terminating, the namespace controller empties it and
-//! takes the finalizer from its spec, and only then is the object removed (upstream's
-//! `registry/core/namespace/storage`).
+//! Namespace deletion (upstream's `registry/core/namespace/storage`). The first DELETE marks the namespace
+//! Terminating. The namespace controller then empties it and removes the finalizer from its spec. Only then
+//! is the object removed.
 
 use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
@@ -11,7 +11,7 @@ use crate::{
     registry::{deletion::Deletion, meta},
 };
 
-/// Nobody holds the namespace by its spec.
+/// Whether `spec.finalizers` is empty.
 pub fn is_finalized(namespace: &Value) -> bool {
     namespace["spec"]["finalizers"].as_array().is_none_or(|f| f.is_empty())
 }
@@ -24,7 +24,7 @@ pub fn deletion(old: &Value, options: &DeleteOptions, now: Timestamp) -> Option<
     meta::set(&mut namespace, "deletionTimestamp", Some(meta::time(now)));
     namespace["status"]["phase"] = json!("Terminating");
     let mut options = options.clone();
-    // For this kind alone, not to orphan is to wait.
+    // Only for this kind, `orphanDependents: false` means foreground deletion.
     if options.orphan_dependents.take_if(|orphan| !*orphan).is_some() {
         options.propagation_policy = Some("Foreground".into());
     }

@@ -1,4 +1,4 @@
-//! Pods: their grace, and how they get a node.
+//! Graceful deletion of pods, and binding them to nodes.
 
 use apimachinery::{
     field::{self, Path, quote},
@@ -14,7 +14,8 @@ use crate::{
     storage,
 };
 
-/// Seconds that a pod gets to end (upstream's `CheckGracefulDelete`): none when no node runs it or it has ended.
+/// A pod's grace period in seconds (upstream's `CheckGracefulDelete`). It is zero if the pod is unscheduled
+/// or has finished.
 pub fn grace(pod: &Value, asked: Option<i64>) -> i64 {
     let unscheduled = pod["spec"]["nodeName"].as_str().unwrap_or_default().is_empty();
     let ended = matches!(pod["status"]["phase"].as_str(), Some("Failed" | "Succeeded"));
@@ -31,7 +32,7 @@ pub fn grace(pod: &Value, asked: Option<i64>) -> i64 {
 /// Binds a pod to a node: `pods/NAME/binding`, or a Binding of that name.
 pub async fn bind(scope: &Scope<'_>, binding: Value, options: &WriteOptions) -> Result<(), Status> {
     let name = meta::name(&binding).to_owned();
-    // A Binding posted by itself has its name from nowhere else.
+    // A Binding that is posted to `bindings` has no name in its path.
     if scope.name != name {
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
@@ -79,7 +80,7 @@ fn validate(binding: &Value) -> Vec<field::Error> {
     errors
 }
 
-/// The pod on its node.
+/// Returns the pod with the binding applied.
 fn bound(pod: &Value, binding: &Value, now: Timestamp) -> Result<Value, String> {
     let name = meta::name(pod);
     if meta::is_being_deleted(pod) {
@@ -109,7 +110,7 @@ fn bound(pod: &Value, binding: &Value, now: Timestamp) -> Result<Value, String> 
     Ok(pod)
 }
 
-/// Sets a condition; its time changes only with its status.
+/// Sets a condition. The transition time changes only with the status.
 pub(super) fn set_condition(pod: &mut Value, mut condition: Value, now: Timestamp) {
     let generation = pod["metadata"]["generation"].clone();
     let observed = pod["status"]["observedGeneration"].is_number();

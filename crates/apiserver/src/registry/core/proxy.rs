@@ -1,4 +1,4 @@
-//! Where `nodes/proxy`, `services/proxy` and `pods/proxy` lead.
+//! Looks up the backends of `nodes/proxy`, `services/proxy` and `pods/proxy`.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use crate::{
     server::ApiServer,
 };
 
-/// The way to `target` and its address; `id` is the target as the path has it.
+/// The transport and address for `target`. `id` is the target as written in the path.
 pub async fn backend(
     server: &ApiServer,
     of: &Resource,
@@ -45,7 +45,7 @@ pub async fn backend(
                 Err(_) => Value::Null,
             };
             let port = target.port_name(&service)?;
-            // Who has asked for a Service is told of a Service, as upstream.
+            // As upstream, the error names the Service rather than the Endpoints.
             let endpoints = stored("endpoints", own_namespace, target.name).map_err(|status| {
                 if status.is_not_found() { Status::not_found("", "services", target.name) } else { status }
             })?;
@@ -54,7 +54,8 @@ pub async fn backend(
             let pod_has = |namespace: &str, name: &str, ip: &str| {
                 let pod = stored("pods", namespace, name).unwrap_or_default();
                 let addresses = pod["status"]["podIPs"].as_array().cloned().unwrap_or_default();
-                // Else the right to write Endpoints in one namespace would lead to the pods of all.
+                // Otherwise permission to write Endpoints in one namespace would give access to the pods of
+                // all.
                 namespace == own_namespace && addresses.iter().any(|address| address["ip"] == ip)
             };
             target.service(id, &port, &endpoints, usize::from_le_bytes(random), pod_has)?
@@ -64,7 +65,8 @@ pub async fn backend(
     Ok((Backend::proxy(server.settings.egress.cluster.clone(), address.tls)?.only_at(checked), address))
 }
 
-/// A node says itself where it is, and must not lead to what only this machine can reach. Answers its addresses.
+/// Resolves a node's host. A node reports its own address, so it must not point at one that only this machine
+/// can reach.
 async fn check_host(host: &str, port: u16) -> Result<Vec<IpAddr>, Status> {
     let found = tokio::net::lookup_host((host, port)).await;
     let found = found.map_err(|error| Status::bad_request(format!("lookup {host}: {error}")))?;

@@ -1,4 +1,4 @@
-//! What admission writes into a ResourceQuota.
+//! Writes of ResourceQuota status by the quota admission plugin.
 
 use std::sync::Arc;
 
@@ -15,11 +15,10 @@ use crate::{
     server::ApiServer,
 };
 
-/// Writes what is used into the status of a quota, as the API server's own client would, if the quota is still what
-/// was read.
+/// Writes `status.used` as the loopback client would, if the quota has not changed since it was read.
 ///
 /// # Errors
-/// 409 if somebody else has written it in between.
+/// 409 on a concurrent write.
 pub async fn write_used(
     server: &Arc<ApiServer>,
     quotas: &'static Resource,

@@ -1,4 +1,4 @@
-//! Services hold addresses and ports from their creation to their end.
+//! Registry hooks that allocate and release the IPs and ports of Services.
 
 use apimachinery::status::Status;
 use bytes::Bytes;
@@ -21,7 +21,8 @@ pub fn begin_write(
         .map(Some)
 }
 
-/// Its addresses, and its Endpoints: a new Service of this name must not lead to them. Those with a finalizer are for [`after_delete`].
+/// The keys to delete with a Service: its allocations, and its Endpoints, which a new Service of the same
+/// name must not inherit. [`after_delete`] handles Endpoints that have a finalizer.
 pub fn beside_delete(server: &ApiServer, service: &Value) -> Vec<Bytes> {
     let (namespace, name) = (meta::text(service, "namespace"), meta::name(service));
     let endpoints = api::resource("", "v1", "endpoints").and_then(|resource| {
@@ -31,21 +32,22 @@ pub fn beside_delete(server: &ApiServer, service: &Value) -> Vec<Bytes> {
     addresses::beside_delete(service).into_iter().chain(endpoints).collect()
 }
 
-/// Endpoints that a finalizer holds are still there. They are deleted as upstream deletes all, which marks them.
+/// Deletes Endpoints that have a finalizer through the normal path, as upstream does for all. That marks them
+/// as terminating.
 pub fn after_delete<'a>(scope: Scope<'a>, service: &Value) -> BoxFuture<'a, ()> {
     scope.server.allocators.release(service);
     Box::pin(async move {
         let Some(resource) = api::resource("", "v1", "endpoints") else { return };
         let Ok(Some(left)) = scope.server.storage.read(resource, scope.namespace, scope.name) else { return };
-        // Without a finalizer they are those of a new Service.
+        // Endpoints without a finalizer belong to a new Service.
         if meta::finalizers(&left).is_empty() || meta::is_being_deleted(&left) {
             return;
         }
         let scope = Scope { resource, subresource: "", kind: "Endpoints", ..scope };
         let failure = scope.delete_unasked(&DeleteOptions::default()).await.err();
-        // The Service is gone, whatever comes of this; the controller tries again.
+        // The Service is deleted regardless, and the endpoints controller retries.
         if let Some(status) = failure.filter(|status| !status.is_not_found()) {
-            tracing::warn!(%status, "deleting the Endpoints of a deleted Service");
+            tracing::warn!(%status, "failed to delete the Endpoints of a deleted Service");
         }
     })
 }

@@ -54,19 +54,19 @@ fn graceful_deletion() {
     assert_eq!(object["metadata"]["deletionTimestamp"], "1970-01-01T00:02:10Z");
     assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 30);
     assert_eq!(object["metadata"]["generation"], 2);
-    // The same again changes nothing, longer neither.
+    // Repeating the deletion changes nothing, and neither does a longer period.
     for asked in [None, Some(30), Some(60)] {
         let mut options = DeleteOptions { grace_period_seconds: asked, ..DeleteOptions::default() };
         let before = object.clone();
         assert_eq!(before_delete(&mut object, &mut options, at(105), Some(pod_grace)), Graceful::Pending);
         assert_eq!(object, before);
     }
-    // Shorter counts from the beginning of the deletion.
+    // A shorter period counts from the start of the deletion.
     let mut options = DeleteOptions { grace_period_seconds: Some(10), ..DeleteOptions::default() };
     assert_eq!(before_delete(&mut object, &mut options, at(105), Some(pod_grace)), Graceful::Update);
     assert_eq!(object["metadata"]["deletionTimestamp"], "1970-01-01T00:01:50Z");
     assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 10);
-    // A kind without grace.
+    // A kind without graceful deletion.
     let mut object = json!({"metadata": {"name": "c"}});
     assert_eq!(before_delete(&mut object, &mut options, at(105), None), Graceful::No);
     assert_eq!(object, json!({"metadata": {"name": "c"}}));

@@ -1,5 +1,8 @@
-//! Answers whose work goes on after their head: long lists, and the state with which a watch begins. They keep their seats.
-//! So does a long answer in one piece until it is read: nothing else limits how many of them a client leaves in memory.
+//! Keeps a request's seats while its response body is still being produced: large lists, and the initial
+//! events of a watch.
+//!
+//! **Invariant:** a large response keeps its seats until it is read, even if it is already in memory. Nothing
+//! else limits how many of them a client can leave there.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,18 +19,19 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::Admitted;
 use crate::server::{Body, BoxError};
 
-/// A watcher that is slower than this sets the pace, not the server.
+/// After this time the client is the bottleneck, not the server, so a watch releases its seats.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Bytes from which an answer, or a piece of it, is long. The usual pieces of a list are not.
+/// The size from which a response or chunk counts as large. The usual chunks of a list are smaller.
 const LONG: usize = 256 << 10;
-/// What is long goes out in copies of this size. hyper keeps what it was given for as long as the client likes, and a slice would keep all.
+/// Large data is sent in copies of this size. hyper keeps a buffer for as long as the client stalls, and a
+/// slice would keep the whole allocation alive.
 const COPY: usize = 64 << 10;
 
-/// Marks such an answer.
+/// Marks a response whose body is still being produced.
 #[derive(Clone)]
 struct Busy(CancellationToken);
 
-/// The answer is busy until what is returned is dropped.
+/// Marks the response as busy until the returned guard is dropped.
 pub fn busy(response: &mut Response<Body>) -> DropGuard {
     let done = CancellationToken::new();
     response.extensions_mut().insert(Busy(done.clone()));
@@ -35,8 +39,9 @@ pub fn busy(response: &mut Response<Body>) -> DropGuard {
 }
 
 impl Admitted {
-    /// Gives the seats back when the answer is not busy, or no longer. Nobody looks at the body of a client that does not
-    /// read, so a timer breaks it off at its `deadline`; one without a deadline goes on without seats after [`LONGEST`].
+    /// Releases the seats once the response is not busy. The body of a client that stops reading is never
+    /// polled, so a timer aborts it at `deadline`. A response without a deadline continues without seats
+    /// after [`LONGEST`].
     pub fn leave_after(self, response: &mut Response<Body>, deadline: Option<Instant>) {
         let busy = response.extensions_mut().remove::<Busy>();
         let Some(deadline) = deadline else {
@@ -67,11 +72,11 @@ impl Admitted {
     }
 }
 
-/// A body that can be taken away.
+/// A body that the timer can abort.
 struct Breakable(Arc<Mutex<Option<Unsent>>>);
 
 struct Unsent {
-    /// The rest of a long piece, which comes before the rest of the body.
+    /// The rest of a large chunk, which precedes the rest of the body.
     long: Bytes,
     body: Body,
     _done: DropGuard,
@@ -87,7 +92,7 @@ impl http_body::Body for Breakable {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let mut unsent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(Unsent { long, body, .. }) = &mut *unsent else {
-            return Poll::Ready(Some(Err("the request's time is over".into())));
+            return Poll::Ready(Some(Err("the request timed out".into())));
         };
         if long.is_empty() {
             match ready!(Pin::new(body).poll_frame(cx)) {

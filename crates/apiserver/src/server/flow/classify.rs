@@ -1,5 +1,5 @@
-//! Which flow schema a request matches, and so which priority level it belongs to (upstream
-//! `util/flowcontrol/rule.go`). Pure.
+//! Matches a request to a FlowSchema, and so to a priority level (upstream's `util/flowcontrol/rule.go`).
+//! Pure.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::request::UserInfo;
 const EXEMPT: &str = "exempt";
 const CATCH_ALL: &str = "catch-all";
 
-/// Compiled flow schemas, the one that counts first in front, and the levels that they name.
+/// The compiled flow schemas in order of precedence, and the levels that they name.
 pub struct Rules {
     schemas: Vec<Schema>,
     levels: Vec<Arc<Level>>,
@@ -27,7 +27,7 @@ pub struct Schema {
     rules: Vec<Rule>,
 }
 
-/// What tells the flows of a schema apart.
+/// A schema's flow distinguisher.
 #[derive(Clone, Copy)]
 enum By {
     Nothing,
@@ -49,17 +49,17 @@ pub struct Limited {
     pub lendable_percent: u32,
     /// `None`: may borrow whatever others lend.
     pub borrowing_percent: Option<u32>,
-    /// `None`: nobody waits.
+    /// `None`: excess requests are rejected instead of queued.
     pub queue: Option<Queuing>,
 }
 
-/// Where requests wait.
+/// The queuing configuration of a level.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Queuing {
     pub queues: usize,
-    /// How many of them a flow may use.
+    /// The hand size: how many queues a flow may use.
     pub hand: usize,
-    /// How many may wait in each.
+    /// The length limit of each queue.
     pub length: usize,
 }
 
@@ -89,14 +89,14 @@ struct Urls {
     urls: Vec<String>,
 }
 
-/// Where a request belongs.
+/// The schema and level of a request.
 pub struct Class<'a> {
     pub schema: &'a Schema,
     pub level: &'a Level,
 }
 
 impl Class<'_> {
-    /// The flow within the schema: who or where, as the schema tells them apart.
+    /// The flow distinguisher: the user or the namespace, depending on the schema.
     pub fn flow(&self, user: &UserInfo, namespace: &str) -> String {
         match self.schema.by {
             By::Nothing => String::new(),
@@ -114,7 +114,7 @@ fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// As every answer tells it.
+/// The UID as the value of a response header.
 fn uid(object: &Value) -> Option<HeaderValue> {
     object["metadata"]["uid"].as_str()?.parse().ok()
 }
@@ -201,7 +201,8 @@ impl Rule {
             return false;
         }
         if !a.is_resource {
-            // With a star at its end or without, a path stands for all below it (upstream's `matchPolicyRuleNonResourceURL`).
+            // A path matches everything below it, with or without a trailing `*` (upstream's
+            // `matchPolicyRuleNonResourceURL`).
             let path = |url: &String| {
                 let below = a.path.strip_prefix(url.trim_end_matches(['*', '/']));
                 url == "*" || url == a.path || below.is_some_and(|rest| rest.starts_with('/'))
@@ -221,7 +222,7 @@ impl Rule {
 }
 
 impl Rules {
-    /// From stored objects. The two that every cluster must have are there even if nobody wrote them yet.
+    /// Compiles stored objects. The mandatory `exempt` and `catch-all` exist even before they are stored.
     pub fn new<'a>(
         schemas: impl Iterator<Item = &'a Value>,
         levels: impl Iterator<Item = &'a Value>,
@@ -241,7 +242,7 @@ impl Rules {
         let mut out: Vec<Schema> = Vec::new();
         for object in schemas {
             let spec = &object["spec"];
-            // A schema that names no level that there is, counts for nothing.
+            // A schema whose level does not exist is ignored.
             let named = spec["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
             let Some(level) = find(&levels, named) else { continue };
             out.push(Schema {
@@ -287,7 +288,7 @@ impl Rules {
             out.push(built_in(CATCH_ALL, 10_000, catch_all.clone(), By::User, "*"));
         }
         out.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
-        // The last resort, whoever asks.
+        // The fallback, for any user.
         out.push(built_in(CATCH_ALL, i64::MAX, catch_all, By::User, "*"));
         Self { schemas: out, levels }
     }
@@ -298,7 +299,7 @@ impl Rules {
 
     /// Never fails: what matches nothing else is `catch-all`.
     pub fn classify(&self, user: &UserInfo, a: &Attributes<'_>) -> Class<'_> {
-        let (last, others) = self.schemas.split_last().expect("the last resort is always there");
+        let (last, others) = self.schemas.split_last().expect("the catch-all schema always exists");
         let found = others.iter().find(|schema| schema.rules.iter().any(|rule| rule.matches(user, a)));
         let schema = found.unwrap_or(last);
         Class { schema, level: &schema.level }

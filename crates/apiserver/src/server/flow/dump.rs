@@ -1,10 +1,11 @@
-//! `/debug/api_priority_and_fairness/…`: the levels, queues and waiting requests at the moment, in upstream's tables.
+//! The `/debug/api_priority_and_fairness/…` endpoints: current levels, queues and waiting requests, in
+//! upstream's table format.
 
-/// The paths, and what each shows.
+/// The prefix of the endpoints.
 pub const PREFIX: &str = "/debug/api_priority_and_fairness/";
 
-/// Columns under each other: every cell but the last of a line is filled up to the widest and one more, at least
-/// eight.
+/// Aligns the columns. Every cell but the last in a row is padded to the widest cell plus one, and at least
+/// to eight.
 pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let cell = |row: &[String], at: usize| -> String {
@@ -28,7 +29,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
     out
 }
 
-/// The first line of a table.
+/// A table's header row.
 pub fn heads(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }

@@ -1,7 +1,7 @@
-//! How many seats a request takes: one, but lists and the beginnings of watches by the bytes that they go through, as
-//! upstream's `list_work_estimator.go` does it for what comes from its cache.
+//! Estimates how many seats a request takes. That is one, except for lists and the initial events of watches,
+//! which are charged by bytes, as upstream's `list_work_estimator.go` does for lists from its cache.
 //!
-//! Not here: seats for the watchers of a write. An event is encoded once for all of them.
+//! A write takes no extra seats for its watchers, since an event is encoded once for all of them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,24 +9,24 @@ use std::sync::{Mutex, PoisonError};
 use crate::request::{Query, RequestInfo};
 use crate::server::ApiServer;
 
-/// Bytes that a seat stands for.
+/// Bytes per seat.
 const SEAT: usize = 100_000;
-/// More is never in memory at once for one list: answers are streamed.
+/// A list never has more bytes in memory at once, because responses are streamed.
 const MOST: usize = 1_000_000;
-/// Objects that are measured to know the size of all.
+/// How many objects are sampled for the average size.
 const SAMPLE: usize = 32;
-/// Counts may be as old as so many revisions.
+/// A cached count is refreshed after this many revisions.
 const AGE: i64 = 1024;
 
 #[derive(Clone, Copy)]
 struct Size {
     revision: i64,
     count: usize,
-    /// Of one object, in bytes.
+    /// The average object size, in bytes.
     average: usize,
 }
 
-/// What is known of the sizes of resources.
+/// Cached object counts and sizes, by resource.
 #[derive(Default)]
 pub struct Sizes(Mutex<BTreeMap<(String, String), Size>>);
 
@@ -38,7 +38,7 @@ fn seats(count: usize, average: usize, limit: usize) -> u32 {
 }
 
 impl Sizes {
-    /// At least 1; a level may give less.
+    /// The number of seats: at least 1. A level may grant fewer.
     pub fn estimate(&self, server: &ApiServer, info: &RequestInfo, query: &Query) -> u32 {
         let begins_with_all = || {
             query.flag("sendInitialEvents") || matches!(query.get("resourceVersion"), None | Some("" | "0"))

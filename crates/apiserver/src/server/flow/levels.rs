@@ -1,7 +1,7 @@
-//! The seats of the priority levels, and who waits for one.
+//! Seat accounting and dispatch for the priority levels.
 //!
-//! A level may use its nominal seats (its part of all, by shares), and beyond them what others lend and do not
-//! use. What waits, waits in the level's [`Queues`].
+//! A level may use its nominal seats (its share of the total), and may borrow lendable seats that other
+//! levels leave idle. Other requests wait in the level's [`Queues`].
 
 mod metrics;
 mod waiting;
@@ -46,45 +46,45 @@ struct State {
     levels: BTreeMap<Arc<str>, Room>,
 }
 
-/// One level at work.
+/// The runtime state of one priority level.
 #[derive(Default)]
 struct Room {
     limited: Option<Limited>,
-    /// Its configuration is there; else it goes when nobody is in it any more.
+    /// Whether its configuration exists. If not, the level is removed once it is empty.
     current: bool,
     nominal: u32,
     lendable: u32,
-    /// Executing at most, with what is borrowed.
+    /// The upper limit on seats, including borrowed ones.
     most: u32,
-    /// Seats.
+    /// Seats in use.
     executing: u32,
     requests: u32,
     waiting: usize,
     queues: Queues,
     schemas: BTreeMap<Arc<str>, Seated>,
     rejected: BTreeMap<(Arc<str>, Refusal), u64>,
-    /// How long those waited that had to, by schema and by whether their turn came.
+    /// Wait times of queued requests, by schema and by whether they were dispatched.
     waits: BTreeMap<(Arc<str>, bool), metrics::Waits>,
-    /// Their clients went away while they waited.
+    /// Requests whose clients disconnected while they were queued.
     cancelled: u64,
 }
 
-/// The requests of one flow schema that have got seats.
+/// Counts of the dispatched requests of one flow schema.
 #[derive(Clone, Copy, Default)]
 struct Seated {
     dispatched: u64,
-    /// Those still at work, and their seats.
+    /// The requests still executing, and their seats.
     requests: u32,
     seats: u32,
 }
 
-/// The right to be worked on: one or more seats. Given back when dropped.
+/// The seats of one executing request, released on drop.
 pub struct Seat {
     levels: Levels,
     level: Arc<str>,
     schema: Arc<str>,
     width: u32,
-    /// If it came out of a queue, and when.
+    /// Set if the request was queued, with the time of its dispatch.
     turn: Option<(Turn, Instant)>,
 }
 
@@ -101,14 +101,14 @@ impl Drop for Seat {
     }
 }
 
-/// Who asks for seats.
+/// A request for seats.
 pub struct Claim<'a> {
     pub level: &'a Arc<str>,
     pub schema: &'a Arc<str>,
     pub flow: String,
-    /// How many seats; a level may give less.
+    /// The number of seats; a level may grant fewer.
     pub width: u32,
-    /// Who asks for what, to be shown if it has to wait.
+    /// The user and the request, for the debug dump of queued requests.
     pub user: &'a UserInfo,
     pub info: &'a RequestInfo,
 }
@@ -122,7 +122,8 @@ impl Levels {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes another configuration. Who is at work or waits in a level that is gone, stays until done.
+    /// Applies a new configuration. Requests that execute or wait in a deleted level stay there until they
+    /// finish.
     pub fn set<'a>(&self, levels: impl Iterator<Item = &'a Arc<Level>>) {
         self.lock().set(levels);
     }
@@ -131,7 +132,7 @@ impl Levels {
         self.lock().levels.values().any(|room| room.requests > 0 || room.waiting > 0)
     }
 
-    /// Seats in a level, now or when they are free.
+    /// Acquires seats in a level, queuing if necessary.
     pub async fn enter(&self, claim: Claim<'_>, patience: Duration) -> Result<Seat, Refusal> {
         let (level, schema) = (claim.level, claim.schema);
         let (turn, width) = {
@@ -147,8 +148,8 @@ impl Levels {
         let seat =
             |turn| Seat { levels: self.clone(), level: level.clone(), schema: schema.clone(), width, turn };
         let Some(mut turn) = turn else { return Ok(seat(None)) };
-        // A request whose client goes away while it waits leaves a waiter that is skipped, or seats that were
-        // just given to it: `abandoned` gives those back.
+        // If the client disconnects while queued, it leaves a stale waiter, or seats that were just granted.
+        // `abandoned` cleans up both.
         let mut abandoned = Abandoned { levels: self, level, schema, width, turn: &mut turn, late: false };
         let (began, _waiting) = (Instant::now(), Waiting::begin(Wait::Queue));
         let waited = timeout(patience, &mut *abandoned.turn).await;
@@ -237,14 +238,14 @@ impl Levels {
     }
 }
 
-/// A waiter that may be dropped while it waits.
+/// Cleans up after a queued request that is dropped or times out.
 struct Abandoned<'a> {
     levels: &'a Levels,
     level: &'a Arc<str>,
     schema: &'a str,
     width: u32,
     turn: &'a mut oneshot::Receiver<Turn>,
-    /// It waited to the end of its patience.
+    /// The wait timed out.
     late: bool,
 }
 
@@ -258,7 +259,7 @@ impl Drop for Abandoned<'_> {
                 room.cancelled += 1;
             }
             if let Some(turn) = given {
-                // It got its seats in the same moment.
+                // The request was dispatched at the same moment.
                 room.leave(self.schema, self.width);
                 room.queues.end(turn, Duration::ZERO);
             } else {
@@ -266,7 +267,7 @@ impl Drop for Abandoned<'_> {
                 room.waiting = room.queues.waiting();
             }
         });
-        // Also if it had no seats: who stood behind it may need fewer.
+        // Dispatch even if it had no seats: the next request may need fewer.
         state.dispatch();
     }
 }
@@ -294,8 +295,8 @@ impl Room {
         seated.requests += 1;
     }
 
-    /// What one request may take at most: 15 % of the nominal seats, and not more than its part of a hand
-    /// (upstream's `MaxSeatsTracker`).
+    /// The most seats for one request: 15% of the nominal seats, and at most the nominal seats divided by the
+    /// hand size (upstream's `MaxSeatsTracker`).
     fn widest(&self) -> u32 {
         let Some(limited) = self.limited else { return 1 };
         let hand = limited.queue.map_or(1, |queuing| u32::try_from(queuing.hand).unwrap_or(u32::MAX).max(1));
@@ -323,7 +324,7 @@ impl State {
             // Rounded up, so that a level with shares has a seat.
             room.nominal = (seats * u64::from(limited.shares)).div_ceil(total.max(1)) as u32;
             let nominal = u64::from(room.nominal);
-            // To the nearest seat (KEP-1040).
+            // Rounded to the nearest seat (KEP-1040).
             let part = |percent: u32| (nominal * u64::from(percent) + 50) / 100;
             room.lendable = part(limited.lendable_percent) as u32;
             let most = nominal + limited.borrowing_percent.map_or(seats, part);
@@ -332,7 +333,7 @@ impl State {
         self.dispatch();
     }
 
-    /// Whether a level may have one more request of so many seats at work.
+    /// Whether a level can execute another request of `width` seats.
     fn has_room(&self, level: &str, width: u32) -> bool {
         let Some(room) = self.levels.get(level) else { return true };
         let wanted = room.executing.saturating_add(width);
@@ -340,7 +341,7 @@ impl State {
             return true;
         }
         if wanted > room.most {
-            // Who asks for more than there is gets it alone, but where nothing is there is nothing.
+            // A request wider than the limit runs alone, unless the limit is zero.
             return room.most > 0 && room.executing == 0;
         }
         let borrowed: u32 = self.levels.values().map(|r| r.executing.saturating_sub(r.nominal)).sum();
@@ -349,7 +350,7 @@ impl State {
         borrowed + (wanted - room.nominal.max(room.executing)) <= lent
     }
 
-    /// How many seats, and what to wait for if it is not at once.
+    /// Returns the receiver to wait on if the request is queued, and its number of seats.
     fn enter(&mut self, claim: Claim<'_>) -> Result<(Option<oneshot::Receiver<Turn>>, u32), Refusal> {
         let (level, schema) = (claim.level, claim.schema);
         let width = match claim.width {
@@ -359,7 +360,7 @@ impl State {
         let free = self.has_room(level, width);
         let room = self.levels.entry(level.clone()).or_default();
         let queuing = room.limited.and_then(|limited| limited.queue);
-        // Where nobody can wait, one request at a time gets in even without a seat, as upstream.
+        // A level without queues always admits one request, even without a free seat, as upstream.
         if (free || queuing.is_none() && room.requests == 0) && room.waiting == 0 {
             room.begin(schema, width);
             return Ok((None, width));
@@ -368,7 +369,7 @@ impl State {
             return Err(Refusal::ConcurrencyLimit);
         };
         let arrived = room.queues.now();
-        // Before it is described: refusing has to be cheap.
+        // Check before building the details, so that a rejection is cheap.
         let line = room.queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
         let (turn, receiver) = oneshot::channel();
         let (since, details) = (Instant::now(), waiting::details(claim.user, claim.info));
@@ -382,12 +383,12 @@ impl State {
             turn,
         });
         room.waiting += 1;
-        // With room for the first of those who waited, it is their turn.
+        // The request at the front of a queue may fit now.
         self.dispatch();
         Ok((Some(receiver), width))
     }
 
-    /// Takes somebody out of a level. One that was deleted goes with the last.
+    /// Removes a request from a level. A deleted level is removed with its last request.
     fn vacate(&mut self, level: &str, take_out: impl FnOnce(&mut Room)) {
         let Some(room) = self.levels.get_mut(level) else { return };
         take_out(room);
@@ -402,7 +403,7 @@ impl State {
         }
     }
 
-    /// Gives free seats to those who wait, each time in the level that has borrowed least.
+    /// Gives free seats to queued requests, each time in the level that has borrowed least.
     fn dispatch(&mut self) {
         loop {
             let is_served = |(name, room): &(&Arc<str>, &Room)| {
@@ -582,21 +583,21 @@ mod tests {
         tokio::task::yield_now().await;
         assert_eq!(enter("busy", "c").await.unwrap().err(), Some(Refusal::QueueFull));
         assert_eq!(counts(&levels, "busy"), (3, 3));
-        // Nothing is left to borrow, so the first seat given back is not given on; the second is.
+        // Nothing is left to borrow, so the first released seat is not passed on, but the second is.
         drop(seats.pop());
         assert_eq!(counts(&levels, "busy"), (2, 3));
         drop(seats.pop());
         let [first, second] = waiting;
         let first = first.await.unwrap().ok().unwrap();
         assert_eq!(counts(&levels, "busy"), (2, 2));
-        // Who goes away while waiting leaves nothing behind.
+        // A request that is cancelled while queued leaves nothing behind.
         second.abort();
         let _ = second.await;
         assert_eq!(counts(&levels, "busy"), (2, 1));
         drop(seats.pop());
         let turn = other.await.unwrap().ok().unwrap();
         assert_eq!(counts(&levels, "busy"), (2, 0));
-        // The end of patience.
+        // The wait times out.
         let late = enter("busy", "a");
         assert_eq!(late.await.unwrap().err(), Some(Refusal::TimeOut));
         drop((first, turn, lent, own));
@@ -614,7 +615,7 @@ mod tests {
         let dumped = super::super::dump::table(&levels.dump("dump_priority_levels").unwrap());
         let line = "busy,              0,            true,   false,       0,               0,                 5,                  1,                1,                1";
         assert_eq!(dumped.lines().nth(1), Some(line), "{dumped}");
-        // A level without a configuration goes.
+        // A level without a configuration is removed.
         levels.set([&lender].into_iter());
         assert!(!levels.lock().levels.contains_key("busy"));
     }
@@ -631,7 +632,7 @@ mod tests {
                 async move { levels.enter(Claim { width, ..claim(&name, &schema) }, PATIENCE).await },
             )
         };
-        // 15 % of 40: nobody gets more than 6 at once, so the seventh waits, and whoever comes behind it too.
+        // 15% of 40 caps a request at 6 seats. So the seventh request waits, and so does the one behind it.
         let mut seats = Vec::new();
         for (width, executing) in [(10, 6), (10, 12), (3, 15), (10, 21), (10, 27), (10, 33), (5, 38)] {
             seats.push(enter(width).await.unwrap().ok().unwrap());
@@ -693,7 +694,8 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(1));
             }
             let second = threads.spawn(knows);
-            // For one that does not wait to get through. The outcome is the same after any time.
+            // Gives a request that fails to wait the time to get through. The outcome does not depend on the
+            // duration.
             std::thread::sleep(Duration::from_millis(100));
             drop(halt);
             assert!(first.join().unwrap() && second.join().unwrap());

@@ -1,12 +1,16 @@
-//! How much is done at once. With `--enable-priority-and-fairness` (the default) flow schemas sort requests into
-//! priority levels ([`classify`]), and each level has its share of the seats and its queues ([`levels`]; KEP-1040);
-//! without it there are two limits, for requests that change something and for others. Either way what is too
-//! much is answered with 429 and `Retry-After` ([`retry`]).
+//! API Priority and Fairness (KEP-1040), and the max-in-flight limits that apply without it.
 //!
-//! A list takes as many seats as it goes through bytes ([`estimate`]), a watch too until it has begun; what waits
-//! does so in a hand of shared queues ([`queues`]). Simpler than upstream's: levels lend idle seats at the moment
-//! instead of every ten seconds, and a write takes no seats for its watchers. Other requests that stay open (logs,
-//! exec) take no seat.
+//! With `--enable-priority-and-fairness` (the default), flow schemas assign requests to priority levels
+//! ([`classify`]), and each level has its share of the seats and its own queues ([`levels`]). Without it
+//! there are two limits, for mutating and for read-only requests. Either way, excess requests get 429 with
+//! `Retry-After` ([`retry`]).
+//!
+//! A list takes seats in proportion to its size ([`estimate`]), and so does a watch during its initial
+//! events. Requests wait in shuffle-sharded queues ([`queues`]). Other long-running requests (logs, exec)
+//! take no seat.
+//!
+//! Two things are simpler than upstream: levels lend idle seats immediately instead of every ten seconds, and
+//! a write takes no seats for its watchers.
 
 mod busy;
 mod classify;
@@ -38,15 +42,15 @@ pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// Decides who may go on, who waits and who is refused.
+/// Admits, queues or rejects requests.
 pub struct FlowControl {
     fair: bool,
-    /// Requests in flight: that read, that write.
+    /// The in-flight limits for read-only and for mutating requests.
     limits: (u32, u32),
     in_flight: (Arc<AtomicU32>, Arc<AtomicU32>),
-    /// Refused without fairness: reads, writes.
+    /// Read-only and mutating requests that the max-in-flight limits rejected.
     pub dropped: (AtomicU32, AtomicU32),
-    /// How long a request waits for a seat at most.
+    /// The default limit on the wait for a seat.
     patience: Duration,
     followed: Set,
     /// The stored objects by plural and name.
@@ -59,12 +63,13 @@ pub struct FlowControl {
     backoffs: Mutex<BTreeMap<Arc<str>, retry::Backoff>>,
 }
 
-/// Where a request belongs, and its seat if it takes one. Dropped when the answer is there: see [`Admitted::leave_after`].
+/// A request's classification, and its seats if it takes any. Dropped when the response is ready: see
+/// [`Admitted::leave_after`].
 #[derive(Default)]
 pub struct Admitted {
     flow_schema_uid: Option<HeaderValue>,
     priority_level_uid: Option<HeaderValue>,
-    /// Seconds, if a level has refused it.
+    /// `Retry-After` in seconds, if a level rejected the request.
     retry_after: Option<i64>,
     _seat: Option<Seat>,
     _counted: Option<Counted>,
@@ -79,7 +84,7 @@ impl Drop for Counted {
 }
 
 impl Admitted {
-    /// Tells the client where its request was sorted.
+    /// Adds the headers with the UIDs of the request's flow schema and priority level.
     pub fn mark(&self, headers: &mut HeaderMap) {
         let marks =
             [(FLOW_SCHEMA_UID, &self.flow_schema_uid), (PRIORITY_LEVEL_UID, &self.priority_level_uid)];
@@ -92,8 +97,8 @@ impl Admitted {
 }
 
 impl FlowControl {
-    /// `limits`: requests in flight that read, and that write; their sum is the number of seats. 0 of both: no
-    /// limit without fairness.
+    /// `limits` are the in-flight limits for read-only and for mutating requests; their sum is the number of
+    /// seats. Without fairness, 0 means no limit.
     pub fn new(fair: bool, limits: (u32, u32), request_timeout: Duration) -> Self {
         let find = |plural| api::resource(GROUP, "v1", plural);
         let followed = ["flowschemas", "prioritylevelconfigurations"].into_iter().filter_map(find).collect();
@@ -116,11 +121,11 @@ impl FlowControl {
         }
     }
 
-    /// A seat for a request, at once or after a while. The order of what waits is the order of the flows.
-    /// It waits for a quarter of its `timeout`, or without one of the server's.
+    /// Acquires seats for a request, queuing it fairly among the flows if necessary. It waits for up to a
+    /// quarter of `timeout`, or of the server's request timeout.
     ///
     /// # Errors
-    /// There are too many already.
+    /// The server is overloaded.
     pub async fn admit(
         &self,
         server: &super::ApiServer,
@@ -132,7 +137,7 @@ impl FlowControl {
         if !self.fair {
             return self.count(user, info).map_err(|refusal| (Admitted::default(), refusal));
         }
-        // A watch is like a list until it has begun; then it is nobody's work.
+        // A watch is treated like a list until its initial events are sent. After that it holds no seat.
         if info.is_long_running() && info.verb != "watch" {
             return Ok(Admitted::default());
         }
@@ -153,8 +158,9 @@ impl FlowControl {
         match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
-                // A list from memory is done before the next is looked at, and so would never find the seats taken: a
-                // flood would wait for a thread, ahead of everybody, instead of in its level's queues.
+                // A list from memory finishes before the next one is polled, so it would never find the seats
+                // taken. Without this yield, a flood of lists would queue for a thread ahead of all other
+                // requests, instead of in its level's queues.
                 if is_limited && info.verb == "list" {
                     tokio::task::yield_now().await;
                 }
@@ -169,13 +175,13 @@ impl FlowControl {
         }
     }
 
-    /// Whether a request is at work or waits for it. Those that stay open count only while they begin.
+    /// Whether any request is executing or queued. Long-running requests count only while they start.
     pub fn is_busy(&self) -> bool {
         let (reads, writes) = &self.in_flight;
         self.levels.is_busy() || [reads, writes].iter().any(|count| count.load(Ordering::Acquire) > 0)
     }
 
-    /// The two limits of old.
+    /// Applies the max-in-flight limits.
     fn count(&self, user: &UserInfo, info: &RequestInfo) -> Result<Admitted, Refusal> {
         if info.is_long_running() {
             return Ok(Admitted::default());
@@ -186,7 +192,7 @@ impl FlowControl {
         };
         let before = in_flight.fetch_add(1, Ordering::AcqRel);
         let counted = Counted(in_flight.clone());
-        // Who can do everything must be able to help.
+        // Privileged users must be able to fix an overloaded cluster.
         let exempt = || user.groups.iter().any(|group| group == PRIVILEGED_GROUP);
         if limit != 0 && before >= limit && !exempt() {
             dropped.fetch_add(1, Ordering::Relaxed);
@@ -195,7 +201,7 @@ impl FlowControl {
         Ok(Admitted { _counted: Some(counted), ..Admitted::default() })
     }
 
-    /// Takes in the schemas and levels that were written since the last request.
+    /// Applies the flow schemas and levels that were written since the last request.
     fn catch_up(&self, store: &etcd::Store) {
         let objects = || self.objects.lock().unwrap_or_else(PoisonError::into_inner);
         self.followed.catch_up(store, |resource, _, name, object| {
@@ -217,15 +223,15 @@ impl FlowControl {
             let rules = Rules::new(of("flowschemas"), of("prioritylevelconfigurations"));
             self.levels.set(rules.levels());
             self.rules.store(Arc::new(rules));
-            // Only now: who finds nothing changed goes by the rules without waiting.
+            // Cleared last: a request that sees no change uses the rules without taking the lock.
             self.changed.store(false, Ordering::Release);
         }
     }
 
-    /// What the levels do, in the text form of metrics.
+    /// Writes the metrics in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
         if !self.fair {
-            let help = "[BETA] Requests for which there was no room.";
+            let help = "[BETA] Number of requests rejected by the max-in-flight limits.";
             let mut family = exposition::Samples::counter(out, "apiserver_dropped_requests_total", help);
             for (kind, dropped) in [("readOnly", &self.dropped.0), ("mutating", &self.dropped.1)] {
                 family.sample(&[("request_kind", kind)], dropped.load(Ordering::Relaxed));
@@ -236,7 +242,7 @@ impl FlowControl {
     }
 }
 
-/// Answers `/debug/api_priority_and_fairness/…`; `None` for other paths.
+/// Handles `/debug/api_priority_and_fairness/…`; `None` for other paths.
 pub fn handle(server: &super::ApiServer, info: &RequestInfo, query: &Query) -> Option<Response<Body>> {
     let what = info.path.strip_prefix(dump::PREFIX)?;
     let levels = server.flow.fair.then_some(&server.flow.levels)?;
@@ -248,7 +254,7 @@ pub fn handle(server: &super::ApiServer, info: &RequestInfo, query: &Query) -> O
     Some(response::bytes(200, "text/plain; charset=utf-8", dump::table(&rows)))
 }
 
-/// The answer to what is too much, as upstream's: text, not a Status.
+/// The 429 response. As upstream, it is plain text, not a Status.
 pub fn refused(admitted: &Admitted) -> Response<Body> {
     let mut answer = response::text(429, "Too many requests, please try again later.");
     answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(admitted.retry_after.unwrap_or(1)));

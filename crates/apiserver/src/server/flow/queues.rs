@@ -1,6 +1,8 @@
-//! The queues of a level: a flow is dealt a hand of them by its name and waits in the shortest (KEP-1040, shuffle
-//! sharding), and the queues take turns by their work: seats times how long they were kept. Virtual time is such work, in
-//! microseconds of a seat. Requests that did not have to wait are not counted.
+//! Fair queuing within a priority level (KEP-1040).
+//!
+//! Shuffle sharding deals each flow a hand of queues, and a request joins the shortest. Queues are served in
+//! order of work done, which is seats times duration. Virtual time measures that work in seat-microseconds.
+//! Requests that were never queued are not counted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,19 +14,20 @@ use tokio::time::Instant;
 
 use super::classify::Queuing;
 
-/// What a request is taken to last until one of its queue has ended. Upstream takes it for all.
+/// The estimated duration of a request, until one from its queue has finished. Upstream uses this for all
+/// requests.
 const GUESS: Duration = Duration::from_millis(3);
 
-/// Who waits.
+/// A queued request.
 pub struct Waiter {
     pub schema: Arc<str>,
     pub flow: String,
     /// Seats.
     pub width: u32,
     pub since: Instant,
-    /// [`Queues::now`] when it came. Its turn does not begin earlier, so nobody saves up turns.
+    /// [`Queues::now`] at its arrival. Its turn starts no earlier, so an idle queue cannot save up credit.
     pub arrived: u64,
-    /// Its last cells in the table of those who wait.
+    /// Its detail cells in the debug dump.
     pub details: Vec<String>,
     pub turn: oneshot::Sender<Turn>,
 }
@@ -41,19 +44,19 @@ pub struct Turn {
 #[derive(Default)]
 pub struct Queue {
     pub waiters: VecDeque<Waiter>,
-    /// Turns that have begun and not ended.
+    /// The number of its requests that are executing.
     at_work: u32,
-    /// Where its last turn ends.
+    /// The virtual time at which its last turn ends.
     next: u64,
-    /// About how long its last turns were, and so what the next is charged in advance. Charged less, a queue of slow
-    /// requests would take every seat that comes free until one of them has ended.
+    /// The moving average of its requests' durations, which the next one is charged in advance. With a lower
+    /// charge, a queue of slow requests would take every free seat until one of them finished.
     usual: Duration,
 }
 
 #[derive(Default)]
 pub struct Queues {
     queues: Vec<Queue>,
-    /// How far a queue would have come that had always got its fair part.
+    /// Virtual time: the work of a queue that always got its fair share.
     now: u64,
 }
 
@@ -61,7 +64,7 @@ fn work(width: u32, kept: Duration) -> u64 {
     u64::try_from(kept.as_micros()).unwrap_or(u64::MAX).saturating_mul(width.into())
 }
 
-/// The queues of a flow, upstream's `shufflesharding` over the same hash.
+/// The hand of a flow, computed like upstream's `shufflesharding` with the same hash.
 fn deal(queuing: &Queuing, schema: &str, flow: &str) -> Vec<usize> {
     let digest = Sha256::new().chain_update(schema).chain_update([0]).chain_update(flow).finalize();
     let mut hash = digest.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
@@ -96,7 +99,7 @@ impl Queues {
         self.queues.iter()
     }
 
-    /// Where the next of a flow is to wait: the shortest queue of its hand. `None` if even that one is full.
+    /// The shortest queue in a flow's hand; `None` if that one is full.
     pub fn line_for(&mut self, queuing: &Queuing, schema: &str, flow: &str) -> Option<&mut VecDeque<Waiter>> {
         let wanted = queuing.queues.max(1);
         if self.queues.len() < wanted {
@@ -108,7 +111,8 @@ impl Queues {
         let shortest = deal(queuing, schema, flow).into_iter().min_by_key(|at| seats(*at))?;
         let queue = self.queues.get_mut(shortest).filter(|queue| queue.waiters.len() < queuing.length)?;
         if queue.is_idle() {
-            // Flows share queues: one that is slow now and then leaves no debts to the next.
+            // Flows share queues, so an idle queue is reset: one flow's slow requests must not penalize the
+            // next.
             (queue.next, queue.usual) = (self.now, GUESS);
         }
         Some(&mut queue.waiters)
@@ -120,12 +124,12 @@ impl Queues {
         waits.min().map(|(_, at)| at)
     }
 
-    /// The seats of whoever is next.
+    /// The seats that the next request needs.
     pub fn next_width(&self) -> Option<u32> {
         self.queues.get(self.first()?)?.waiters.front().map(|waiter| waiter.width)
     }
 
-    /// Takes whoever is next out: of the queues, the one whose turn would end first.
+    /// Dequeues the next request, from the queue whose turn would end first.
     pub fn pop(&mut self) -> Option<(Waiter, Turn)> {
         let at = self.first()?;
         let queue = self.queues.get_mut(at)?;
@@ -139,7 +143,7 @@ impl Queues {
         Some((waiter, turn))
     }
 
-    /// Charges a turn's queue for as long as its seats were `kept`, in place of the advance.
+    /// Replaces a turn's advance charge with the time for which its seats were actually `kept`.
     pub fn end(&mut self, turn: Turn, kept: Duration) {
         let busy = self.queues.iter().filter(|queue| !queue.is_idle()).count().max(1);
         let Some(queue) = self.queues.get_mut(turn.queue) else { return };
@@ -162,7 +166,7 @@ impl Queue {
         self.waiters.iter().map(|waiter| waiter.width).sum()
     }
 
-    /// When its next turn begins.
+    /// The virtual time at which its next turn starts.
     pub fn begin(&self) -> u64 {
         self.waiters.front().map_or(self.next, |waiter| self.next.max(waiter.arrived))
     }
@@ -230,8 +234,8 @@ mod tests {
         assert_eq!(order, [1, 1, 1, 4, 4, 4]);
     }
 
-    /// The part of one seat's time, in percent, that the second of two flows gets. Each is so many clients that ask again
-    /// at once, and the milliseconds that their requests take.
+    /// The percentage of one seat's time that the second of two flows gets. Each flow is a number of
+    /// closed-loop clients, and the duration of their requests in milliseconds.
     fn part_of_the_second(flows: [(usize, u64); 2]) -> u64 {
         let queuing = Queuing { queues: 64, hand: 1, length: 50 };
         let names = ["a", "b"];
@@ -257,7 +261,7 @@ mod tests {
             [(16, 400), (8, 20)],
             [(8, 20), (16, 400)],
             [(16, 20), (2, 20)],
-            // A lone client's queue is idle in between and has no debts, yet the other is served too.
+            // A single client's queue is reset between its requests, but the other flow is still served.
             [(16, 400), (1, 20)],
             [(16, 20), (1, 400)],
         ] {
@@ -272,7 +276,7 @@ mod tests {
         let mut queues = Queues::default();
         (0..200).for_each(|_| assert!(push(&mut queues, &queuing, "slow", 1)));
         let mut seats: VecDeque<Turn> = (0..40).map(|_| queues.pop().unwrap().1).collect();
-        // How many seats have gone to others since the quiet flow asked, while it waits.
+        // How many seats went to other flows while the quiet flow waited.
         let mut passed_over: Option<usize> = None;
         for round in 0..2_000_u64 {
             if round >= 200 && round.is_multiple_of(100) {

@@ -1,14 +1,14 @@
-//! When who is refused may come again: the later, the longer their level has been refusing many (upstream's
+//! Computes `Retry-After`, which grows while a priority level keeps rejecting many requests (upstream's
 //! `DroppedRequestsTracker`).
 
 /// In seconds.
 const LONGEST: i64 = 32;
 
-/// Of one priority level.
+/// The backoff state of one priority level.
 pub struct Backoff {
     seconds: i64,
     doubled_at: i64,
-    /// The latest seconds in which requests were refused, and how many.
+    /// Recent Unix seconds with rejections, and their counts.
     refused: Vec<(i64, i64)>,
 }
 
@@ -19,13 +19,13 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// A request is refused in the second `now`: its `Retry-After`.
+    /// Records a rejection in the second `now`, and returns its `Retry-After`.
     pub fn refuse(&mut self, now: i64) -> i64 {
         if let Some((_, count)) = self.refused.last_mut().filter(|(at, _)| *at == now) {
             *count += 1;
             return self.seconds;
         }
-        // What lies ahead is from before the clock was set back.
+        // Entries in the future date from before the clock was set back.
         self.refused.retain(|(at, _)| (now - LONGEST..now).contains(at));
         let lately: i64 =
             self.refused.iter().filter(|(at, _)| now - at <= self.seconds).map(|(_, count)| count).sum();
@@ -44,7 +44,7 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    /// What is told in each of these seconds, with so many refusals in each.
+    /// The `Retry-After` in each of these seconds, given `each` rejections per second.
     fn told(backoff: &mut Backoff, seconds: impl Iterator<Item = i64>, each: usize) -> Vec<i64> {
         seconds.map(|now| (0..each).fold(0, |_, _| backoff.refuse(now))).collect()
     }

@@ -1,5 +1,5 @@
-//! The objects behind the addresses of Services: IPAddress, one for each address, and ServiceCIDR, where they come
-//! from (KEP-1880; upstream's `registry/core/service/ipallocator`).
+//! The objects behind cluster IP allocation: one IPAddress per address, and the ServiceCIDRs that addresses
+//! come from (KEP-1880; upstream's `registry/core/service/ipallocator`).
 
 use std::net::IpAddr;
 
@@ -15,18 +15,18 @@ use crate::{
     storage::{self, Beside},
 };
 
-/// Whose IPAddresses are ours to make and to delete.
+/// The `managed-by` label value of the IPAddresses that this server creates and deletes.
 pub const MANAGED_BY: &str = "ipallocator.k8s.io";
 /// The ServiceCIDR that stands for `--service-cluster-ip-range`.
 pub const DEFAULT: &str = "kubernetes";
 pub const GROUP: &str = "networking.k8s.io";
 
-/// Both kinds; `None` where they are not known.
+/// The IPAddress and ServiceCIDR resources; `None` if they are unknown.
 pub fn resources() -> Option<(&'static Resource, &'static Resource)> {
     Some((api::resource(GROUP, "v1", "ipaddresses")?, api::resource(GROUP, "v1", "servicecidrs")?))
 }
 
-/// There is an IPAddress of this address.
+/// Whether an IPAddress object exists for this address.
 fn is_listed(server: &ApiServer, address: &IpAddr) -> bool {
     let Some((addresses, _)) = resources() else { return false };
     server.storage.get(addresses, "", &address.to_string()).is_ok_and(|found| found.is_some())
@@ -38,8 +38,8 @@ pub fn ranges(server: &ApiServer) -> Vec<Cidr> {
     usable(stored.iter().map(|object| &**object), &server.settings.service_cidrs)
 }
 
-/// The ranges of all ServiceCIDRs that are ready and stay, the default's first; `configured` as long as there
-/// is no default.
+/// The ranges of all ServiceCIDRs that are ready and not terminating, with the default one first.
+/// `configured` is used until the default exists.
 fn usable<'a>(stored: impl Iterator<Item = &'a Value>, configured: &[Cidr]) -> Vec<Cidr> {
     let mut stored: Vec<&Value> = stored.collect();
     stored.sort_by_key(|object| (meta::name(object) != DEFAULT, meta::name(object).to_owned()));
@@ -65,7 +65,7 @@ fn is_ready(object: &Value) -> bool {
     ready.is_none_or(|ready| ready["status"] == "True") && !meta::is_being_deleted(object)
 }
 
-/// The IPAddress of an address that this Service holds.
+/// Builds the IPAddress object for an address of this Service.
 pub fn object(address: &IpAddr, namespace: &str, name: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
@@ -82,10 +82,11 @@ pub(super) fn labels(address: &IpAddr) -> Value {
     })
 }
 
-/// What is written together with a Service: the IPAddresses that it takes come, those that it gives up go.
+/// The operations that join a Service's transaction: create the IPAddresses that it takes, and delete those
+/// that it releases.
 ///
 /// # Errors
-/// 500 for what cannot be encoded.
+/// 500 if encoding fails.
 pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservation) -> Result<Beside, Status> {
     let (taken, given_up) = reservation.changes();
     let mut beside = Beside::default();
@@ -94,7 +95,7 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
         let name = address.to_string();
         let mut object = object(address, meta::namespace(service), meta::name(service));
         meta::fill_system_fields(&mut object, scope.server.clock.now(), &*scope.server.entropy);
-        // The server's own client makes it, upstream.
+        // Upstream creates it through the loopback client.
         let own = Scope {
             user_agent: "kube-apiserver",
             verb: "create",
@@ -116,7 +117,7 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
     Ok(beside)
 }
 
-/// What goes together with a Service.
+/// The keys that are deleted together with a Service.
 pub fn beside_delete(service: &Value) -> Vec<Bytes> {
     resources()
         .map(|(resource, _)| keys(resource, &held_addresses(service), &held_ports(service)))
@@ -129,7 +130,7 @@ fn keys(resource: &Resource, addresses: &[IpAddr], ports: &[u16]) -> Vec<Bytes> 
     objects.chain(node_ports::with_service(ports).iter().copied().map(node_ports::key)).collect()
 }
 
-/// Looks at what is stored, for an allocation.
+/// Runs `allocate` with a view of the stored allocations.
 pub fn look<T>(server: &ApiServer, allocate: impl FnOnce(&Addresses<'_>) -> T) -> T {
     let listed = |address: &IpAddr| is_listed(server, address);
     let port_listed = |port| node_ports::is_listed(server, port);

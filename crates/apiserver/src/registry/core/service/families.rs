@@ -1,4 +1,4 @@
-//! `spec.ipFamilyPolicy` and `spec.ipFamilies`, from what the user said and what the cluster has.
+//! Fills in `spec.ipFamilyPolicy` and `spec.ipFamilies` from the user's input and the cluster's IP families.
 
 use super::{Path, Status, Value, family, field, is_headless, json, strings};
 
@@ -121,7 +121,8 @@ pub(super) fn fill(families: &[&str], service: &mut Value, old: Option<&Value>) 
     Ok(())
 }
 
-/// The families that a stored Service without any has had all along. Nothing is judged: the cluster may have others by now.
+/// Infers the families of a stored Service that has none. They are not validated, since the cluster's
+/// families may have changed.
 pub(super) fn fill_old(families: &[&str], service: &mut Value) {
     let had: Vec<String> = match families.first().copied().filter(|_| is_headless(service)) {
         Some(default) if is_selectorless(service) => vec![default.to_owned(), other(default)],

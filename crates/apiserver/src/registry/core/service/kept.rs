@@ -1,4 +1,4 @@
-//! What a Service was given stays with it, though an update does not repeat it.
+//! Preserves a Service's allocated IPs and node ports when an update omits them.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use kinds::check::{Lookup, items, text};
 
 use super::{Value, json, needs_health_check, node_port, strings};
 
-/// `clusterIP` and `clusterIPs` say the same, also for a client that knows only the former. `old` is null for a new
-/// Service.
+/// Keeps `clusterIP` and `clusterIPs` consistent, also for clients that know only the former. `old` is null
+/// for a new Service.
 pub(super) fn addresses(service: &mut Value, old: &Value) {
     let (spec, before) = (&mut service["spec"], &old["spec"]);
     let first = |spec: &Value| spec["clusterIP"].as_str().unwrap_or_default().to_owned();
@@ -28,7 +28,7 @@ pub(super) fn addresses(service: &mut Value, old: &Value) {
     }
 }
 
-/// A port keeps the node port that it had under its name, unless another asks for that.
+/// A port keeps the node port that it had under the same name, unless another port requests that.
 pub(super) fn ports(service: &mut Value, old: &Value) {
     if needs_health_check(service)
         && service["spec"]["healthCheckNodePort"].is_null()
@@ -50,7 +50,7 @@ pub(super) fn ports(service: &mut Value, old: &Value) {
     }
 }
 
-/// Ports get a node port without asking for one.
+/// Whether node ports are allocated automatically.
 fn allocates(spec: &Value) -> bool {
     spec["type"] == "NodePort"
         || spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] != false

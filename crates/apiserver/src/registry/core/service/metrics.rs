@@ -1,5 +1,5 @@
-//! What `/metrics` tells of addresses and node ports, under upstream's names. What is held is read from the store when somebody
-//! asks, so all servers tell the same.
+//! Metrics of cluster IP and node port allocation, under upstream's names. Usage is read from the store on
+//! each scrape, so all servers report the same.
 
 use std::{collections::BTreeMap, net::IpAddr, str::FromStr, sync::Arc};
 
@@ -9,14 +9,14 @@ use exposition::Samples;
 use super::{Cidr, addresses, node_ports};
 use crate::server::ApiServer;
 
-/// The number was asked for by name, or left to the server.
+/// Values of the `scope` label: the client requested the number, or the server chose it.
 pub(super) const STATIC: &str = "static";
 pub(super) const DYNAMIC: &str = "dynamic";
 
-/// By scope, and whether a number was given.
+/// Attempts by scope and success.
 type Tries = BTreeMap<(&'static str, bool), u64>;
 
-/// This server's tries to allocate.
+/// This server's allocation attempts.
 #[derive(Clone, Default)]
 pub(super) struct Counts {
     addresses: BTreeMap<Cidr, Tries>,
@@ -32,15 +32,15 @@ impl Counts {
         *self.ports.entry((scope, given)).or_default() += 1;
     }
 
-    /// ServiceCIDRs come and go.
+    /// Drops the counts of deleted ServiceCIDRs.
     pub(super) fn retain(&mut self, ranges: &[Cidr]) {
         self.addresses.retain(|range, _| ranges.contains(range));
     }
 
     fn write(&self, out: &mut String) {
         for (end, help, given) in [
-            ("total", "Times that this server has given one to a Service.", true),
-            ("errors_total", "Times that it could not.", false),
+            ("total", "Number of successful allocations by this server.", true),
+            ("errors_total", "Number of failed allocations by this server.", false),
         ] {
             let name = format!("kube_apiserver_clusterip_allocator_allocation_{end}");
             let mut family = Samples::counter(out, &name, help);
@@ -58,7 +58,7 @@ impl Counts {
     }
 }
 
-/// In Prometheus' text form.
+/// Writes the metrics in the Prometheus text format.
 pub fn write(server: &ApiServer, out: &mut String) {
     let counts = server.allocators.lock().counts.clone();
     counts.write(out);
@@ -66,10 +66,18 @@ pub fn write(server: &ApiServer, out: &mut String) {
     let Ok(keys) = node_ports::listed(server) else { return };
     let range = &server.allocators.ports;
     let held = names::<u16>(&keys).filter(|port| range.contains(u128::from(*port))).count();
-    Samples::gauge(out, "kube_apiserver_nodeport_allocator_allocated_ports", "Node ports that are held.")
-        .sample(&[], held);
-    Samples::gauge(out, "kube_apiserver_nodeport_allocator_available_ports", "Node ports that are free.")
-        .sample(&[], range.left(held));
+    Samples::gauge(
+        out,
+        "kube_apiserver_nodeport_allocator_allocated_ports",
+        "Number of allocated node ports.",
+    )
+    .sample(&[], held);
+    Samples::gauge(
+        out,
+        "kube_apiserver_nodeport_allocator_available_ports",
+        "Number of available node ports.",
+    )
+    .sample(&[], range.left(held));
 }
 
 fn write_addresses(server: &ApiServer, out: &mut String) {
@@ -83,18 +91,18 @@ fn write_addresses(server: &ApiServer, out: &mut String) {
     // Two ServiceCIDRs may have the same range.
     let held: BTreeMap<Cidr, usize> = addresses::ranges(server).into_iter().map(within).collect();
     let name = "kube_apiserver_clusterip_allocator_allocated_ips";
-    let mut family = Samples::gauge(out, name, "Addresses of a range that are held.");
+    let mut family = Samples::gauge(out, name, "Number of allocated cluster IPs, by CIDR.");
     for (range, count) in &held {
         family.sample(&[("cidr", range.to_string().as_str())], count);
     }
     let name = "kube_apiserver_clusterip_allocator_available_ips";
-    let mut family = Samples::gauge(out, name, "Addresses of a range that are free.");
+    let mut family = Samples::gauge(out, name, "Number of available cluster IPs, by CIDR.");
     for (range, count) in &held {
         family.sample(&[("cidr", range.to_string().as_str())], range.range().left(*count));
     }
 }
 
-/// A key ends in what it holds, so no value is decoded.
+/// Each key ends in its address or port, so no value is decoded.
 fn names<T: FromStr>(keys: &[Arc<KeyValue>]) -> impl Iterator<Item = T> {
     keys.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.rsplit('/').next()?.parse().ok())
 }

@@ -1,13 +1,14 @@
-//! Cluster addresses and node ports of Services: who holds which, exact under concurrent writes.
+//! Allocates the cluster IPs and node ports of Services, correctly under concurrent writes. Follows
+//! upstream's `registry/core/service/storage/alloc.go`.
 //!
-//! Rules of upstream's `registry/core/service/storage/alloc.go`. A write first reserves what it needs
-//! ([`Allocators::reserve`]), then goes to the store, then commits; a write that fails gives everything back.
+//! A write reserves what it needs ([`Allocators::reserve`]), writes to the store, and then commits. A failed
+//! write releases its reservation.
 //!
-//! An address is held by its IPAddress object, which is written and deleted together with its Service, in one
-//! transaction ([`addresses`]): two servers on one store cannot give the same address, and none is left behind.
-//! The ranges are those of the ServiceCIDR objects that are ready. [`repair`] mends what others have done to
-//! these objects, and makes them for Services that are older than they. A node port is held in the same way, by a
-//! key that is no object ([`node_ports`]).
+//! An IP is held by its IPAddress object, which is created and deleted in the same transaction as its Service
+//! ([`addresses`]). So servers that share a store cannot allocate an IP twice, and none leaks. IPs come from
+//! the ServiceCIDRs that are ready. [`repair`] undoes outside changes to IPAddresses, and creates them for
+//! Services that predate them. A node port is held in the same way, by a key that is not an API object
+//! ([`node_ports`]).
 
 pub mod addresses;
 mod families;
@@ -36,11 +37,11 @@ use tree::{Value, json};
 use self::metrics::{Counts, DYNAMIC, STATIC};
 use self::range::{Range, static_band};
 
-/// A block of addresses, `10.96.0.0/12`.
+/// A CIDR, such as `10.96.0.0/12`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cidr(pub IpNet);
 
-/// Why a text is no [`Cidr`].
+/// The error for text that is not a [`Cidr`].
 #[derive(Debug, thiserror::Error)]
 #[error("invalid CIDR address: {0}")]
 pub struct CidrError(String);
@@ -105,17 +106,17 @@ fn family(address: &IpAddr) -> &'static str {
 
 #[derive(Default)]
 struct State {
-    /// Of writes under way.
+    /// IPs reserved by writes in progress.
     reserved: BTreeSet<IpAddr>,
-    /// Of stored Services that have no IPAddress yet.
+    /// IPs of stored Services that have no IPAddress yet.
     unlisted: BTreeSet<IpAddr>,
-    /// The same of node ports.
+    /// The same for node ports.
     reserved_ports: BTreeSet<u16>,
     unlisted_ports: BTreeSet<u16>,
     counts: Counts,
 }
 
-/// What all Services of the cluster hold.
+/// The cluster IP and node port allocators.
 pub struct Allocators {
     state: Mutex<State>,
     /// The cluster's families, the default one first.
@@ -123,17 +124,17 @@ pub struct Allocators {
     port_range: (u16, u16),
     ports: Range,
     entropy: Arc<dyn Entropy>,
-    /// A write has left keys of node ports to the repair.
+    /// Notified when a write leaves node port keys for the repair to write.
     left_over: Notify,
 }
 
-/// What an allocation looks at besides what is under way.
+/// The stored state that an allocation checks, in addition to reservations.
 pub struct Addresses<'a> {
     /// Where addresses may come from, in the order in which they are tried.
     pub ranges: Vec<Cidr>,
-    /// There is an IPAddress of it.
+    /// Whether an IPAddress exists for an IP.
     pub listed: &'a dyn Fn(&IpAddr) -> bool,
-    /// There is a key of this node port.
+    /// Whether a key exists for a node port.
     pub port_listed: &'a dyn Fn(u16) -> bool,
 }
 
@@ -153,8 +154,8 @@ impl Allocators {
         }
     }
 
-    /// Takes what a stored Service holds and the store does not list. At start; conflicts among stored Services are
-    /// left as they are.
+    /// At startup, marks as taken the IPs and ports of a stored Service that have no key in the store.
+    /// Conflicts between stored Services are left alone.
     pub fn restore(&self, service: &Value, known: &Addresses<'_>) {
         let mut state = self.lock();
         state.unlisted.extend(held_addresses(service).into_iter().filter(|address| !(known.listed)(address)));
@@ -163,7 +164,7 @@ impl Allocators {
             .extend(held_ports(service).into_iter().filter(|port| !(known.port_listed)(*port)));
     }
 
-    /// The repair has been: what the store lists by now is held by that.
+    /// After a repair, forgets the IPs and ports that now have keys in the store.
     pub fn settle(&self, known: &Addresses<'_>) {
         let mut state = self.lock();
         state.unlisted.retain(|address| !(known.listed)(address));
@@ -171,7 +172,7 @@ impl Allocators {
         state.counts.retain(&known.ranges);
     }
 
-    /// Gives a stored Service from before v1.20, which has only `clusterIP`, the fields of dual stack.
+    /// Adds the dual-stack fields to a Service from before v1.20, which has only `clusterIP`.
     pub fn fill_old(&self, service: &mut Value) {
         if service["spec"]["type"] != "ExternalName" && service["spec"]["ipFamilies"][0].is_null() {
             kept::addresses(service, &Value::Null);
@@ -179,12 +180,12 @@ impl Allocators {
         }
     }
 
-    /// Gives back what a deleted Service held.
+    /// Releases the IPs and ports of a deleted Service.
     pub fn release(&self, service: &Value) {
         self.written(&[], &held_addresses(service), &held_ports(service));
     }
 
-    /// A write stands, by which a Service has taken these node ports, and let go of those addresses and ports.
+    /// Records a committed write that has `taken` these node ports, and released `addresses` and `ports`.
     fn written(&self, taken: &[u16], addresses: &[IpAddr], ports: &[u16]) {
         let unwritten = &taken[node_ports::with_service(taken).len()..];
         let mut state = self.lock();
@@ -196,11 +197,11 @@ impl Allocators {
         }
     }
 
-    /// Fills in the addresses and node ports of a Service about to be created (`old` none) or updated. With
-    /// `dry_run` nothing is taken. What is reserved goes back unless the reservation is committed.
+    /// Fills in the IPs and node ports of a Service that is about to be created (`old` is `None`) or updated.
+    /// A dry run reserves nothing. The reservation is released unless it is committed.
     ///
     /// # Errors
-    /// The Status that the client gets: 422 for what cannot be given, 500 for an exhausted range.
+    /// 422 if a requested value is unavailable, 500 if a range is full.
     pub fn reserve(
         self: &Arc<Self>,
         service: &mut Value,
@@ -262,18 +263,18 @@ impl Allocators {
                 continue;
             }
             if !wanted.is_empty() {
-                // It stays unread: upstream once stored addresses with leading zeros.
+                // An unchanged value is not parsed: upstream once stored addresses with leading zeros.
                 if old.is_some_and(|old| old["spec"]["clusterIPs"][index] == wanted.as_str()) {
                     continue;
                 }
                 let address: IpAddr = wanted.parse().map_err(|_| {
                     Status::internal(format_args!("failed to parse service IP {}", field::quote(&wanted)))
                 })?;
-                // Another in the place of one that it has is for validation to refuse.
+                // Validation rejects a change of an existing IP.
                 if index < kept.len() {
                     continue;
                 }
-                // The first address of one range, or its last, may be an ordinary one of a wider range.
+                // The first or last address of one range may be a usable address of a wider range.
                 let gives = |cidr: &&Cidr| cidr.contains(&address) && cidr.range().contains(number(address));
                 let range = known.ranges.iter().find(gives);
                 let taken = match range {
@@ -349,7 +350,7 @@ impl Allocators {
                 Value::Array(ports) => ports,
                 _ => tree::List::new(),
             };
-            // Ports of one number and several protocols share a node port.
+            // Ports with the same number and different protocols share a node port.
             let mut by_port: BTreeMap<i64, u16> = BTreeMap::new();
             let asking = ports.iter().rev().filter(|port| old.is_none() && node_port(port) != 0);
             let asked: BTreeMap<i64, u16> =
@@ -409,7 +410,7 @@ impl Allocators {
                 })?;
                 service["spec"]["healthCheckNodePort"] = json!(port);
             } else if let Ok(wanted) = u16::try_from(wanted) {
-                // What is no port at all is for validation to refuse.
+                // Validation rejects values that are not port numbers.
                 self.take_port(state, wanted, reservation, known).map_err(|why| {
                     Status::internal(format_args!(
                         "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
@@ -430,7 +431,7 @@ impl Allocators {
         known: &Addresses<'_>,
     ) -> Result<(), String> {
         let (within, taken) = (self.ports.contains(port.into()), state.is_port_taken(port, known));
-        // Upstream's dry run only asks whether somebody has the port.
+        // Upstream's dry run only checks whether the port is taken.
         if !reservation.dry_run {
             state.counts.port(STATIC, within && !taken);
             if !within {
@@ -495,26 +496,26 @@ impl State {
 
 const PORT_TAKEN: &str = "provided port is already allocated";
 
-/// Numbers held for a write that is under way.
-#[must_use = "dropping a reservation gives everything back"]
+/// The IPs and ports that are reserved for a write in progress.
+#[must_use = "dropping a reservation releases its IPs and ports"]
 pub struct Reservation {
     allocators: Arc<Allocators>,
     dry_run: bool,
     addresses: Vec<IpAddr>,
     ports: Vec<u16>,
-    /// The ports of a dry run: it finds the range full where a write would.
+    /// The ports chosen by a dry run, so that it finds the range full whenever a real write would.
     shown: BTreeSet<u16>,
     obsolete_addresses: Vec<IpAddr>,
     obsolete_ports: Vec<u16>,
 }
 
 impl Reservation {
-    /// Addresses that this write takes and gives up.
+    /// The IPs that this write takes, and those that it releases.
     pub fn changes(&self) -> (&[IpAddr], &[IpAddr]) {
         if self.dry_run { (&[], &[]) } else { (&self.addresses, &self.obsolete_addresses) }
     }
 
-    /// The same of node ports.
+    /// The same for node ports.
     pub fn port_changes(&self) -> (&[u16], &[u16]) {
         if self.dry_run { (&[], &[]) } else { (&self.ports, &self.obsolete_ports) }
     }
@@ -523,7 +524,7 @@ impl Reservation {
         self.ports.contains(&port) || self.shown.contains(&port)
     }
 
-    /// A dry run shows a port, but does not hold it.
+    /// A dry run reports a port, but does not reserve it.
     fn hold_port(&mut self, state: &mut State, port: u16) {
         if self.dry_run {
             self.shown.insert(port);
@@ -533,7 +534,8 @@ impl Reservation {
         }
     }
 
-    /// The write stands. What was reserved is held by the store now, and dropping this lets go of it.
+    /// Marks the write as committed. The store now holds the allocations, so the in-memory reservation is
+    /// dropped.
     pub fn commit(self) {
         if !self.dry_run {
             self.allocators.written(&self.ports, &self.obsolete_addresses, &self.obsolete_ports);

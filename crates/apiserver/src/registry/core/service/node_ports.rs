@@ -1,7 +1,8 @@
-//! The keys that hold node ports: one for each, written and deleted together with its Service.
+//! The store keys that hold node ports: one per port, written and deleted together with its Service.
 //!
-//! Upstream has one bitmap for all, which every such write contends for and which is written apart from the Service. It is
-//! neither read nor kept here: each sort of server mends its own record from the Services.
+//! Upstream uses one bitmap, which all such writes contend for and which is written separately from the
+//! Service. Corten neither reads nor maintains it: each implementation repairs its own record from the
+//! Services.
 
 use std::{
     collections::BTreeSet,
@@ -18,8 +19,8 @@ use crate::{server::ApiServer, storage};
 
 const PREFIX: &str = "/registry/ranges/nodeports/";
 
-/// Of a Service's ports, those whose keys are written with it: more than the default range has, and few enough for the size of
-/// a request to etcd. The others are left to a repair right after.
+/// The ports whose keys are written in the Service's transaction. The limit exceeds the default range, and
+/// still fits into an etcd request. A repair writes the other keys right afterwards.
 pub(super) fn with_service(ports: &[u16]) -> &[u16] {
     &ports[..ports.len().min(3000)]
 }
@@ -28,12 +29,13 @@ pub fn key(port: u16) -> Bytes {
     format!("{PREFIX}{port}").into()
 }
 
-/// What every such key holds: an empty RangeAllocation, since who reads a store expects upstream's envelope in each value.
+/// The value of each key: an empty RangeAllocation, since tools that read the store expect upstream's
+/// envelope in every value.
 pub(super) fn value() -> Result<Bytes, Status> {
     const KIND: &str = "RangeAllocation";
     static VALUE: LazyLock<Result<Bytes, Status>> = LazyLock::new(|| {
-        let ty =
-            api::object_type("", "v1", KIND).ok_or_else(|| Status::internal("no type of RangeAllocation"))?;
+        let ty = api::object_type("", "v1", KIND)
+            .ok_or_else(|| Status::internal("the RangeAllocation type is missing"))?;
         let mut object = tree::json!({});
         storage::codec::normalize(ty, &mut object).map_err(Status::internal)?;
         storage::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
@@ -45,10 +47,10 @@ pub fn is_listed(server: &ApiServer, port: u16) -> bool {
     server.storage.store().get(&key(port)).is_some()
 }
 
-/// All keys.
+/// Lists all node port keys.
 ///
 /// # Errors
-/// What the store refused.
+/// The store's error.
 pub(super) fn listed(server: &ApiServer) -> Result<Vec<Arc<KeyValue>>, Status> {
     let found = server.storage.store().range(&Range::prefix(PREFIX));
     found.map(|found| found.kvs).map_err(|error| storage::store_error(&error))
@@ -61,11 +63,11 @@ fn plan(mut listed: Vec<Arc<KeyValue>>, services: &[Value]) -> (Vec<Arc<KeyValue
     (listed, held)
 }
 
-/// Makes the keys agree with the Services, which somebody else may have written without them. The keys must have been
-/// [`listed`] first: then the Service of each is at least as old, and none that is in use looks idle.
+/// Reconciles the keys with the Services, which another server may have written without keys. The keys must
+/// be [`listed`] before the Services are read, so that no key in use appears unused.
 ///
 /// # Errors
-/// What the store refused.
+/// The store's error.
 pub(super) async fn repair(
     server: &ApiServer,
     listed: Vec<Arc<KeyValue>>,
@@ -73,7 +75,7 @@ pub(super) async fn repair(
 ) -> Result<(), Status> {
     let (store, failed) = (server.storage.store(), |error: etcd::Error| storage::store_error(&error));
     let (idle, missing) = plan(listed, services);
-    // Who loses one of these races has nothing left to do.
+    // If one of these writes loses a race, nothing is left to do.
     for kv in idle {
         drop(store.delete_if(kv.key.clone(), kv.mod_revision).await.map_err(failed)?);
     }

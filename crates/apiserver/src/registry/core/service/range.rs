@@ -1,8 +1,8 @@
-//! A range of numbers (addresses or ports) from which numbers are handed out once.
+//! A range of numbers (IPs or ports) to allocate from.
 //!
-//! As upstream's `allocator.AllocationMapWithOffset` (KEP-3070, KEP-3668): numbers asked for by name may come
-//! from anywhere, numbers handed out on their own account come from the upper part first, so that the lower
-//! `offset` numbers stay free for those who ask by name.
+//! As in upstream's `allocator.AllocationMapWithOffset` (KEP-3070, KEP-3668), a client may request any
+//! number. Dynamic allocation uses the upper band first, so that the lowest `offset` numbers stay free for
+//! explicit requests.
 
 use apimachinery::clock::Entropy;
 
@@ -11,7 +11,7 @@ use apimachinery::clock::Entropy;
 pub struct Range {
     base: u128,
     size: u128,
-    /// How many numbers at the start are given out last.
+    /// Size of the static band at the start, which dynamic allocation uses last.
     offset: u128,
 }
 
@@ -24,12 +24,12 @@ impl Range {
         number >= self.base && number - self.base < self.size
     }
 
-    /// How many are free beside those that are held. Upstream tells no more than 63 bits hold.
+    /// How many numbers are free if `held` are taken. As upstream, the result is capped at 63 bits.
     pub fn left(&self, held: usize) -> u128 {
         self.size.min(u128::from(u64::MAX >> 1)).saturating_sub(held as u128)
     }
 
-    /// A number that is not taken: from a random place in the upper part on, then likewise in the lower.
+    /// Finds a free number, from a random start in the upper band, and then in the lower band.
     pub fn free(&self, entropy: &dyn Entropy, taken: impl Fn(u128) -> bool) -> Option<u128> {
         let middle = self.base + self.offset;
         let parts = [(middle, self.base + self.size), (self.base, middle)];
@@ -42,7 +42,7 @@ impl Range {
     }
 }
 
-/// How many of `size` numbers are kept back: one in `step`, at least 16, at most `max`; none of a small range.
+/// Size of the static band: `size / step`, at least 16 and at most `max`. A small range has none.
 pub fn static_band(size: u128, step: u128, max: u128) -> u128 {
     const MIN: u128 = 16;
     if size <= MIN { 0 } else { (size / step).clamp(MIN, max) }

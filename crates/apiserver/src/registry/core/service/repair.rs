@@ -1,5 +1,5 @@
-//! Services and IPAddresses agree: rules of upstream's `ipallocator/controller/repairip.go`. The plan is pure;
-//! [`keep`] carries it out at start and, when something has changed, some time later.
+//! Reconciles Services and IPAddresses, like upstream's `ipallocator/controller/repairip.go`. The plan is
+//! pure; [`keep`] runs it after startup, and some time after each change.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -18,17 +18,18 @@ use super::{
 };
 use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
 
-/// Who makes a Service on another server has made its IPAddress before; so long it may take at most.
+/// Another server may create an IPAddress up to this long before its Service.
 const GRACE: SignedDuration = SignedDuration::from_secs(60);
-/// Changes are looked at after this time, all that have come by then at once (upstream's resync).
+/// Changes are batched for this long before a repair (upstream's resync period).
 const DELAY: Duration = Duration::from_secs(180);
 const PATH: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 
-/// A step that mends something. `uid` is that of the IPAddress that was judged: a new Service may have the next.
+/// One repair step. `uid` identifies the IPAddress that was examined, since a new Service may own its
+/// successor.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Repair {
     Create(Value),
-    /// What is there says something else, and cannot be changed.
+    /// The existing IPAddress is wrong, and is immutable.
     Recreate {
         wanted: Value,
         uid: String,
@@ -39,7 +40,7 @@ pub enum Repair {
     },
 }
 
-/// What is wrong. `stored` are all IPAddresses, `ranges` those of all ServiceCIDRs, ready or not.
+/// Plans the repairs. `stored` has all IPAddresses, and `ranges` the CIDRs of all ServiceCIDRs, ready or not.
 pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestamp) -> Vec<Repair> {
     let by_name: BTreeMap<&str, &Value> = stored.iter().map(|object| (meta::name(object), object)).collect();
     let by_key: BTreeMap<(&str, &str), &Value> =
@@ -50,7 +51,7 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
             if !ranges.iter().any(|cidr| cidr.contains(&address)) {
                 tracing::warn!(
                     service = meta::name(service), namespace = meta::namespace(service), %address,
-                    "the address is in no ServiceCIDR; make the Service anew"
+                    "the cluster IP is not in any ServiceCIDR; recreate the Service"
                 );
                 continue;
             }
@@ -68,7 +69,7 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
                 if other.is_some_and(|other| held_addresses(other).contains(&address)) {
                     tracing::warn!(
                         service = meta::name(service), namespace = meta::namespace(service), %address,
-                        "the address belongs to another Service; make this one anew"
+                        "the cluster IP is allocated to another Service; recreate this Service"
                     );
                     continue;
                 }
@@ -124,10 +125,10 @@ fn is_labelled(object: &Value, address: &IpAddr) -> bool {
     })
 }
 
-/// Mends everything once. Answers whether all was old enough to be judged.
+/// Runs one repair. Returns whether every IPAddress was old enough to be judged.
 ///
 /// # Errors
-/// The first write that was refused for another reason than that somebody else was faster.
+/// The first failed write, other than one that lost a race.
 pub async fn once(server: &Arc<ApiServer>) -> Result<bool, Status> {
     let Some((resource, cidrs)) = addresses::resources() else { return Ok(true) };
     let Some(services) = api::resource("", "v1", "services") else { return Ok(true) };
@@ -139,7 +140,7 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<bool, Status> {
     ranges.extend(
         storage.kept_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
     );
-    // What a Service holds that cannot be decrypted would look left over.
+    // The allocations of a Service that cannot be decrypted would appear leaked.
     storage.knew_the_rules(era)?;
     let now = server.clock.now();
     let repairs = plan(&services, &stored, &ranges, now);
@@ -165,7 +166,7 @@ async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
     match repair {
         Repair::Create(object) => call(Method::POST, PATH.into(), Some(object)).await,
         Repair::Delete { name, uid } => {
-            tracing::warn!(name, "an IPAddress is of no Service; deleting it");
+            tracing::warn!(name, "deleting an IPAddress that belongs to no Service");
             call(Method::DELETE, format!("{PATH}/{name}"), only(uid)).await
         }
         Repair::Recreate { wanted: object, uid } => {
@@ -175,7 +176,7 @@ async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
     }
 }
 
-/// Mends what has changed, until the server ends.
+/// Repairs after changes, until the server stops.
 pub async fn keep(server: Arc<ApiServer>) {
     let ranges: Vec<KeyRange> = [("", "services"), (addresses::GROUP, "ipaddresses")]
         .into_iter()
@@ -185,7 +186,8 @@ pub async fn keep(server: Arc<ApiServer>) {
     server.shutdown.run_until_cancelled(turns).await;
 }
 
-/// Repairs some time after the start, a change in `ranges` or a repair that left something, or when told to do it `at_once`.
+/// Runs `repair` with a delay after startup, a change in `ranges` or an incomplete repair, and immediately
+/// when `at_once` is notified.
 async fn in_turns<F>(store: &Store, ranges: &[KeyRange], at_once: &Notify, repair: impl Fn() -> F)
 where
     F: Future<Output = Result<bool, Status>>,
@@ -204,12 +206,12 @@ where
             () = at_once.notified() => {}
             () = waited => {}
         }
-        // Before the repair looks: what changes while it writes is for the next one.
+        // Watch before the repair reads, so that changes during it trigger the next one.
         watches = watch(store, ranges);
         let done = repair().await;
         is_whole = done == Ok(true);
         if let Err(status) = done {
-            tracing::warn!(error = %status, "repairing the addresses of Services");
+            tracing::warn!(error = %status, "failed to repair the IP and node port allocations of Services");
         }
     }
 }
@@ -296,14 +298,14 @@ mod tests {
         let both = [address("10.0.0.1", "a"), address("fd00::1", "a")];
         check(std::slice::from_ref(&a), &both, &[]);
         check(std::slice::from_ref(&a), &both[..1], &["create fd00::1 \"a\""]);
-        // Headless ones, those of no address and those outside every range want none.
+        // Headless Services, and those with no IP or one outside every range, need no IPAddress.
         check(&[service("h", &["None"]), service("o", &["192.168.0.1"])], &[], &[]);
         check(
             &[json!({"metadata": {}, "spec": {"type": "ExternalName", "clusterIP": "10.0.0.1"}})],
             &[],
             &[],
         );
-        // An IPAddress of something else, of a Service that is gone, or without our labels, is made anew.
+        // An IPAddress is recreated if its parent is not a Service or is gone, or if it lacks our labels.
         let one = service("a", &["10.0.0.1"]);
         let mut gateway = address("10.0.0.1", "a");
         gateway["spec"]["parentRef"]["resource"] = json!("gateways");
@@ -314,7 +316,7 @@ mod tests {
         }
         // Of two Services with one address the one that the IPAddress names keeps it.
         check(&[one.clone(), service("b", &["10.0.0.1"])], &[address("10.0.0.1", "b")], &[]);
-        // Left behind: by nobody of ours, just now, some time ago, after an exchange.
+        // Leftovers: managed by another controller, new, old, and after an IP change.
         let mut other = address("10.0.0.9", "gone");
         other["metadata"]["labels"] = json!({"ipaddress.kubernetes.io/managed-by": "me"});
         let mut young = address("10.0.0.8", "gone");

@@ -31,7 +31,7 @@ impl World {
         look(&Addresses { ranges: self.ranges.clone(), listed: &listed, port_listed: &port_listed })
     }
 
-    /// As a write: reserves, writes the objects if it is to stand, and commits.
+    /// Simulates a write: reserves, and if it `stands`, writes the objects and commits.
     fn write(&self, s: &mut Value, old: Option<&Value>, dry_run: bool, stands: bool) -> Result<(), Status> {
         let reservation = self.look(|known| self.allocators.reserve(s, old, dry_run, known))?;
         if stands {
@@ -60,7 +60,7 @@ fn service(spec: Value) -> Value {
     json!({"metadata": {"name": "s"}, "spec": spec})
 }
 
-/// Reserves and commits; the spec, or the message.
+/// Reserves and commits. Returns the spec or the error message.
 fn create(a: &World, spec: Value) -> Result<Value, String> {
     let mut s = service(spec);
     a.write(&mut s, None, false, true).map_err(|e| e.message)?;
@@ -207,7 +207,7 @@ fn ports_of_different_numbers_share_a_node_port_only_by_an_update() {
     }
 }
 
-/// A second range serves when the first is full; Services from before there were IPAddresses keep theirs.
+/// A second range is used when the first is full. Services that predate IPAddresses keep their IPs.
 #[test]
 fn several_ranges() {
     let mut a = allocators(&["10.0.0.0/30"]);

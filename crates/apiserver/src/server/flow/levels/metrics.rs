@@ -1,4 +1,5 @@
-//! The levels at `/metrics`, under upstream's names (page "API Priority and Fairness", "Observability").
+//! Metrics of the priority levels, under upstream's names (Kubernetes docs, "API Priority and Fairness",
+//! "Observability").
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,25 +14,31 @@ const WAITS: [f64; 14] =
 
 pub(super) type Waits = Tally<{ WAITS.len() }>;
 
-/// A name, what it says, and its value for a level that has one.
+/// A gauge's name, its help text, and its value for a level that has one.
 type Gauge = (&'static str, &'static str, fn(&Room) -> Option<u32>);
 
 const GAUGES: [Gauge; 4] = [
-    ("nominal_limit_seats", "A level's part of all seats.", |room| room.limited.map(|_| room.nominal)),
-    ("current_limit_seats", "The same; seats are borrowed one by one.", |room| {
+    ("nominal_limit_seats", "Nominal number of seats of each priority level.", |room| {
         room.limited.map(|_| room.nominal)
     }),
-    ("upper_limit_seats", "Its seats with all that it may borrow.", |room| room.limited.map(|_| room.most)),
-    ("lower_limit_seats", "The seats that it does not lend.", |room| {
+    (
+        "current_limit_seats",
+        "Current seat limit; equal to the nominal one, since seats are borrowed per request.",
+        |room| room.limited.map(|_| room.nominal),
+    ),
+    ("upper_limit_seats", "Upper seat limit, including borrowed seats.", |room| {
+        room.limited.map(|_| room.most)
+    }),
+    ("lower_limit_seats", "Lower seat limit: the seats that are never lent.", |room| {
         room.limited.map(|_| room.nominal - room.lendable)
     }),
 ];
 
 const BY_SCHEMA: [(&str, &str); 4] = [
-    ("current_executing_seats", "Seats that are taken."),
-    ("current_executing_requests", "Requests that have seats."),
-    ("current_inqueue_seats", "Seats that are waited for."),
-    ("current_inqueue_requests", "Requests that wait."),
+    ("current_executing_seats", "Number of seats in use."),
+    ("current_executing_requests", "Number of executing requests."),
+    ("current_inqueue_seats", "Number of seats that queued requests need."),
+    ("current_inqueue_requests", "Number of queued requests."),
 ];
 
 impl Room {
@@ -52,7 +59,7 @@ impl Room {
 }
 
 impl Levels {
-    /// In Prometheus' text form.
+    /// Writes the metrics in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
         let state = self.lock();
         for (name, help, get) in GAUGES {
@@ -73,14 +80,14 @@ impl Levels {
             }
         }
         let name = "apiserver_flowcontrol_dispatched_requests_total";
-        let mut family = Samples::counter(out, name, "Requests that were given seats.");
+        let mut family = Samples::counter(out, name, "Number of dispatched requests.");
         for (level, room) in &state.levels {
             for (schema, seated) in &room.schemas {
                 family.sample(&[("flow_schema", schema), ("priority_level", level)], seated.dispatched);
             }
         }
         let name = "apiserver_flowcontrol_rejected_requests_total";
-        let mut family = Samples::counter(out, name, "Requests that were given none.");
+        let mut family = Samples::counter(out, name, "Number of rejected requests.");
         for (level, room) in &state.levels {
             for ((schema, why), count) in &room.rejected {
                 family.sample(
@@ -90,9 +97,9 @@ impl Levels {
             }
         }
         let name = "apiserver_flowcontrol_request_wait_duration_seconds";
-        let mut family = Samples::histogram(out, name, "How long requests waited.");
+        let mut family = Samples::histogram(out, name, "Time that requests waited in a queue, in seconds.");
         for (level, room) in &state.levels {
-            // Most get their seats at once, and are counted only as dispatched.
+            // Most requests get their seats immediately, and are counted only as dispatched.
             let mut waits = room.waits.clone();
             for (schema, seated) in &room.schemas {
                 let some = waits.entry((schema.clone(), true)).or_default();

@@ -1,4 +1,5 @@
-//! `dump_requests`: who waits, in upstream's columns. Those at work are not written down: each request would pay for it.
+//! The `dump_requests` endpoint: queued requests, in upstream's columns. Executing requests are not listed,
+//! since tracking them would slow down every request.
 
 use jiff::Timestamp;
 
@@ -6,7 +7,7 @@ use super::Levels;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::flow::dump::heads;
 
-/// The fifth is spelt as upstream's.
+/// The fifth column keeps upstream's spelling.
 const COLUMNS: [&str; 10] = [
     "PriorityLevelName",
     "FlowSchemaName",
@@ -22,15 +23,15 @@ const COLUMNS: [&str; 10] = [
 const DETAILS: [&str; 8] =
     ["UserName", "Verb", "APIPath", "Namespace", "Name", "APIVersion", "Resource", "SubResource"];
 const NOT_STARTED: &str = "0001-01-01T00:00:00Z";
-/// Characters of a cell. Every line is filled up to the widest.
+/// Character limit per cell, since every row is padded to the widest.
 const WIDEST: usize = 512;
 
-/// What a client has chosen must neither begin a line nor talk to a terminal.
+/// Escapes client-supplied text, which must not inject lines or terminal control sequences.
 fn cell(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(WIDEST).collect()
 }
 
-/// The cells below [`DETAILS`].
+/// The cells for the [`DETAILS`] columns.
 pub(super) fn details(user: &UserInfo, info: &RequestInfo) -> Vec<String> {
     let version = match info.api_group.as_str() {
         "" => info.api_version.clone(),
@@ -50,7 +51,7 @@ pub(super) fn details(user: &UserInfo, info: &RequestInfo) -> Vec<String> {
 }
 
 impl Levels {
-    /// The table, with its head.
+    /// The table, with its header row.
     pub fn waiting(&self, with_details: bool, now: Timestamp) -> Vec<Vec<String>> {
         let mut head = heads(&COLUMNS);
         if with_details {
