@@ -1,7 +1,7 @@
-//! What writes of a Deployment of 10 KiB cost: whole requests, but for the connection, over a store on disk.
+//! Benchmark of writes of a 10 KiB Deployment: whole requests without the connection, over a store on disk.
 //!
-//! `cargo bench -p apiserver --bench requests [NAME…]` prints microseconds of processor time for each request, of the
-//! server and its store.
+//! `cargo bench -p apiserver --bench requests [NAME…]` prints the CPU time of the server and its store per
+//! request, in microseconds.
 
 #[path = "../tests/world.rs"]
 #[allow(dead_code, reason = "tests use more of it")]
@@ -10,7 +10,7 @@ mod world;
 use tree::{List, Value, json};
 use world::{Answer, World};
 
-/// As the program has it.
+/// The same allocator as in the `corten` binary.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -18,7 +18,7 @@ const PATH: &str = "/apis/apps/v1/namespaces/default/deployments";
 const OBJECTS: usize = 128;
 const REQUESTS: usize = 1000;
 
-/// What is sent the n-th time.
+/// A benchmark's request. The function builds the n-th body.
 type Request = (&'static str, &'static str, &'static str, fn(usize) -> String);
 
 const ALL: [Request; 6] = [
@@ -54,7 +54,7 @@ fn name(n: usize) -> String {
     format!("d-{}", n % OBJECTS)
 }
 
-/// Nanoseconds of all threads.
+/// The CPU time of all threads, in nanoseconds.
 fn used() -> u64 {
     let tasks = std::fs::read_dir("/proc/self/task").expect("the process' threads");
     let of = |task: std::fs::DirEntry| {
@@ -80,7 +80,7 @@ async fn main() {
         for n in 0..2 * OBJECTS {
             send(&world, ALL[1], n).await;
         }
-        // what making the bodies takes is no cost of the server's
+        // Building the bodies does not count as the server's cost.
         let begin = used();
         (0..REQUESTS).for_each(|n| drop(std::hint::black_box((request.3)(n))));
         let (bodies, begin) = (used() - begin, used());

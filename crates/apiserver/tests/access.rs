@@ -1,4 +1,4 @@
-//! Denied means denied: the whole way of a request, for users who may not.
+//! Tests of authentication and authorization through the whole request pipeline.
 
 use std::sync::Arc;
 
@@ -160,7 +160,7 @@ async fn service_account_tokens() {
         user["groups"],
         json!(["system:serviceaccounts", "system:serviceaccounts:default", "system:authenticated"])
     );
-    // Without the right it is 403, expired it is 401, whatever is public.
+    // A token without the permission gets 403. An expired one gets 401, even on public paths.
     assert_eq!(get(&world, "/api/v1/nodes", &token).await.code, 403);
     world.advance(600 + 61);
     for path in ["/api/v1/nodes", "/healthz"] {
@@ -189,7 +189,7 @@ async fn pod_bound_tokens() {
     assert_eq!(code, 409, "{message}");
     let made = world.post(path, request(pod["metadata"]["uid"].as_str().unwrap())).await.ok();
     let token = made["status"]["token"].as_str().unwrap();
-    // What the answer says is an hour; the token itself is good for a year.
+    // The response reports an hour, but the token itself is valid for a year.
     assert_eq!(made["status"]["expirationTimestamp"], "2023-11-14T23:13:27Z");
     world.advance(24 * 3600);
     assert_eq!(get(&world, "/healthz", token).await.code, 200);
@@ -242,7 +242,7 @@ async fn roles_count_at_once() {
         "rbac.authorization.k8s.io"}], "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
     world.post(bindings, binding).await.ok();
-    // `view` is a sum of roles, so this also shows that sums are made.
+    // `view` is an aggregated role, so this also tests aggregation.
     assert_eq!(get(&world, pods, "jane-token").await.code, 200);
     assert_eq!(get(&world, "/api/v1/namespaces/kube-system/pods", "jane-token").await.code, 403);
     assert_eq!(get(&world, "/api/v1/namespaces/default/secrets", "jane-token").await.code, 403);
@@ -290,7 +290,8 @@ async fn a_local_review_stays_in_its_namespace() {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}});
         world.post("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", binding).await.ok();
     }
-    // Who asks, where, about which namespace and resource; the code, and whether joe may.
+    // The requesting user, the URL, the namespace and resource under review; the expected code, and whether
+    // joe is allowed.
     for (user, at, namespace, resource, expect) in [
         ("jane", "default", "default", "pods", (201, Some(true))),
         ("jane", "default", "default", "secrets", (201, Some(false))),
@@ -418,7 +419,7 @@ async fn only_the_proxy_in_front_says_who_asks() {
     config.authentication.request_header = Some(proxies.unwrap());
     config.authentication.x509 = Some(Arc::new(x509::Verifier::new(clients.pem().as_bytes()).unwrap()));
     let world = World::with(config);
-    // Who has a client's certificate is that client, and has no rights.
+    // An ordinary client certificate authenticates only that client, which has no permissions.
     for (authority, name, expect) in
         [(&front, "proxy", 200), (&front, "other", 401), (&clients, "proxy", 403)]
     {

@@ -1,4 +1,5 @@
-//! Admission through the whole server: defaults and limits of a namespace, quotas under many writers, Pod Security.
+//! Tests of admission through the whole server: namespace defaults and limits, quotas with concurrent
+//! writers, and Pod Security.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,7 @@ fn pod(name: &str, cpu: &str) -> Value {
         {"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}}}]}})
 }
 
-/// A quota that its controller has taken note of.
+/// Creates a quota with the status that its controller would write.
 async fn quota(w: &World, name: &str, spec: Value) {
     let hard = spec["hard"].clone();
     w.post(QUOTAS, json!({"metadata": {"name": name}, "spec": spec})).await.ok();
@@ -67,7 +68,7 @@ async fn limits_of_a_namespace() {
 #[tokio::test]
 async fn quotas() {
     let w = World::new().await;
-    // Nobody has counted yet.
+    // Usage has not been counted yet.
     let hard = json!({"hard": {"pods": "2", "requests.cpu": "1"}});
     w.post(QUOTAS, json!({"metadata": {"name": "new"}, "spec": hard})).await.ok();
     w.post(PODS, pod("free", "1")).await.ok();
@@ -103,7 +104,7 @@ async fn quotas() {
         )
     );
 
-    // An update costs the difference.
+    // An update is charged the difference.
     quota(&w, "s", json!({"hard": {"services": "5", "services.nodeports": "1"}})).await;
     let services = "/api/v1/namespaces/default/services";
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 1, "name": "a"}, {"port": 2, "name": "b"}]}});
@@ -121,7 +122,7 @@ async fn quotas() {
     assert_eq!(used(&w, "s").await, json!({"services": "1", "services.nodeports": "1"}));
 }
 
-/// Random numbers besides those of the world's own server.
+/// A source of random numbers distinct from that of the world's own server.
 struct Other(AtomicU64);
 
 impl Entropy for Other {
@@ -148,7 +149,7 @@ fn another(w: &World) -> Arc<ApiServer> {
     ApiServer::build(config, w.store.clone(), w.clock.clone(), Arc::new(Other(AtomicU64::new(7))))
 }
 
-/// The code of a create.
+/// The status code of a create.
 async fn post(server: &Arc<ApiServer>, path: &str, object: &Value) -> u16 {
     let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
     let request = Request::post(path).header("content-type", "application/json");
@@ -156,13 +157,13 @@ async fn post(server: &Arc<ApiServer>, path: &str, object: &Value) -> u16 {
     server.handle(Peer::Identity(admin.into()), request).await.status().as_u16()
 }
 
-/// Many writers at once never get more than there is. They may get less.
+/// Concurrent writers never exceed a quota, though they may get less.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn two_servers_never_exceed_a_quota() {
     let w = World::new().await;
     quota(&w, "count", json!({"hard": {"pods": "50"}})).await;
     quota(&w, "cpu", json!({"hard": {"requests.cpu": "4"}})).await;
-    // The second server knows nothing of the line before the first one.
+    // The second server does not share the first one's queue.
     let other = another(&w);
     let pods: List = (0..120).map(|i| pod(&format!("p{i}"), "100m")).collect();
     let servers = [&w.server, &other].into_iter().cycle();
@@ -172,14 +173,14 @@ async fn two_servers_never_exceed_a_quota() {
     let stored = w.get(PODS).await.ok()["items"].as_array().unwrap().len();
     assert_eq!(stored, made);
     assert!(made <= 40, "{made}");
-    // Who lost too many races to the other server is told so, and may have been charged.
+    // A request that lost too many races to the other server gets a conflict, and may have been charged.
     assert_eq!(made + refused + codes.iter().filter(|code| **code == 409).count(), 120, "{codes:?}");
     let cpu = used(&w, "cpu").await["requests.cpu"].as_str().unwrap().to_owned();
     let cpu = apimachinery::quantity::Quantity::parse(&cpu).unwrap().milli_value();
     assert!(cpu <= 4000 && cpu >= i64::try_from(made).unwrap() * 100, "{cpu} {made}");
 }
 
-/// One server alone: exactly what there is.
+/// A single server admits exactly the quota.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn quotas_of_one_server_are_exact() {
     let w = World::new().await;
@@ -191,7 +192,7 @@ async fn quotas_of_one_server_are_exact() {
     assert_eq!(used(&w, "cpu").await, json!({"requests.cpu": "4"}));
 }
 
-/// A server whose store is on this thread, and writes only while the test waits.
+/// A server whose store runs on this thread, and writes only while the test awaits.
 async fn stepped() -> (World, etcd::Store) {
     let disk = Arc::new(etcd::disk::SimDisk::seeded(1));
     let (store, writer) = etcd::Store::open(etcd::Config::default(), disk).unwrap();
@@ -215,7 +216,7 @@ async fn an_update_is_not_refused_for_what_its_object_has_got_meanwhile() {
     for request in &mut requests {
         assert!(futures::poll!(request).is_pending());
     }
-    // Both have read a Service without a balancer.
+    // Both requests have read the Service without a load balancer.
     let [first, second] = requests;
     let changed = first.await.ok();
     assert_eq!(second.await.ok()["spec"], changed["spec"]);
@@ -232,7 +233,7 @@ async fn who_hangs_up_has_nobody_charged_twice() {
     }
     let [first, mut second, third] = requests;
     first.await.ok();
-    // The second charges for itself and the third, and is gone before the store answers.
+    // The second request charges for itself and the third, and is dropped before the store responds.
     assert!(futures::poll!(&mut second).is_pending());
     assert_eq!(store.waiting(), 1);
     drop(second);
@@ -358,7 +359,7 @@ async fn a_claim_counts_as_the_extended_resource_of_its_class() {
     let pod =
         w.post(PODS, json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}})).await.ok();
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod["metadata"]["uid"], "controller": true});
-    // The pod has paid for its first.
+    // The pod has already been charged for its first claim.
     for (name, code, expect) in [("a", 201, "1"), ("b", 201, "2"), ("c", 403, "2")] {
         let claim = json!({"spec": {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}},
             "metadata": {"name": name, "ownerReferences": [owner], "annotations": {"resource.kubernetes.io/extended-resource-claim": "true"}}});
@@ -389,7 +390,7 @@ async fn a_limit_range_does_not_see_the_huge_pages_of_a_whole_pod() {
     assert!(w.post(PODS, pod).await.fault().2.contains("No limit is specified"));
 }
 
-/// The quota comes last: it is charged for what the others have added.
+/// The quota runs last, so it is charged for what the other plugins added.
 #[tokio::test]
 async fn a_pod_gets_what_its_account_and_its_classes_say() {
     let w = World::new().await;

@@ -1,5 +1,5 @@
-//! Extension servers: one of our own over HTTPS, which insists on the front proxy's certificate, and what clients see
-//! of it through the API server. It goes, comes back, hangs, lies and talks too much.
+//! Tests of the aggregation layer, with an HTTPS extension server that requires the front proxy's
+//! certificate. The server goes down, comes back, hangs, and returns invalid or oversized responses.
 
 use std::convert::Infallible;
 use std::io::Read as _;
@@ -50,28 +50,28 @@ fn text(code: u16, kind: &str, text: impl Into<Bytes>) -> Response<Content> {
     Response::builder().status(code).header("content-type", kind).body(body).unwrap()
 }
 
-/// A request on its way takes much room, and a long test has room for few: all of them wait elsewhere.
+/// Request futures are large and a long test would overflow its stack, so they are boxed.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 fn boot(world: &World) -> Boxed<'_, ()> {
     Box::pin(async { apiserver::bootstrap::run(&world.server).await.unwrap() })
 }
 
-/// How it behaves.
+/// The extension server's behaviour.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Mode {
     Good,
-    /// Knows nothing of OpenAPI v3.
+    /// Does not serve OpenAPI v3.
     Older,
-    /// Answers 503 to who asks for its discovery.
+    /// Returns 503 for discovery.
     Starting,
-    /// Answers 503 to everything.
+    /// Returns 503 for everything.
     Down,
-    /// Never answers.
+    /// Never responds.
     Hangs,
-    /// Its discovery is no discovery, its specification is a list.
+    /// Returns invalid discovery, and a list as its OpenAPI document.
     Lies,
-    /// Its discovery is larger than anybody wants.
+    /// Returns oversized discovery.
     Endless,
 }
 
@@ -80,7 +80,7 @@ struct Extension {
     authority: Signer,
     port: u16,
     mode: Arc<Mutex<Mode>>,
-    /// What was asked of it: method and target, and the headers.
+    /// The requests that it received: method and target, and the headers.
     seen: Arc<Mutex<Vec<(String, HeaderMap)>>>,
 }
 
@@ -260,7 +260,7 @@ impl Extension {
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, now, log) = (acceptor.clone(), now.clone(), log.clone());
                 tokio::spawn(async move {
-                    // Whoever shows no certificate does not come in.
+                    // Clients without a certificate are rejected.
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = service_fn(move |request: Request<Incoming>| {
                         let mode = *now.lock().unwrap();
@@ -305,7 +305,7 @@ impl Extension {
         }
     }
 
-    /// From now on it behaves so, and the API server has reason to look.
+    /// Switches the mode, and triggers a new check by the API server.
     async fn be(&self, mode: Mode) {
         *self.mode.lock().unwrap() = mode;
         let change = json!({"metadata": {"annotations": {"mode": format!("{mode:?}")}}});
@@ -369,7 +369,7 @@ impl Extension {
         seen.iter().rfind(|(line, _)| line.starts_with(beginning)).unwrap().1.clone()
     }
 
-    /// How often it has been asked for this.
+    /// The number of requests for this path.
     fn asked_for(&self, path: &str) -> usize {
         let wanted = format!("GET {path}");
         self.seen.lock().unwrap().iter().filter(|(line, _)| *line == wanted).count()
@@ -410,7 +410,7 @@ async fn an_extension_server() {
     let condition = e.until("Passed").await;
     assert_eq!((&condition["status"], &condition["message"]), (&json!("True"), &json!("all checks passed")));
 
-    // Who asks is told, and nothing that the client says of that.
+    // The user's identity is forwarded, and the client's own identity headers are not.
     let mut user = UserInfo::new("jane", &["dev", "system:authenticated", "system:masters"]);
     user.uid = "u-1".into();
     user.extra.insert("example.com/scopes".into(), vec!["a".into(), "b".into()]);
@@ -433,7 +433,7 @@ async fn an_extension_server() {
     assert_eq!(all("x-forwarded-uri"), [THINGS]);
     assert!(all("authorization").is_empty() && all("x-remote-extra-more").is_empty());
 
-    // Authorized here, before anything goes there.
+    // A request is authorized before it is forwarded.
     let before = e.seen.lock().unwrap().len();
     let nobody = UserInfo::new("nobody", &["system:authenticated"]);
     let request = Request::get(THINGS).body(apiserver::server::body("")).unwrap();
@@ -442,7 +442,7 @@ async fn an_extension_server() {
     let asked = e.seen.lock().unwrap()[before..].iter().filter(|(line, _)| line.contains(THINGS)).count();
     assert_eq!(asked, 0);
 
-    // A watch is a stream, a faulty path is theirs to refuse, a redirect leads nowhere.
+    // A watch is streamed, an invalid path is left to the extension server, and a redirect is rejected.
     let mut events = e.watch(&format!("{THINGS}?watch=true")).await;
     for n in 0..3 {
         assert_eq!(events.next().await.unwrap(), json!({ "n": n }));
@@ -454,7 +454,7 @@ async fn an_extension_server() {
     let refusal = "the backend attempted to redirect this request, which is not permitted";
     assert_eq!(failure(&e.get(&format!("{V1}/redirect")).await), (502, refusal));
 
-    // Another protocol.
+    // A protocol upgrade.
     let request = Request::post(format!("{THINGS}/x/exec")).header(header::HOST, "h");
     let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "echo");
     let answer = e.connection(request.body(Empty::new()).unwrap()).await;
@@ -469,7 +469,7 @@ async fn an_extension_server() {
     assert_eq!(&heard, b"olleh");
     assert_eq!(e.last(&format!("POST {THINGS}/x/exec"))["x-remote-user"], "admin");
 
-    // Discovery, in each form and in its place: after what is built in, before custom kinds.
+    // Discovery in each format lists the group after built-in groups and before custom ones.
     assert_eq!(e.get(V1).await.ok()["resources"], resources());
     let (mine, names) = e.discovery().await;
     assert_eq!((names[0].as_str(), names.len() > 20), ("apiregistration.k8s.io", true));
@@ -484,7 +484,7 @@ async fn an_extension_server() {
     let group = e.get("/apis/ext.test").await.ok();
     assert_eq!(group["preferredVersion"]["groupVersion"], "ext.test/v1");
 
-    // OpenAPI: of v3 the index here and the document there, v2 in one.
+    // OpenAPI: v3 is indexed here and proxied, and v2 is merged.
     let index = e.get("/openapi/v3").await.ok();
     let url = index["paths"]["apis/ext.test/v1"]["serverRelativeURL"].as_str().unwrap();
     assert_ne!(index["paths"]["apis/apps/v1"]["serverRelativeURL"], "/openapi/v3/apis/apps/v1?hash=mine");
@@ -515,7 +515,7 @@ async fn an_extension_server() {
     flate2::read::GzDecoder::new(&*packed).read_to_end(&mut bytes).unwrap();
     assert!(bytes.windows(14).any(|w| w == b"test.ext.Thing"));
 
-    // It goes: clients are told, and the group stays in its place. It comes back.
+    // The server goes down: clients see that, and the group keeps its position. Then it comes back.
     e.be(Mode::Down).await;
     let condition = e.until("FailedDiscoveryCheck").await;
     let message = condition["message"].as_str().unwrap();
@@ -529,7 +529,7 @@ async fn an_extension_server() {
         "aggregator_unavailable_apiservice{name=\"v1.apps\"} 0",
         "aggregator_unavailable_apiservice_total{name=\"v1.ext.test\",reason=\"FailedDiscoveryCheck\"} 1",
     ] {
-        // Counted when it has been written.
+        // The metric is updated after the status is written.
         while !e.get("/metrics").await.text.contains(line) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -547,7 +547,7 @@ async fn an_extension_server() {
     assert_eq!(e.discovery().await.0, Value::Null);
 }
 
-/// Its OpenAPI v3 is made of its v2.
+/// Its OpenAPI v3 is converted from its v2.
 #[tokio::test]
 async fn what_goes_on_is_what_was_authorized() {
     let e = Extension::new().await;
@@ -618,7 +618,7 @@ async fn discovery_is_read_until_it_comes_and_again_after_an_absence() {
 #[tokio::test]
 async fn hostile_servers() {
     let e = Extension::new().await;
-    // Lies and torrents: it is there, and nobody else suffers.
+    // With invalid or oversized documents the server stays available, and other APIs are unaffected.
     *e.mode.lock().unwrap() = Mode::Lies;
     e.register().await;
     e.until("Passed").await;
@@ -633,12 +633,12 @@ async fn hostile_servers() {
     e.register().await;
     e.until("Passed").await;
     assert_eq!(e.discovery().await.0["versions"][0]["freshness"], "Stale");
-    // An answer that stops in the middle is broken off.
+    // A response that stalls midway is aborted.
     let stalled = e.raw("GET", &format!("{V1}/stall"), &[], Vec::new()).await;
     assert_eq!(stalled.status(), 200);
     assert!(stalled.into_body().collect().await.is_err());
 
-    // It hangs: discovery is given up soon, a request after its time.
+    // The server hangs: discovery times out early, and a request at its own timeout.
     *e.mode.lock().unwrap() = Mode::Hangs;
     let answer = e.get(THINGS).await;
     assert_eq!((answer.code, answer.json()["reason"].clone()), (504, json!("Timeout")));
@@ -646,7 +646,7 @@ async fn hostile_servers() {
     e.until("FailedDiscoveryCheck").await;
     assert_eq!(failure(&e.get(THINGS).await), (503, "service unavailable"));
 
-    // Not the server that its certificate should speak for.
+    // The server's certificate is not signed by the CA in the bundle.
     e.be(Mode::Good).await;
     let stranger = Signer::new();
     e.delete(&format!("{SERVICES}/v1.ext.test")).await.ok();
@@ -725,8 +725,8 @@ async fn what_connection_names_does_not_go_on() {
     assert_eq!(has, [false, true, true, true]);
 }
 
-/// A server of HTTP/2 that allows so many streams, and whose answers never end. It counts its connections.
-/// Each of the first says one of the `frames`, and no more.
+/// An HTTP/2 server with a stream limit, whose responses never end. It counts its connections. Each of the
+/// first connections sends only one of the `frames`.
 async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>, Address, Arc<AtomicUsize>) {
     let (acceptor, listener, to) = listening("h2").await;
     async fn endless(request: Request<Incoming>) -> Result<Response<Content>, Infallible> {
@@ -785,7 +785,7 @@ async fn a_read_that_meets_the_end_of_a_kept_connection_is_sent_again() {
                 head.push(stream.read_u8().await.unwrap());
             }
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-            // It closes when the second request has left.
+            // Close after the second request has been sent.
             let _ = stream.read_u8().await;
         }
     });
@@ -843,7 +843,7 @@ async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
     }
 }
 
-/// Neither by the window of a connection, nor by its number of streams.
+/// Unread responses exhaust neither a connection's flow control window nor its stream limit.
 #[tokio::test]
 async fn answers_that_nobody_reads_hold_up_no_others() {
     let (server, to, _) = endless_server(100, Vec::new()).await;
@@ -884,7 +884,7 @@ async fn a_change_of_protocols_is_audited_as_such_on_any_path() {
     let e = Extension::with(config).await;
     e.register().await;
     e.until("Passed").await;
-    // Here it is a name, and no subresource that is known to stay open.
+    // Here `exec` is an object name, not a known long-running subresource.
     let request = Request::post(format!("{THINGS}/exec")).header(header::HOST, "h");
     let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "echo");
     let answer = e.connection(request.body(Empty::new()).unwrap()).await;

@@ -1,4 +1,5 @@
-//! Small things by which a client could tell this server from upstream's (docs/compatibility/api-server.md).
+//! Tests of small behaviours by which a client could tell this server from upstream's
+//! (docs/compatibility/api-server.md).
 
 use tree::{Value, json};
 
@@ -25,7 +26,7 @@ async fn claim_templates_say_what_they_are() {
     let claim = &made["spec"]["volumeClaimTemplates"][0];
     assert_eq!((&claim["apiVersion"], &claim["kind"]), (&json!("v1"), &json!("PersistentVolumeClaim")));
     assert_eq!(w.get(sets).await.ok()["items"][0]["spec"], made["spec"]);
-    // Said or not, it is no change, and nobody else comes to own them.
+    // With or without these fields the write is a no-op, and they get no new owner.
     for again in [set, made.clone()] {
         assert_eq!(w.put(&format!("{sets}/s?fieldManager=other"), again).await.ok(), made);
     }
@@ -169,7 +170,7 @@ async fn a_get_waits_for_its_version() {
     let w = World::new().await;
     let maps = format!("{CORE}/configmaps");
     let next = format!("{maps}/a?resourceVersion={}", w.store.revision() + 1);
-    // Elsewhere the next version may be anybody's.
+    // On an external etcd, another test may take the next revision.
     if !World::is_elsewhere() {
         let (got, made) =
             futures::future::join(w.get(&next), w.post(&maps, json!({"metadata": {"name": "a"}}))).await;
@@ -362,7 +363,7 @@ async fn a_claim_is_cloned_without_naming_a_group() {
     }
 }
 
-/// Stores an object as a server did that knew nothing of these fields of its spec.
+/// Stores an object as an older server would, without these spec fields.
 async fn store_without(w: &World, (group, plural): (&str, &str), mut object: Value, fields: &[&str]) {
     for field in fields {
         object["spec"].as_object_mut().unwrap().remove(*field).unwrap();
@@ -393,7 +394,7 @@ async fn any_write_stores_the_defaults_that_an_object_lacks_without_generation_o
         answer.ok();
         let now = w.get(&path).await.ok();
         assert_eq!(now["spec"], made["spec"], "{name}");
-        // A deletion makes one of its own.
+        // A deletion increments the generation itself.
         let generation = if name == "delete" { 2 } else { 1 };
         assert_eq!(now["metadata"]["generation"].as_i64(), Some(generation), "{name}");
         let owners = now["metadata"]["managedFields"].as_array().unwrap();
@@ -409,7 +410,7 @@ async fn the_mark_of_an_eviction_stores_the_defaults_too() {
     let mut pod = template();
     pod["metadata"] = json!({"name": "p", "finalizers": ["example.com/held"]});
     w.post(&format!("{CORE}/pods"), pod).await.ok();
-    // It is going already, so that the mark is all that is written.
+    // The object is already terminating, so only the mark is written.
     w.delete(&path).await.ok();
     store_without(&w, ("", "pods"), w.get(&path).await.ok(), &["enableServiceLinks"]).await;
     let eviction = json!({"kind": "Eviction", "apiVersion": "policy/v1", "metadata": {"name": "p"}});
@@ -446,7 +447,7 @@ async fn the_overhead_of_a_class_is_rounded_in_a_pod() {
     pod["metadata"]["name"] = "p".into();
     pod["spec"]["runtimeClassName"] = "c".into();
     assert_eq!(w.post(&format!("{CORE}/pods"), pod.clone()).await.ok()["spec"]["overhead"]["cpu"], "1m");
-    // What a pod says itself is rounded before it is compared.
+    // A pod's own value is rounded before it is compared.
     pod["spec"]["overhead"] = json!({"cpu": "100u"});
     assert_eq!(w.post(&format!("{CORE}/pods"), pod).await.code, 403);
 }
@@ -586,7 +587,7 @@ async fn a_binding_has_no_name_to_ask_for() {
     assert_eq!(World::new().await.get(&format!("{CORE}/bindings/a")).await.code, 404);
 }
 
-/// Both as upstream's `test/cmd` looks for them.
+/// Both are in the form that upstream's `test/cmd` expects.
 #[tokio::test]
 async fn what_scripts_look_for() {
     let world = World::new().await;

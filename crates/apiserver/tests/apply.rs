@@ -1,5 +1,4 @@
-//! Server-side apply and the owners of fields through the whole chain, after upstream's
-//! `test/integration/apiserver/apply`.
+//! Tests of server-side apply and managed fields, based on upstream's `test/integration/apiserver/apply`.
 
 use apiserver::{
     registry::{
@@ -19,7 +18,7 @@ const AUTOSCALERS: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpod
 const RULES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmission";
 
 impl World {
-    /// `manager` may go on with more parameters: `m&force=true`.
+    /// `manager` may be followed by more parameters: `m&force=true`.
     async fn apply(&self, path: &str, manager: &str, config: Value) -> Answer {
         self.apply_text(path, manager, &config.to_string()).await
     }
@@ -45,8 +44,8 @@ impl World {
         self.delete(&format!("{RULES}policybindings/p")).await.ok();
     }
 
-    /// Whether an apply that changes nothing is remembered if `meanwhile` happens between its admission and its answer. No
-    /// request can be held there, so this takes the handler's steps.
+    /// Whether a no-op apply is cached if `meanwhile` runs between its admission and its response. A request
+    /// cannot be paused there, so this repeats the handler's steps.
     async fn remembers_despite(&self, name: &str, meanwhile: impl Future<Output = ()>) -> bool {
         let (resource, options) = (api::resource("apps", "v1", "deployments").unwrap(), Default::default());
         let scope = Scope {
@@ -74,7 +73,7 @@ impl World {
     }
 }
 
-/// The change that leaves an object as it is. It never fails.
+/// An update function that returns the object unchanged. It never fails.
 fn unchanged<E>(old: Option<&Value>) -> Result<Value, E> {
     Ok(old.unwrap().clone())
 }
@@ -93,7 +92,7 @@ fn deployment(name: &str, replicas: Option<i64>) -> Value {
     config
 }
 
-/// Who owns what: `["Apply m scale", fields]`.
+/// The managed fields, as `["Apply m scale", fields]`.
 fn owners(object: &Value) -> Value {
     let list = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let one = |entry: &Value| {
@@ -119,13 +118,13 @@ async fn one_object_and_several_appliers() {
     assert_eq!(owners(&created), json!([["Apply a v1", data(json!({"f:x": {}, "f:y": {}}))]]));
     assert_eq!(created["metadata"]["managedFields"][0]["time"], "2023-11-14T22:13:20Z");
     world.advance(60);
-    // again: nothing happens
+    // Applying again is a no-op.
     let again = world.apply(&path, "a", map("m", json!({"x": "1", "y": "1"}))).await;
     assert_eq!((again.code, again.json()), (200, created.clone()));
-    // the same in YAML, with what upstream's clients send of the metadata
+    // The same in YAML, with the metadata that upstream's clients send.
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\n  creationTimestamp: null\ndata: {x: '1', 'y': '1'}\n";
     assert_eq!(world.apply_text(&path, "a", yaml).await.ok(), created);
-    // a conflict, and the same by force
+    // A conflict, and then the same apply with force.
     let other = || map("m", json!({"x": "2", "z": "1"}));
     let refused = world.apply(&path, "b", other()).await;
     let (code, reason, message) = refused.fault();
@@ -144,14 +143,14 @@ async fn one_object_and_several_appliers() {
         ["Apply b v1", data(json!({"f:x": {}, "f:z": {}}))]
     ]);
     assert_eq!(owners(&forced), both);
-    // what is left out goes, and at the end all of it
+    // Omitted fields are removed, and finally all of them.
     let less = world.apply(&path, "b", map("m", json!({"z": "1"}))).await.ok();
     assert_eq!(less["data"], json!({"y": "1", "z": "1"}));
     let bare = json!({"apiVersion": "v1", "kind": "ConfigMap"});
     world.apply(&path, "b", bare.clone()).await.ok();
     let none = world.apply(&path, "a", bare).await.ok();
     assert_eq!((none.get("data"), owners(&none)), (None, json!([])));
-    // from now on nobody's fields are tracked until the next apply
+    // From now on no fields are tracked until the next apply.
     let patched = world.patch("merge", &path, json!({"data": {"p": "1"}})).await.ok();
     assert_eq!(owners(&patched), json!([]));
     let tracked = world.apply(&path, "a", map("m", json!({"q": "1"}))).await.ok();
@@ -159,7 +158,7 @@ async fn one_object_and_several_appliers() {
     assert_eq!((&owners(&tracked)[1][0], &owners(&tracked)[0][0]), (&json!(before[0]), &json!(before[1])));
 }
 
-/// An apply that changes nothing is remembered, and forgotten as soon as anything could make it count.
+/// A no-op apply is cached, and the entry is dropped as soon as anything could change the result.
 #[tokio::test]
 async fn the_same_again() {
     let world = World::new().await;
@@ -177,26 +176,26 @@ async fn the_same_again() {
     let (_, warned, first) = again("a").await;
     assert!(!warned);
     assert_eq!(again("a&dryRun=All").await, (200, false, first.clone()));
-    // its namespace begins to warn, and ends
+    // The namespace starts to warn, and then stops.
     for (level, warns) in [("restricted", true), ("privileged", false)] {
         let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": level}}});
         world.patch("merge", "/api/v1/namespaces/default", labels).await.ok();
         assert_eq!(again("a").await, (200, warns, first.clone()));
     }
-    // somebody else applies the same, and then something else
+    // Another manager applies the same, and then something else.
     assert_eq!(owners(&again("b").await.2).as_array().map(List::len), Some(2));
     assert_eq!(again("a").await.0, 200);
     world.apply(&path, "b&force=true", deployment("d", Some(2))).await.ok();
     assert_eq!(again("a").await.0, 409);
     assert_eq!(again("a&force=true").await.2["spec"]["replicas"], 1);
-    // a rule of the cluster's owner comes and goes
+    // An admission policy is added and removed.
     world.bind_policy("Deny").await;
     assert_eq!(again("a").await.0, 422);
     world.unbind_policy().await;
     assert_eq!(again("a").await.0, 200);
 }
 
-/// Else the next apply would pass a rule that refuses it, or be warned by one that is gone.
+/// Otherwise the next apply would bypass a policy that rejects it, or get a warning from a deleted one.
 #[tokio::test]
 async fn what_changes_during_an_apply_is_not_taken_for_seen() {
     let world = World::new().await;
@@ -273,7 +272,7 @@ async fn requests_that_are_refused() {
             .code,
         404
     );
-    // keys that are there twice
+    // Duplicate keys.
     let twice = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\ndata:\n  a: one\n  a: two\n";
     let strict = world.apply_text(&path, "a&fieldValidation=Strict", twice).await;
     let said =
@@ -293,7 +292,7 @@ async fn lists_and_subresources() {
     assert_eq!(created["spec"]["replicas"], 2);
     let again = world.apply(&path, "a", deployment("d", Some(2))).await.ok();
     assert_eq!(again, created);
-    // a second container and a port whose key has a default, by somebody else
+    // Another manager adds a second container, and a port whose key has a default.
     let port = |more: Value| {
         let mut port = json!({"containerPort": 80});
         port.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -311,7 +310,7 @@ async fn lists_and_subresources() {
     let refused = world.apply(&path, "c", port(json!({"name": "bar", "protocol": "TCP"}))).await;
     let field = ".spec.template.spec.containers[name=\"c\"].ports[containerPort=80,protocol=\"TCP\"].name";
     assert_eq!(refused.fault().2, format!("Apply failed with 1 conflict: conflict with \"b\": {field}"));
-    // the status belongs to who writes it through its path, and to nobody who writes it elsewhere
+    // The status is owned only by managers that write it through the subresource.
     let mut with_status = deployment("d", Some(2));
     with_status["status"] = json!({"observedGeneration": 7});
     let unchanged = world.apply(&path, "a", with_status.clone()).await.ok();
@@ -321,7 +320,7 @@ async fn lists_and_subresources() {
     let entry =
         owners(&status).as_array().unwrap().iter().find(|e| e[0] == "Apply s apps/v1 status").cloned();
     assert_eq!(entry.unwrap()[1], json!({"f:status": {"f:observedGeneration": {}}}));
-    // the replicas change hands through the scale
+    // The scale subresource transfers ownership of the replicas.
     let scale = format!("{path}/scale");
     let config = |replicas: i64| json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": replicas}});
     let refused = world.apply(&scale, "s", config(5)).await;
@@ -341,14 +340,14 @@ async fn lists_and_subresources() {
     let refused = world.apply(&path, "a", deployment("d", Some(2))).await;
     let said = "conflict with \"u\" with subresource \"scale\" using apps/v1: .spec.replicas";
     assert_eq!(refused.fault().2, format!("Apply failed with 1 conflict: {said}"));
-    // no replicas are owned by nobody
+    // Zero replicas have no owner.
     world.patch("merge", &format!("{scale}?fieldManager=u"), json!({"spec": {"replicas": 0}})).await.ok();
     assert_eq!(replicas(&world.get(&path).await.ok()), Vec::<Value>::new());
     world.patch("merge", &format!("{path}?fieldManager=u"), json!({"spec": {"replicas": 6}})).await.ok();
-    // left to whoever scales
+    // The replicas are left to the manager that scales.
     let left = world.apply(&path, "a", deployment("d", None)).await.ok();
     assert_eq!(left["spec"]["replicas"], 6);
-    // what only defaults hold comes back when it is left out
+    // An omitted field returns to its default.
     let mut strategy = deployment("e", None);
     strategy["spec"]["strategy"] = json!({"type": "Recreate"});
     let path = format!("{DEPLOYMENTS}/e");
@@ -391,7 +390,7 @@ async fn versions() {
     let refused = world.apply(&newer, "b", other(60)).await;
     let said = "Apply failed with 1 conflict: conflict with \"a\": .spec.targetCPUUtilizationPercentage";
     assert_eq!(refused.fault().2, said);
-    // the same manager in the other version takes its fields along, and leaves those out that it applies no more
+    // The same manager keeps its fields in the other version, and drops those that it no longer applies.
     let moved = world
         .apply(
             &newer,
@@ -403,14 +402,14 @@ async fn versions() {
     let moved = moved.ok();
     assert_eq!(owners(&moved)[0][0], "Apply a autoscaling/v2");
     assert_eq!(owners(&moved).as_array().unwrap().len(), 1);
-    // Upstream keeps the 50: its conversion puts a default where the target was, so that nothing seems to be gone.
+    // Upstream keeps the 50: its conversion defaults the target, so the field does not appear to be removed.
     assert_eq!(
         moved["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80,
         "the default: {moved}"
     );
 }
 
-/// `[]` and `[{}]` say that owners are to be forgotten, by whatever way they come.
+/// `[]` and `[{}]` clear the managed fields, with any kind of write.
 #[tokio::test]
 async fn forgetting_owners() {
     let world = World::new().await;
@@ -440,18 +439,18 @@ async fn forgetting_owners() {
             world.delete(&path).await.ok();
         }
     }
-    // not through a subresource
+    // But not through a subresource.
     let path = format!("{DEPLOYMENTS}/d");
     let created = world.apply(&path, "a", deployment("d", None)).await.ok();
     let patch = json!({"metadata": {"managedFields": [{}]}});
     let kept = world.patch("merge", &format!("{path}/status"), patch).await.ok();
     assert_eq!(owners(&kept), owners(&created));
-    // and broken lists are taken for none
+    // An invalid list counts as absent.
     let broken = json!({"metadata": {"managedFields": [{"operation": "nope"}]}});
     assert_eq!(owners(&world.patch("merge", &path, broken).await.ok()), owners(&created));
 }
 
-/// Every way to write records what it changed, and writes that change nothing record nothing.
+/// Every kind of write records the fields that it changed, and a no-op records nothing.
 #[tokio::test]
 async fn writers_that_do_not_apply() {
     let world = World::new().await;
@@ -493,11 +492,11 @@ async fn writers_that_do_not_apply() {
         entry[1]["f:status"]["f:conditions"]["k:{\"type\":\"Ready\"}"]["f:status"].is_object(),
         "{entry}"
     );
-    // a node that is created with a status: nobody owns that
+    // The status that a node is created with has no owner.
     let node = json!({"metadata": {"name": "n"}, "status": {"capacity": {"cpu": "1"}}});
     let node = world.post("/api/v1/nodes?fieldManager=kubelet", node).await.ok();
     assert_eq!((&node["status"]["capacity"]["cpu"], owners(&node)), (&json!("1"), json!([])));
-    // a binding records nothing
+    // A binding records nothing.
     let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
     world.post(&format!("{path}/binding"), binding).await.ok();
     let bound = world.get(&path).await.ok();
@@ -531,7 +530,7 @@ async fn warnings_follow_the_template_from_one_write_to_the_next() {
     }
 }
 
-/// What one write has worked out for the next changes no answer: a server that knows nothing gives the same.
+/// State cached by one write does not change later responses: a server without it returns the same.
 #[tokio::test]
 async fn one_configuration_after_another() {
     let world = World::new().await;
@@ -572,7 +571,7 @@ async fn one_configuration_after_another() {
         let told = |object: Value| json!([object["spec"], owners(&object), object["details"]["causes"]]);
         assert_eq!(told(answer.json()), told(fresh.json()), "{pointer}");
     }
-    // What somebody else has changed meanwhile is still seen.
+    // Another manager's change in between is still seen.
     let image =
         json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": "theirs"}]);
     world.patch("json", &format!("{path}?fieldManager=other"), image).await.ok();

@@ -1,4 +1,4 @@
-//! What is recorded of requests, after upstream's documentation and `test/integration/controlplane/audit`.
+//! Tests of audit logging, based on upstream's documentation and `test/integration/controlplane/audit`.
 
 use std::convert::Infallible;
 
@@ -102,12 +102,12 @@ async fn levels() {
     expect["metadata"].as_object_mut().unwrap().remove("managedFields");
     assert_eq!(event["responseObject"], expect);
 
-    // What a client gets as protobuf is recorded as JSON.
+    // A protobuf response is recorded as JSON.
     let accept = [("accept", "application/vnd.kubernetes.protobuf")];
     assert_eq!(w.send("GET", &format!("{MAPS}/a"), &accept, Vec::new()).await.code, 200);
     assert_eq!(next(&mut entries)["responseObject"]["data"], json!({"k": "v"}));
 
-    // Why something failed is told on every level.
+    // A failure's status is recorded at every level.
     w.get("/api/v1/namespaces/default/secrets/none").await;
     let event = next(&mut entries);
     assert_eq!(event["responseStatus"]["reason"], "NotFound");
@@ -132,7 +132,7 @@ async fn stages_and_people() {
     drop(watch);
     assert_eq!(next(&mut entries)["stage"], "ResponseComplete");
 
-    // A request whose connection speaks another protocol ends with that.
+    // An upgraded request completes when its connection closes.
     w.post("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})).await.ok();
     while entries.try_recv().is_ok() {}
     let mut connection = websocket(&w, &format!("{MAPS}?watch=true")).await;
@@ -243,7 +243,7 @@ async fn an_answer_waits_for_a_blocking_backend() {
 #[tokio::test]
 async fn an_answer_waits_for_its_own_event_and_leaves_nothing_else() {
     let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Blocking);
-    // This delivery hangs, and its client hangs up.
+    // This delivery hangs, and its client disconnects.
     let _stuck = tokio::select! {
         biased;
         _ = w.get("/api/v1/namespaces") => panic!("it did not wait"),
@@ -263,7 +263,7 @@ async fn a_backend_that_blocks_costs_another_no_event() {
     let mut config = Config::new(authentication::Config::default());
     config.auditor = Some(Auditor::new(policy.unwrap(), vec![log, webhook]));
     let w = World::with(config);
-    // The client hangs up while the log has its first event.
+    // The client disconnects while the log is writing its first event.
     let _held = tokio::select! {
         biased;
         _ = w.get("/api/v1/namespaces") => panic!("it did not wait"),
@@ -273,7 +273,7 @@ async fn a_backend_that_blocks_costs_another_no_event() {
     assert_eq!(next(&mut entries)["stage"], "ResponseComplete");
 }
 
-/// An apply that changes nothing is not answered from memory if admission has something to note of it.
+/// A no-op apply is not served from the cache if admission annotates it.
 #[tokio::test]
 async fn a_repeated_apply_is_annotated_each_time() {
     let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Batch);
@@ -380,7 +380,7 @@ async fn who_is_unknown_makes_no_series_by_hanging_up() {
             _ = crate::access::get(&w, MAPS, token) => panic!("it did not wait"),
             entry = stuck.recv() => entry.unwrap(),
         };
-        // A refusal has no further event.
+        // A rejected request has no further event.
         if counted > 0 {
             assert_eq!(next(&mut stuck)["stage"], "ResponseComplete");
         }

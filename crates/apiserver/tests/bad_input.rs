@@ -1,4 +1,4 @@
-//! Bad input gives upstream's error and changes nothing.
+//! Tests that bad input returns upstream's error and changes nothing.
 
 use tree::json;
 
@@ -149,7 +149,7 @@ async fn paths() {
     ];
     for (method, path, code) in table {
         let answer = w.send(method, path, &[], vec![]).await;
-        // Below what is served a route is looked for; elsewhere nobody is asked.
+        // Only paths below a served API go through routing and get a Status.
         let status = path.starts_with("/api/");
         assert_eq!((answer.code, answer.text == "404 page not found\n"), (code, !status), "{path}");
         assert_eq!(answer.text.contains("could not find the requested resource"), status, "{path}");
@@ -171,7 +171,7 @@ async fn paths() {
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let lease = w.put(&format!("{leases}/l"), json!({"metadata": {"name": "l"}})).await;
     assert_eq!(lease.code, 201);
-    // … but not by mistake: this uid was somebody else's.
+    // But not if the update has the UID of a deleted object.
     w.delete(&format!("{leases}/l")).await.ok();
     let mut gone = lease.ok();
     assert_eq!(w.put(&format!("{leases}/l"), gone.clone()).await.fault().1, "Conflict");
@@ -239,7 +239,7 @@ async fn a_write_in_an_older_version_loses_nothing_of_the_other_half() {
     let w = World::new().await;
     let all = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
     let (in_v2, in_v1) = (format!("{all}/a"), format!("{all}/a").replace("/v2/", "/v1/"));
-    // `v1` has room for one target of the cpu, and for no `value` of a resource.
+    // `v1` can hold only one CPU target, and no `value` of a resource.
     let cpu = |percent: i64| {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         json!({"type": "Resource", "resource": {"name": "cpu", "target": target}})

@@ -1,4 +1,4 @@
-//! What is there from the start, and what the server says of itself.
+//! Tests of the bootstrap objects, and of what the server reports about itself.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ async fn objects_from_the_start() {
     let slice =
         world.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await.ok();
     assert_eq!(slice["endpoints"][0]["addresses"], json!(["192.0.2.7"]));
-    // `admin` is a sum of sums.
+    // `admin` aggregates other aggregated roles.
     let admin = world.get(&format!("{RBAC}/clusterroles/admin")).await.ok();
     let has = |resource: &str| {
         admin["rules"]
@@ -62,7 +62,7 @@ async fn summed_up_rules_are_the_controllers_whatever_the_roles_name() {
     }
 }
 
-/// A second start finds everything as it was, and writes nothing but that it is there: its two addresses and its Lease.
+/// A second start changes no bootstrap object. It writes only its two addresses and its Lease.
 #[tokio::test]
 async fn a_second_start_writes_that_it_is_there() {
     let world = cluster(true).await;
@@ -71,7 +71,7 @@ async fn a_second_start_writes_that_it_is_there() {
     assert_eq!(world.store.revision(), before + 3);
 }
 
-/// Two servers on one store: the `kubernetes` Service leads to both, until one leaves.
+/// With two servers on one store, the `kubernetes` Service has both endpoints until one leaves.
 #[tokio::test]
 async fn several_servers() {
     let world = cluster(true).await;
@@ -99,16 +99,16 @@ async fn several_servers() {
         .collect();
     hosts.sort();
     assert_eq!(hosts, ["localhost", "second"]);
-    // The second leaves, and says so.
+    // The second server leaves gracefully.
     apiserver::bootstrap::leave(&other).await.unwrap();
     until(&world, endpoints, |e| ips(e) == ["192.0.2.7"]).await;
     other.stop();
-    // The first one's address stays even if somebody takes it out of the store.
+    // The first server's address stays even if it is deleted from the store.
     world.store.delete(etcd::KeyRange::key("/registry/masterleases/192.0.2.7")).await.unwrap();
     until(&world, endpoints, |e| ips(e) == ["192.0.2.7"]).await;
 }
 
-/// Else it would put itself back whenever another has taken it out, and so on.
+/// Otherwise it would add itself back each time another server removes it, forever.
 #[tokio::test]
 async fn a_server_whose_lease_has_run_out_counts_as_the_others_do() {
     let world = cluster(true).await;
@@ -118,7 +118,7 @@ async fn a_server_whose_lease_has_run_out_counts_as_the_others_do() {
     until(&world, endpoints, |e| e["subsets"][0]["addresses"] == json!([{"ip": "192.0.2.99"}])).await;
 }
 
-/// Waits until a GET says what is expected.
+/// Waits until a GET returns the expected object.
 pub async fn until(world: &World, path: &str, good: impl Fn(&Value) -> bool) {
     for _ in 0..400 {
         let answer = world.get(path).await;
@@ -138,7 +138,7 @@ async fn what_is_taken_away_comes_back() {
     until(&world, service, |s| s["spec"]["clusterIP"] == "10.96.0.1").await;
     let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
     let is_ours = |e: &Value| e["subsets"][0]["addresses"][0]["ip"] == "192.0.2.7";
-    // They went with their Service, and come back after it.
+    // The endpoints were deleted with their Service, and are recreated after it.
     until(&world, endpoints, is_ours).await;
     world.patch("merge", endpoints, json!({"subsets": null})).await.ok();
     until(&world, endpoints, is_ours).await;
@@ -214,7 +214,7 @@ async fn ready_only_when_all_is_there() {
     assert_eq!(world.get("/readyz/etcd").await.text, "ok");
     assert_eq!(world.get("/readyz/autoregister-completion").await.text, "ok");
     assert_eq!(world.get("/readyz/none").await.code, 404);
-    // The end is announced before it comes.
+    // Shutdown is announced in advance.
     world.server.begin_shutdown();
     assert_eq!((world.get("/readyz").await.code, world.get("/livez").await.code), (500, 200));
     let indicators = world.get("/metrics/slis").await.text;
@@ -254,7 +254,7 @@ async fn what_the_server_says_of_itself() {
     }
     for path in ["/apis/none", "/apis/apps/v9", "/api/v9", "/nothing"] {
         let answer = world.get(path).await;
-        // Below what is served a route is looked for; elsewhere nobody is asked.
+        // Only paths below a served API go through routing and get a Status.
         let status = matches!(path, "/apis/apps/v9" | "/api/v9");
         assert_eq!((answer.code, answer.text == "404 page not found\n"), (404, !status), "{path}");
     }
@@ -301,7 +301,7 @@ async fn a_webhook_that_is_down_hinders_no_start() {
     until(&world, &role, |role| role["rules"].is_array()).await;
 }
 
-/// While a server that starts is about to delete `first`, `next` takes its place; that one stays.
+/// Replaces `first` with `next` just before a starting server deletes it, and checks that `next` survives.
 async fn check_replaced_during_a_start(world: &World, collection: &str, first: Value, next: Value) {
     let path = format!("{collection}/{}", first["metadata"]["name"].as_str().unwrap());
     world.post(collection, first).await.ok();
@@ -320,7 +320,7 @@ async fn check_replaced_during_a_start(world: &World, collection: &str, first: V
     world.post(configurations, json!({"metadata": {"name": "w"}, "webhooks": [hook]})).await.ok();
     let other = world.another(config(true));
     let mut start = Box::pin(apiserver::bootstrap::run(&other));
-    // It stands still from its question on.
+    // The starting server is paused once it has called the webhook.
     tokio::select! {
         biased;
         () = asked.notified() => {}
@@ -359,14 +359,14 @@ async fn a_start_leaves_the_successor_of_an_old_api_service_alone() {
 async fn a_start_deletes_the_default_flow_schemas_of_other_releases() {
     let mut world = cluster(true).await;
     let schemas = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
-    // Of the name `system` there is a default level, but no schema.
+    // There is a default level named `system`, but no such schema.
     let table =
         [("endpoint-controller", "true", 404), ("system", "1", 404), ("own", "false", 200), ("odd", "", 200)];
     for (name, auto, _) in table {
         let schema = json!({"metadata": {"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": auto}},
             "spec": {"priorityLevelConfiguration": {"name": "system"}}});
         world.post(schemas, schema).await.ok();
-        // A deletion that loses to this write of the first server is put off for a minute.
+        // A deletion that conflicts with this write of the first server is retried only after a minute.
         until(&world, &format!("{schemas}/{name}"), |schema| schema["status"]["conditions"][0].is_object())
             .await;
     }
@@ -389,7 +389,7 @@ async fn another_range_of_services_hinders_no_start() {
     assert_eq!((world.get("/readyz").await.code, &service["spec"]["clusterIP"]), (200, &json!("10.96.0.1")));
 }
 
-/// Each would undo the other's writes for ever.
+/// Otherwise each would undo the other's writes forever.
 #[tokio::test]
 async fn servers_that_differ_come_to_rest() {
     let authorities = [(); 2].map(|()| crate::tls::Authority::new().pem());
@@ -404,7 +404,7 @@ async fn servers_that_differ_come_to_rest() {
     apiserver::bootstrap::run(&world.server).await.unwrap();
     let other = world.another(of(1));
     apiserver::bootstrap::run(&other).await.unwrap();
-    // Who mends this has gone through the Service and its endpoints before.
+    // This ConfigMap is restored after the Service and its endpoints have been reconciled.
     let trust = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     world.delete(trust).await.ok();
     let has = |map: &Value, pem: &String| map["data"]["client-ca-file"].as_str().unwrap().contains(pem);

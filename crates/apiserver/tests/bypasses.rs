@@ -1,4 +1,5 @@
-//! Ways round a rule: what is judged must be what is done, however a client puts it.
+//! Tests of attempts to bypass a check: the input that is checked must be the one that takes effect, however
+//! a client encodes it.
 
 use apiserver::request::UserInfo;
 use apiserver::server::Served;
@@ -22,7 +23,7 @@ fn node() -> UserInfo {
     UserInfo::new("system:node:one", &["system:nodes", "system:authenticated"])
 }
 
-/// The message of the refusal; empty without one.
+/// The rejection message; empty if the request succeeds.
 async fn refusal(w: &World, user: UserInfo, method: Method, path: &str, object: Value) -> String {
     w.server
         .call(user, method, path, Some(&object))
@@ -77,7 +78,7 @@ async fn the_certificate_request_that_is_judged_is_the_one_that_is_signed() {
         refusal(&w, user, Method::POST, REQUESTS, json!({"metadata": {"generateName": "r-"}, "spec": spec}))
             .await
     };
-    // A block with another label at its end is passed over by signers.
+    // Signers skip a PEM block whose end line has a different label.
     let own = request_for(DnType::CommonName, "system:node:one");
     let behind_own = |pem: String| own.replace("END CERTIFICATE REQUEST", "END X") + &pem;
     let (group, masters) = (DnType::OrganizationName, "system:masters");
@@ -126,7 +127,7 @@ async fn a_node_reaches_nothing_through_what_it_writes() {
             .await;
     assert!(said.ends_with("non-nil configSource"), "{said}");
 
-    // Its address goes into a request.
+    // A node's address is used in an outgoing request.
     let address = json!({"type": "InternalIP", "address": "a:80 HTTP/1.1\r\n\r\nGET"});
     w.patch("merge", "/api/v1/nodes/one/status", json!({"status": {"addresses": [address]}})).await.ok();
     let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "one", "containers": [{"name": "c", "image": "i"}]}});

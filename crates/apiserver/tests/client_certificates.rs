@@ -1,4 +1,4 @@
-//! Client certificates as people make them.
+//! Tests with client certificates as users commonly create them.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ fn one_that_is_marked_as_an_authority_is_checked_like_any() {
         params.not_after = rcgen::date_time_ymd(2028, 1, 1);
         (params, rcgen::KeyPair::generate().unwrap())
     };
-    // Both have one name.
+    // Both CAs have the same name.
     let (trusted, stranger) = (authority("root"), authority("root"));
     let root = trusted.0.self_signed(&trusted.1).unwrap();
     let name = |der: &[u8], year| who(root.pem().as_bytes(), der, year).map(|(name, _)| name);
@@ -214,7 +214,7 @@ fn certificates_without_an_end_have_long_left() {
     assert!(text.contains("_bucket{le=\"3.1104e+07\"} 0\n") && text.contains("_count 1\n"), "{text}");
 }
 
-/// A client that keeps which authorities it was told of.
+/// A client that records the CA names that the server sent.
 #[derive(Debug, Default)]
 struct Told(std::sync::Mutex<Vec<Vec<u8>>>);
 

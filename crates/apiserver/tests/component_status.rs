@@ -1,4 +1,4 @@
-//! ComponentStatus, of which nothing is stored.
+//! Tests of ComponentStatus, which is not stored.
 
 use tree::json;
 

@@ -1,4 +1,4 @@
-//! Custom kinds whose versions a webhook converts.
+//! Tests of custom resources with a conversion webhook.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -91,7 +91,7 @@ async fn a_field_has_its_owners_under_the_name_of_every_version() {
     let w = serving(&hooks).await;
     apply(&w, "one", "v1", json!({"size": 1})).await.ok();
     assert_eq!(apply(&w, "two", "v2", json!({"length": 2})).await.code, 409);
-    // It goes when its only owner leaves it out in the next version.
+    // A field is removed when its only owner omits it in the other version.
     assert_eq!(apply(&w, "one", "v2", json!({})).await.ok()["spec"], json!({}));
 
     // It stays while it has another owner.
@@ -99,7 +99,7 @@ async fn a_field_has_its_owners_under_the_name_of_every_version() {
     apply(&w, "two", "v2", json!({"length": 1})).await.ok();
     assert_eq!(apply(&w, "one", "v1", json!({})).await.ok()["spec"], json!({"size": 1}));
 
-    // Who changes it takes it.
+    // A manager that changes the field takes ownership.
     w.patch("merge", "/apis/example.com/v1/widgets/a", json!({"spec": {"size": 3}})).await.ok();
     assert_eq!(apply(&w, "two", "v2", json!({"length": 1})).await.code, 409);
     assert_eq!(apply(&w, "two", "v2", json!({})).await.ok()["spec"], json!({"length": 3}));
@@ -202,7 +202,7 @@ async fn policies_see_the_version_that_they_ask_for() {
                   Kind=Widget failed: it is broken";
     assert_eq!(w.post(widgets, widget("broken", 1)).await.fault().2, denied("broken", failed));
 
-    // Each sees what the one before has made.
+    // Each one sees the result of the previous one.
     for name in ["m1", "m2"] {
         let expression = "Object{spec: Object.spec{length: object.spec.length * 2}}";
         let mutation =
@@ -238,7 +238,7 @@ async fn what_is_converted_has_as_many_levels_as_any_object() {
     let mut widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 150}});
     w.post("/apis/example.com/v1/widgets", widget.clone()).await.ok();
     assert_eq!(w.get("/apis/example.com/v2/widgets/a").await.code, 200);
-    // No more, either, when it is stored.
+    // The depth limit also applies to the converted object that is stored.
     widget["apiVersion"] = "example.com/v2".into();
     widget["spec"] = json!({"length": 186});
     assert_eq!(w.post("/apis/example.com/v2/widgets", widget).await.code, 413);
@@ -289,7 +289,7 @@ async fn nothing_comes_into_a_namespace_that_was_deleted_during_its_conversion()
     tokio::select! {
         biased;
         () = heard.notified() => {}
-        _ = &mut late => panic!("nobody was asked"),
+        _ = &mut late => panic!("the webhook was not called"),
     }
     w.delete("/api/v1/namespaces/going").await.ok();
     assert_eq!(late.await.code, 403);
@@ -316,7 +316,7 @@ async fn a_webhook_that_says_when_to_come_back_is_asked_again() {
 
 #[tokio::test]
 async fn a_blank_bundle_is_none() {
-    // A line end, and a word.
+    // A newline, and a word.
     for (bundle, expect) in [("Cg==", "signed by unknown authority"), ("d29yZA==", "unable to load root")] {
         let mut hooks = Hooks::new(|_, asked| convert(asked)).await;
         hooks.bundle = bundle.to_owned();

@@ -1,4 +1,4 @@
-//! Create, read, update, patch.
+//! Tests of create, read, update and patch.
 
 use tree::{Value, json};
 
@@ -27,7 +27,7 @@ async fn the_life_of_a_config_map() {
 
     assert_eq!(w.get(&format!("{MAPS}/a")).await.ok(), made);
 
-    // An update without a version is unconditional; the same again writes nothing.
+    // An update without a resourceVersion is unconditional. Repeating it writes nothing.
     let mut next = made.clone();
     next["data"]["k"] = json!("w");
     next["metadata"].as_object_mut().unwrap().remove("resourceVersion");
@@ -250,7 +250,7 @@ async fn versions_of_one_kind() {
     assert!(kv.lease != 0);
 }
 
-/// Writes an Event, and gives its lease if it is stored.
+/// Writes an Event, and returns its store lease if it was stored.
 async fn lease_of_event(w: &World, name: &str) -> Option<i64> {
     let event = json!({"metadata": {"name": name}, "involvedObject": {"kind": "Pod", "name": "p", "namespace": "default"}});
     w.post("/api/v1/namespaces/default/events", event).await;
@@ -262,7 +262,7 @@ async fn events_get_a_new_lease_when_theirs_is_revoked() {
     let w = World::new().await;
     let revoked = lease_of_event(&w, "a").await.unwrap();
     w.store.lease_revoke(revoked).await.unwrap();
-    // This one finds it out.
+    // This write discovers that the lease is gone.
     lease_of_event(&w, "b").await;
     assert!(lease_of_event(&w, "c").await.is_some_and(|lease| lease != 0));
 }

@@ -1,4 +1,4 @@
-//! Custom resources, from their definition to their end.
+//! Tests of custom resources, from creating the CRD to deleting it.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn world() -> World {
     serving(widgets()).await
 }
 
-/// A server with a definition of widgets, served.
+/// A server with an established CRD of widgets.
 pub async fn serving(definition: Value) -> World {
     let world = World::new().await;
     tokio::spawn(apiserver::custom::controller::keep(world.server.clone()));
@@ -58,7 +58,7 @@ pub async fn serving(definition: Value) -> World {
     world
 }
 
-/// Asks until the answer is right; what never is fails the test.
+/// Polls until the status code is as expected, and fails the test on timeout.
 async fn until(world: &World, path: &str, right: impl Fn(u16) -> bool) {
     for _ in 0..500 {
         if right(world.get(path).await.code) {
@@ -192,7 +192,7 @@ async fn objects_are_kept_to_their_schema() {
     );
     let got = world.get(&format!("{WIDGETS}/a")).await.ok();
     assert_eq!(got, made);
-    // In the other version it is the same but for the name of the version.
+    // In the other version, only `apiVersion` differs.
     let other = world.get("/apis/example.com/v1beta1/namespaces/default/widgets/a").await.ok();
     assert_eq!(other["apiVersion"], "example.com/v1beta1");
     assert_eq!(other["spec"], made["spec"]);
@@ -334,7 +334,7 @@ async fn objects_go_with_their_definition() {
     let definition = format!("{DEFINITIONS}/widgets.example.com");
     world.delete(&definition).await.ok();
     until(&world, &format!("{WIDGETS}/a"), |code| code == 404).await;
-    // One object stays until it is let go, and with it the definition; nothing new is made meanwhile.
+    // One object stays until its finalizer is removed, and so does the CRD. Creates are rejected meanwhile.
     let (code, _, message) = world.post(WIDGETS, widget("b", json!({"size": 1}))).await.fault();
     assert_eq!(code, 403);
     assert!(
@@ -370,7 +370,7 @@ async fn described_in_openapi() {
         schema["properties"]["metadata"]["$ref"],
         "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
     );
-    // A change of the definition changes the name of the document.
+    // A change of the CRD changes the document's hash.
     let patch = json!({"spec": {"names": {"shortNames": ["w", "wi"]}}});
     world.patch("merge", &format!("{DEFINITIONS}/widgets.example.com"), patch).await.ok();
     let now = world.get("/openapi/v3").await.json();
@@ -409,7 +409,7 @@ async fn watches_end_with_what_the_definition_says() {
     let world = world().await;
     let definition = format!("{DEFINITIONS}/widgets.example.com");
     let mut events = world.watch("/apis/example.com/v1/widgets?watch=true").await;
-    // A label is nothing to the objects.
+    // A label on the CRD does not affect its objects.
     world.patch("merge", &definition, json!({"metadata": {"labels": {"a": "b"}}})).await.ok();
     world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
     assert_eq!(events.next().await.unwrap()["type"], "ADDED");
@@ -565,7 +565,7 @@ async fn no_path_leads_out_of_its_scope() {
         let answer = world.get(&format!("/apis/example.com/v1/namespaces/{namespace}/widgets")).await;
         assert!(matches!(answer.code, 400 | 404), "{namespace}: {}", answer.text);
     }
-    // Rights in one namespace would reach what belongs to the cluster.
+    // Otherwise permissions in one namespace would reach cluster-scoped objects.
     let mut definition = widgets();
     definition["spec"]["scope"] = "Cluster".into();
     let world = serving(definition).await;
@@ -598,7 +598,7 @@ async fn what_is_published_is_there() {
     assert_eq!(group.unwrap()["versions"][0]["resources"][0]["responseKind"]["group"], "example.com");
 }
 
-/// As the kinds of the Gateway API have it. The status is taken off a new object, and its default comes with reading.
+/// As in the Gateway API's kinds. A new object's status is dropped, and its default is applied on read.
 #[tokio::test]
 async fn a_dry_run_shows_what_would_be_read() {
     let mut definition = widgets();
@@ -781,7 +781,7 @@ async fn the_end_of_a_definition_leaves_its_successor_alone() {
     world.post(DEFINITIONS, widgets()).await.ok();
     until(&world, "/apis/example.com/v1", |code| code == 200).await;
     world.post(WIDGETS, widget("b", json!({"size": 1}))).await.ok();
-    // The first one's objects were looked for ten times a second.
+    // The cleanup of the first CRD polled ten times a second, and must not delete this object.
     tokio::time::sleep(Duration::from_millis(500)).await;
     world.get(&format!("{WIDGETS}/b")).await.ok();
 }
@@ -796,7 +796,7 @@ async fn no_patch_leaves_an_object_without_its_kind() {
     }
     world.get(WIDGETS).await.ok();
 
-    // A built-in one gets it back.
+    // A built-in object gets it back.
     world.post("/api/v1/namespaces/default/configmaps", json!({"metadata": {"name": "a"}})).await.ok();
     let path = "/api/v1/namespaces/default/configmaps/a";
     world.patch("merge", path, json!({"kind": null, "apiVersion": null, "data": {"a": "b"}})).await.ok();
@@ -820,7 +820,7 @@ async fn what_is_stored_as_another_kind_or_none_spoils_no_list() {
 async fn managed_fields_are_not_stored_deeper_than_they_can_be_read() {
     let world = world().await;
     let mut object = widget("a", json!({"size": 1}));
-    // As a text they pass the limit of a body.
+    // As a string, they get past the depth limit of a body.
     let fields = r#"{"f:a":"#.repeat(190) + "{}" + &"}".repeat(190);
     object["metadata"]["managedFields"] = json!([{"manager": "m", "operation": "Update",
         "apiVersion": "example.com/v1", "fieldsType": "FieldsV1", "fieldsV1": fields}]);
@@ -866,7 +866,7 @@ async fn a_definition_that_is_made_again_keeps_its_names_from_a_controller_that_
     let world = World::new().await;
     let mut controller = Box::pin(apiserver::custom::controller::keep(world.server.clone()));
     world.post(DEFINITIONS, widgets()).await.ok();
-    // After this it stands still.
+    // After this it is paused.
     tokio::select! {
         () = &mut controller => panic!("the controller has ended"),
         () = until(&world, "/apis/example.com/v1", |code| code == 200) => {}
@@ -895,7 +895,7 @@ async fn metrics_go_with_their_definition() {
         apiserver::metrics::forget_gone(&world.server);
         crate::metrics::sum(&world, "apiserver_request_total", labels).await
     };
-    // The second time it is a successor that is counted.
+    // The second round counts a recreated CRD.
     for round in [1.0, 2.0] {
         world.post(WIDGETS, widget("a", json!({"size": 1}))).await.ok();
         drop(world.watch(&format!("{WIDGETS}?watch=true")).await);

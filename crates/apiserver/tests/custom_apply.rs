@@ -1,5 +1,5 @@
-//! Applies and owners of custom objects where schemas or values are unusual. What is expected is what upstream's server
-//! (v1.36.2) does.
+//! Tests of apply and managed fields on custom resources with unusual schemas or values. The expected results
+//! are those of upstream's server (v1.36.2).
 
 use tree::{Value, json};
 
@@ -95,7 +95,7 @@ async fn an_applied_null_is_refused_where_another_write_drops_it() {
     );
 }
 
-/// As a client in Python writes the result of a division.
+/// A Python client writes the result of a division this way.
 #[tokio::test]
 async fn a_whole_double_is_the_integer() {
     let w = world(json!({"size": {"type": "integer", "default": 1.0}, "sizes": set_of("integer")})).await;
@@ -104,7 +104,7 @@ async fn a_whole_double_is_the_integer() {
         w.patch("merge", &format!("{WIDGETS}/a"), json!({"spec": {"size": 2.0, "sizes": [3.0]}})).await;
     assert_eq!(patched.ok()["metadata"]["managedFields"], made["metadata"]["managedFields"]);
 
-    // Of a built-in kind only a strategic patch takes it.
+    // For a built-in kind, only a strategic merge patch accepts it.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     w.post(leases, json!({"metadata": {"name": "a"}})).await.ok();
     let (lease, patch) = (format!("{leases}/a"), json!({"spec": {"leaseTransitions": 2.0}}));
@@ -112,7 +112,7 @@ async fn a_whole_double_is_the_integer() {
     assert_eq!(w.patch("strategic-merge", &lease, patch).await.ok()["spec"]["leaseTransitions"], 2);
 }
 
-/// Of a built-in kind it does.
+/// For a built-in kind, an empty list does clear them.
 #[tokio::test]
 async fn an_empty_list_of_owners_forgets_none() {
     let w = world(json!({"size": {"type": "integer"}})).await;

@@ -1,4 +1,4 @@
-//! Deletion: finalizers, propagation, preconditions, namespaces.
+//! Tests of deletion: finalizers, propagation, preconditions, namespaces.
 
 use futures::FutureExt as _;
 use tree::{Value, json};
@@ -113,7 +113,7 @@ async fn namespaces_go_in_phases() {
     let second = w.delete(path).await;
     assert_eq!(second.code, 200, "{}", second.text);
     assert_eq!(w.get(path).await.ok()["status"]["phase"], "Terminating");
-    // Nothing new goes in.
+    // Nothing new can be created in it.
     let refused = w.post("/api/v1/namespaces/n/configmaps", config_map("a", &[])).await.fault();
     assert_eq!((refused.0, refused.1.as_str()), (403, "Forbidden"));
     let mut finalized = w.get(path).await.ok();
@@ -130,7 +130,7 @@ async fn a_namespace_that_is_not_to_orphan_waits_for_its_dependents() {
     assert_eq!(marked["metadata"]["finalizers"], json!(["foregroundDeletion"]));
 }
 
-/// A kubelet deletes a pod that has ended whenever it hears of it.
+/// A kubelet deletes a terminated pod again on every event for it.
 #[tokio::test]
 async fn deleting_what_finalizers_hold_once_more_writes_nothing() {
     let w = World::new().await;
@@ -167,7 +167,7 @@ async fn a_deletion_that_has_marked_a_pod_leaves_the_next_of_its_name_alone() {
         let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         let version = w.post(pods, pod.clone()).await.ok()["metadata"]["resourceVersion"].clone();
         let options = json!({"preconditions": {"resourceVersion": version}});
-        // It sends its mark off, and is left waiting while the pod goes and comes again.
+        // The delete sends its write, and stays paused while the pod is deleted and recreated.
         let mut slow = std::pin::pin!(delete_with(&w, &path, options));
         let is_done = slow.as_mut().now_or_never().is_some();
         w.delete(&path).await;

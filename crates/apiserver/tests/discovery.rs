@@ -1,5 +1,4 @@
-//! What is served and how it is asked for: forms of discovery, versions that are off by default, what is too
-//! much at once.
+//! Tests of discovery formats, versions that are off by default, and limits on concurrent requests.
 
 use std::sync::Arc;
 
@@ -112,7 +111,7 @@ async fn versions_that_are_off() {
     );
     assert_eq!(world.get("/apis/certificates.k8s.io/v1beta1/podcertificaterequests").await.code, 404);
 
-    // Rules are those of the stable version, and so are the fields that errors name.
+    // Validation rules and the field paths in errors are those of the stable version.
     let claim = |request: Value| {
         json!({"apiVersion": "resource.k8s.io/v1beta1", "kind": "ResourceClaim",
         "metadata": {"name": "c"}, "spec": {"devices": {"requests": [request]}}})
@@ -138,7 +137,7 @@ async fn versions_that_are_off() {
     assert_eq!(stable["spec"]["devices"]["requests"][0]["exactly"]["deviceClassName"], "x");
 }
 
-/// As `system:authenticated` only, so that limits count.
+/// Sends a request as `system:authenticated` only, so that limits apply.
 async fn ask(world: &World, path: &str) -> (u16, Value, String) {
     let user = apiserver::request::UserInfo::new("jane", &["system:authenticated"]);
     let request = Request::get(path).body(body("")).unwrap();
@@ -160,7 +159,7 @@ async fn requests_are_classified() {
     let (code, headers, _) = ask(&world, "/version").await;
     assert_eq!((code, &headers["schema"]), (200, &default));
     assert_eq!(ask(&world, "/api/v1/pods").await.1["schema"], default, "403 or not");
-    // A schema and a level of one's own count at once, and refuse what is too much.
+    // A user-defined schema and level take effect at once, and reject excess requests.
     let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 1}});
     let level = json!({"metadata": {"name": "narrow"}, "spec": {"type": "Limited",
         "limited": {"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response}}});
@@ -176,7 +175,7 @@ async fn requests_are_classified() {
     assert_eq!(code, 429, "{text}");
     assert_eq!(headers, json!({"schema": schema, "level": level, "retry": "1"}));
     assert_eq!(text, "Too many requests, please try again later.\n");
-    // After three in a second, clients are told to wait longer.
+    // After three rejections in a second, `Retry-After` increases.
     for _ in 0..2 {
         assert_eq!(ask(&world, "/version").await.1["retry"], "1");
     }
@@ -187,7 +186,7 @@ async fn requests_are_classified() {
     assert_eq!(ask(&world, "/version").await.0, 200);
 }
 
-/// A cluster in which all that jane asks of pods waits in one queue.
+/// A cluster in which all of jane's pod requests wait in one queue.
 async fn without_seats_for_jane() -> World {
     let world = cluster(true).await;
     let group = "/apis/flowcontrol.apiserver.k8s.io/v1";
@@ -226,7 +225,7 @@ async fn what_waits_is_not_in_flight() {
     let text = world.get("/metrics").await.text;
     for line in [
         "apiserver_flowcontrol_current_inqueue_requests{flow_schema=\"janes\",priority_level=\"none\"} 1\n",
-        // The one that asks for this page.
+        // The request for the metrics themselves.
         "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n",
     ] {
         assert!(text.contains(line), "{line}{text}");
@@ -258,7 +257,7 @@ async fn two_limits_without_fairness() {
     config.max_in_flight = (1, 1);
     let world = Arc::new(World::with(config));
     apiserver::bootstrap::run(&world.server).await.unwrap();
-    // A request whose body does not end holds its place among those that write.
+    // A request whose body never ends holds a mutating slot.
     let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
     let slow = futures::stream::once(async move {
         let _ = receiver.await;
@@ -341,7 +340,7 @@ async fn documents_are_made_one_after_the_other() {
     document.await.ok();
 }
 
-/// A route of built-in resources compares media types letter by letter. The codes are upstream's.
+/// Routes of built-in resources compare media types literally. The codes are upstream's.
 #[tokio::test]
 async fn a_bare_star_accepts_anything_where_there_is_no_route() {
     let world = World::new().await;

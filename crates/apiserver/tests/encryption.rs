@@ -1,4 +1,5 @@
-//! Encryption at rest through the whole server: what is stored, the change of a key, a KMS plugin, and what cannot be read.
+//! Tests of encryption at rest through the whole server: stored formats, key rotation, a KMS plugin, and
+//! unreadable objects.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +21,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const A: &str = "/api/v1/namespaces/default/secrets/a";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// No two servers of a test make the same seed.
+/// Ensures that no two servers of a test generate the same seed.
 struct Counter;
 
 impl Entropy for Counter {
@@ -51,7 +52,7 @@ struct Running {
 }
 
 impl Running {
-    /// In place of the world's server.
+    /// Replaces the world's server.
     async fn start(w: &mut World, text: String, prefix: &str) -> Self {
         let file = Arc::new(Mutex::new(text.clone()));
         let read = file.clone();
@@ -75,12 +76,12 @@ fn secret(name: &str) -> Value {
         "data": {"word": STANDARD.encode("swordfish")}})
 }
 
-/// What lies at a key, as far as it is text.
+/// The raw value at a key, as far as it is text.
 fn at(w: &World, key: &str) -> String {
     String::from_utf8_lossy(&w.store.get(format!("/registry/{key}").as_bytes()).unwrap().value).into_owned()
 }
 
-/// Writes a secret as it is; whether that has made a revision.
+/// Writes a Secret back unchanged, and returns whether that created a revision.
 async fn is_rewritten(w: &World, path: &str) -> bool {
     let before = w.get(path).await.ok();
     w.put(path, before.clone()).await.ok() != before
@@ -118,7 +119,7 @@ async fn turning_it_on_changing_a_key_and_turning_it_off() {
     let mut w = World::new().await;
     let identity = || json!({"identity": {}});
     let running = Running::start(&mut w, text("secrets", &[identity()]), "/registry").await;
-    // The same apply again and again, which is answered from memory while it changes nothing.
+    // A repeated apply, which is served from the cache while it is a no-op.
     let apply = format!("{A}?fieldManager=test");
     let yaml = [("content-type", "application/apply-patch+yaml")];
     for (providers, expect) in [
@@ -175,7 +176,7 @@ async fn what_cannot_be_read_says_why_and_is_not_left_out() {
     assert!(w.get("/metrics").await.text.contains("corten_storage_unreadable_objects 1\n"));
     w.post(MAPS, json!({"metadata": {"name": "a"}})).await.ok();
 
-    // What nobody reads any more may stay as it is.
+    // Objects of kinds that are no longer served may stay as they are.
     for key in ["/registry/podsecuritypolicy/a", "/registry/example.com/widgets/a"] {
         w.store.put(etcd::Put::new(key, "k8s:enc:aescbc:v1:lost:")).await.unwrap();
     }
@@ -217,13 +218,13 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
 
     let running = Running::start(&mut w, with("two"), "/registry").await;
     assert_eq!(codes(&w).await, (503, 503));
-    // Nothing is written meanwhile, and yet both are known again.
+    // Both become readable again without any write.
     running.change(with("one")).await;
     assert_eq!(codes(&w).await, (422, 500));
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "other"}})).await.ok();
 }
 
-/// All messages of KMS v2: their second field is a text, their first and third are what the method makes of them.
+/// Any KMS v2 message. The second field is a string; the first and third depend on the method.
 #[derive(Clone, PartialEq, Message)]
 struct Asked {
     #[prost(bytes = "vec", tag = "1")]
@@ -244,7 +245,7 @@ struct Said {
     third: Vec<u8>,
 }
 
-/// A plugin that encrypts by turning bits over, as the one did that upstream's server had for `upstream.txt`.
+/// A plugin that encrypts by flipping bits, like the one that upstream's server used for `upstream.txt`.
 #[derive(Clone)]
 struct Plugin {
     /// `None` while it is down.
@@ -297,7 +298,7 @@ async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
     let (mut w, plugin) = (World::new().await, Plugin::start());
     Running::start(&mut w, plugin.text(), "/registry").await;
     w.post(SECRETS, secret("a")).await.ok();
-    // The next round has to ask for that secret's seed, and the plugin need not be probed.
+    // The next round must decrypt that Secret's seed, but need not probe the plugin.
     let seen = w.store.get(b"/registry/secrets/default/a").unwrap().value.clone();
     w.delete(A).await.ok();
     let running = Running::start(&mut w, plugin.text(), "/registry").await;
@@ -312,7 +313,7 @@ async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
     let (encryption, era) = (&running.encryption, running.encryption.era());
     assert!(encryption.knew_the_rules(era).is_err());
 
-    // Nor by a request that has passed it over, and is still on its way when all is well again.
+    // Nor is a request admitted that skipped the rule and is still in flight when it becomes readable.
     w.store.delete(etcd::KeyRange::key("/registry/limitranges/default/a")).await.unwrap();
     encryption.tend().await;
     encryption.knew_the_rules(encryption.era()).unwrap();
@@ -339,7 +340,7 @@ async fn a_kms_plugin() {
     assert_eq!(w.get("/readyz/kms-providers").await.text, "ok");
     assert_eq!(w.get("/livez/kms-providers").await.code, 404);
 
-    // Its key changes.
+    // The plugin's key changes.
     assert!(!is_rewritten(&w, A).await);
     plugin.set(Some("k2"));
     w.advance(21);
@@ -347,7 +348,7 @@ async fn a_kms_plugin() {
     assert!(is_rewritten(&w, A).await && !is_rewritten(&w, A).await);
     assert_eq!(plugin.decrypted.load(Ordering::Relaxed), 1, "only upstream's seed was not known");
 
-    // It goes down: writes go on for three minutes, reads for ever.
+    // The plugin goes down: writes continue for three minutes, and reads indefinitely.
     plugin.set(None);
     w.advance(179);
     running.encryption.tend().await;
@@ -358,7 +359,8 @@ async fn a_kms_plugin() {
     assert!(code == 500 && why.contains("KMS plugin vault"), "{why}");
     w.get(SECRETS).await.ok();
 
-    // A server that starts meanwhile reads when it is back, and asks once for each of the three seeds.
+    // A server that starts meanwhile can read once the plugin is back, with one call for each of the three
+    // seeds.
     let running = Running::start(&mut w, plugin.text(), "/other").await;
     assert!(w.get(A).await.fault().2.contains("the vault is shut"));
     plugin.set(Some("k2"));
@@ -367,7 +369,7 @@ async fn a_kms_plugin() {
     assert_eq!(plugin.decrypted.load(Ordering::Relaxed), 4);
     w.post(SECRETS, secret("d")).await.ok();
 
-    // A configuration is not taken while its plugin is down.
+    // A configuration is rejected while its plugin is down.
     let other = Plugin::start();
     other.set(None);
     running.change(other.text()).await;

@@ -1,4 +1,4 @@
-//! The end of a server with `--shutdown-watch-termination-grace-period` and `--shutdown-send-retry-after`.
+//! Tests of shutdown with `--shutdown-watch-termination-grace-period` and `--shutdown-send-retry-after`.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ async fn who_comes_late_is_sent_away_while_a_watch_is_left() {
     let (authority, shutdown) = (Authority::new(), CancellationToken::new());
     let w = world(true);
     let (address, serving) = listen(&w, &authority, &shutdown).await;
-    // Nobody reads it, so it does not end.
+    // The watch is never read, so it does not end.
     let watch = w.raw("GET", WATCH, &[], Vec::new()).await;
     shutdown.cancel();
     w.server.shutdown.cancelled().await;

@@ -1,4 +1,4 @@
-//! Every kind that is stored and served by default, through every verb, in every encoding.
+//! Tests every kind that is stored and served by default, with every verb and every encoding.
 
 use apimachinery::codec::{protobuf, yaml};
 use apimachinery::{managed_fields, schema::Resource};
@@ -11,17 +11,17 @@ const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// The swap's objects, and one for each resource that it does without.
+/// The swap test's objects, and one for each resource that it lacks.
 fn objects() -> Vec<Value> {
     let all = [include_str!("../../../xtask/src/swap/every.jsonl"), include_str!("every.jsonl")].concat();
-    // Each lives alone, so what it needs is the world's.
+    // Each object is tested alone, so it uses the world's namespace and service account.
     let all = ["namespace", "serviceAccountName"].iter().fold(all, |all, field| {
         all.replace(&format!(r#""{field}":"NAME""#), &format!(r#""{field}":"default""#))
     });
     all.replace("NAME", "one").lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// One object, a client that speaks one encoding, and a watch in JSON that its answers are held against.
+/// One object, a client with one encoding, and a JSON watch that its responses are compared with.
 struct Life<'a> {
     world: &'a World,
     resource: &'a Resource,
@@ -43,7 +43,7 @@ impl<'a> Life<'a> {
         Life { world, resource, encoding, path: format!("{collection}/{name}"), collection, selected, events }
     }
 
-    /// The answer, which must be a success, as JSON would show it.
+    /// Returns the response, which must be a success, in its JSON form.
     async fn ask(&self, method: &str, path: &str, content_type: &str, body: Vec<u8>) -> Value {
         let headers = [("accept", self.encoding), ("content-type", content_type)];
         let (head, body) = self.world.raw(method, path, &headers, body).await.into_parts();
@@ -94,7 +94,7 @@ impl<'a> Life<'a> {
         self.ask("PATCH", &path, &format!("application/{sort}"), patch.to_string().into_bytes()).await
     }
 
-    /// A write was answered with this; watch, get and list must say the same.
+    /// Checks that watch, get and list agree with a write's response.
     async fn is(&mut self, event: &str, answer: &Value) {
         assert_eq!(self.events.next().await, Some(json!({"type": event, "object": answer})));
         assert_eq!(self.ask("GET", &self.path, JSON, Vec::new()).await, *answer);

@@ -1,4 +1,4 @@
-//! Features whose resources `--runtime-config` alone serves: what their gates bring besides.
+//! Tests of what feature gates add beyond the resources that `--runtime-config` serves.
 
 use apiserver::server::{Config, Served, features::Gates};
 use tree::{Value, json};
@@ -69,7 +69,7 @@ async fn a_server_says_in_which_versions_it_writes_before_it_does() {
     other.stop();
 }
 
-/// For the Lease `l`, heard of at the time that the clock shows.
+/// A candidate for the Lease `l`, renewed at the test clock's time.
 fn candidate(name: &str, version: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": {"leaseName": "l", "strategy": "OldestEmulationVersion",
         "binaryVersion": version, "emulationVersion": version, "renewTime": "2023-11-14T22:13:20.000000Z"}})
@@ -85,7 +85,7 @@ async fn a_lease_goes_to_the_oldest_candidate() {
     world.post(CANDIDATES, candidate("old", "1.35.0")).await.ok();
     until(&world, LEASE, |lease| lease["spec"]["preferredHolder"] == "old").await;
 
-    // The holder gives way. Both are asked, and answer.
+    // The holder steps down. Both candidates are pinged, and respond.
     world.advance(6);
     for name in ["new", "old"] {
         let path = format!("{CANDIDATES}/{name}");

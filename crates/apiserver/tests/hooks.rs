@@ -1,4 +1,4 @@
-//! A webhook server of the tests' own: HTTPS, answers by path, and remembers what it was asked.
+//! A test webhook server over HTTPS. It responds by path and records its requests.
 
 use std::{
     convert::Infallible,
@@ -24,14 +24,14 @@ use tree::{Value, json};
 
 use crate::frames::say_only;
 
-/// What a path answers to a review: a `response` without its uid, or something else altogether.
+/// The reply to a review: a `response` without its UID, or a misbehaviour.
 pub enum Reply {
     Response(Value),
     Raw(u16, &'static str, Vec<u8>),
     Hang,
-    /// Closes the connection without a word.
+    /// Closes the connection without a response.
     Close,
-    /// An answer that drips, a byte at a time, for ever.
+    /// An endless response, one byte at a time.
     Drip,
 }
 
@@ -47,7 +47,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// With a certificate of an authority, for the names that tests use.
+    /// Starts a server with a CA-signed certificate for the names that tests use.
     pub async fn new(answer: impl Fn(&str, &Value) -> Reply + Send + Sync + 'static) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -58,7 +58,8 @@ impl Hooks {
         Self::serve(certificate.der().clone(), &key, issuer.pem(), b"h2", Arc::new(answer)).await
     }
 
-    /// With a certificate that vouches for itself, as `openssl req -x509` makes it. It speaks HTTP/1.1, and answers in chunks.
+    /// Starts a server with a self-signed certificate, as from `openssl req -x509`. It uses HTTP/1.1 and
+    /// chunked responses.
     pub async fn self_signed(names: &[&str]) -> Self {
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -115,7 +116,7 @@ impl Hooks {
         Self { port, bundle: STANDARD.encode(pem), asked, connections, frames }
     }
 
-    /// Paths and reviews' requests, since the last time, with the headers that say who asks.
+    /// The paths and review requests since the last call, with their identity headers.
     pub fn asked(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut self.asked.lock().unwrap())
     }
@@ -124,7 +125,7 @@ impl Hooks {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// Each of the next connections says one of these frames of HTTP/2 to its first request, and no more.
+    /// Each of the next connections replies to its first request with only one of these HTTP/2 frames.
     pub fn meet_with(&self, frames: Vec<Vec<u8>>) {
         *self.frames.lock().unwrap() = frames;
     }
@@ -186,7 +187,7 @@ async fn respond(
     answer.body(body).map_err(std::io::Error::other)
 }
 
-/// A patch as a response has it.
+/// A response with this patch.
 pub fn patch(operations: Value) -> Value {
     json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(operations.to_string())})
 }

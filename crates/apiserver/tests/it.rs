@@ -1,4 +1,4 @@
-//! The API server in process, over a real store in a temporary directory: requests in, answers out.
+//! Integration tests of the API server, in process, over a real store in a temporary directory.
 
 mod access;
 mod admission;

@@ -1,5 +1,5 @@
-//! The real kubectl, its oldest and newest versions on the machine too, against a server over TLS: what it reads of discovery,
-//! OpenAPI and access reviews must satisfy it.
+//! Tests the real kubectl against a TLS server, including the oldest and newest versions on the machine. They
+//! cover its use of discovery, OpenAPI and access reviews.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access;
 
-/// Serves on a port of its own, with a certificate that nobody signed, until the token is cancelled.
+/// Serves on its own port with a self-signed certificate, until the token is cancelled.
 async fn listen(server: Arc<ApiServer>, end: CancellationToken) -> (String, tokio::task::JoinHandle<()>) {
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(vec!["127.0.0.1".into()]).unwrap().self_signed(&key).unwrap();
@@ -30,7 +30,7 @@ async fn listen(server: Arc<ApiServer>, end: CancellationToken) -> (String, toki
     (url, tokio::spawn(serve(server, listener, config, end)))
 }
 
-/// The `kubectl` of the path, and the oldest and newest of its versions (`kubectl.1.27` …) that lie beside it.
+/// The `kubectl` in `PATH`, and the oldest and newest versions (`kubectl.1.27` …) in the same directory.
 fn programs() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let first = std::env::split_paths(&path).find_map(|dir| dir.join("kubectl").canonicalize().ok());
@@ -155,7 +155,7 @@ async fn kubectl() {
     serving.await.unwrap();
 }
 
-/// `kubectl apply --server-side`: conflicts, force, removal, and the way there from `kubectl apply`.
+/// `kubectl apply --server-side`: conflicts, force, removal, and migration from client-side apply.
 async fn server_side(k: &Kubectl<'_>, root: &str) {
     let map = |name: &str, data: &str| {
         format!(

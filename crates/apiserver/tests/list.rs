@@ -1,4 +1,4 @@
-//! Lists: selectors, chunks, versions.
+//! Tests of lists: selectors, pagination, resource versions.
 
 use tree::{Value, json};
 
@@ -80,7 +80,7 @@ async fn chunks_are_one_snapshot() {
     let first = w.get(&format!("{MAPS}?limit=4")).await.ok();
     assert_eq!(names(&first), ["m0", "m1", "m2", "m3"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 6);
-    // What happens in between is not seen.
+    // Writes between pages are not visible.
     w.delete(&format!("{MAPS}/m5")).await.ok();
     w.post(MAPS, config_map("m99", &[])).await.ok();
     let token = first["metadata"]["continue"].as_str().unwrap();
@@ -99,7 +99,7 @@ async fn chunks_are_one_snapshot() {
     let rest = w.get(&format!("{MAPS}?labelSelector=odd%3Dyes&continue={rest}")).await.ok();
     assert_eq!(names(&rest), ["m7", "m9"]);
 
-    // After compaction the token is worth only a token for an inconsistent rest.
+    // After compaction, the token only yields another token for an inconsistent remainder.
     w.store.compact(w.store.revision()).await.unwrap();
     let answer = w.get(&format!("{MAPS}?limit=4&continue={token}")).await;
     assert_eq!((answer.code, answer.fault().1.as_str()), (410, "Expired"));
@@ -109,7 +109,8 @@ async fn chunks_are_one_snapshot() {
     assert_eq!(w.get(&format!("{MAPS}?continue=x")).await.fault().0, 400);
 }
 
-/// Two lists of different revisions go on from the same keys, and each page is asked for twice, as after a lost answer.
+/// Two lists at different revisions continue from the same keys. Each page is requested twice, as after a
+/// lost response.
 #[tokio::test]
 async fn each_list_counts_what_remains_of_its_own_revision() {
     let w = World::new().await;
@@ -152,7 +153,7 @@ async fn versions() {
     for (query, expect) in table {
         assert_eq!(names(&w.get(&format!("{MAPS}{query}")).await.ok()), expect, "{query}");
     }
-    // Any version will do: then the limit does not count.
+    // With `resourceVersion=0`, the limit is ignored.
     let any = w.get(&format!("{MAPS}?resourceVersion=0&limit=1")).await.ok();
     assert_eq!((names(&any), any["metadata"].get("continue")), (vec!["a", "b"], None));
     let legacy = w.get(&format!("{MAPS}?resourceVersion={at_a}&limit=1")).await.ok();
@@ -198,7 +199,7 @@ async fn versions() {
             400,
             "specifying resource version is not allowed when using continue".into(),
         ),
-        // Beside a token, a version is not read (upstream's TestListOptions).
+        // With a continue token, the version is not read (upstream's TestListOptions).
         (
             "continue=eyJ2IjoibWV0YS5rOHMuaW8vdjEiLCJydiI6MSwic3RhcnQiOiJhIn0&resourceVersion=x",
             400,
@@ -266,7 +267,7 @@ async fn long_lists_come_in_pieces_and_compressed() {
     assert!(names(&w.get(MAPS).await.ok()).is_empty());
 }
 
-/// Each form of a list says the same, in pieces and in one.
+/// Every list format returns the same items, paginated or not.
 #[tokio::test]
 async fn every_form_of_a_list() {
     use apimachinery::codec::protobuf::{decode, envelope};
@@ -319,7 +320,7 @@ async fn every_form_of_a_list() {
         assert_eq!(metadata["metadata"], plain["metadata"]);
         assert_eq!(metadata.get("items") == Some(&tree::Value::Null), plain["items"] == json!([]), "{query}");
         let accept = of_meta("application/json", "Table");
-        // Twice: made and kept.
+        // Twice: once encoded, and once from the cache.
         for _ in 0..2 {
             w.advance(7);
             let table = w.send("GET", &path, &[("accept", &accept)], vec![]).await.ok();
@@ -346,7 +347,7 @@ async fn every_form_of_a_list() {
     assert_eq!(w.send("GET", MAPS, &[("accept", &wrong)], vec![]).await.fault().0, 406);
 }
 
-/// Either group names an Event's fields in its own way, whichever was asked first.
+/// Each group has its own field names for an Event, whichever is queried first.
 #[tokio::test]
 async fn selectors_of_events_in_both_groups() {
     let w = World::new().await;

@@ -1,6 +1,8 @@
-//! Objects with one list as long as a body allows get the answer of a short one, and one of a size that can be sent.
+//! Tests that an object with a list as long as the body limit allows gets the same response as with a short
+//! one, and that the response has a bounded size.
 //!
-//! Most of these took time or memory by the square of that length: minutes and gigabytes, which the time limit of a test ends.
+//! Most of these cases guard against quadratic time or memory: minutes and gigabytes, which the test's
+//! timeout would catch.
 
 use tree::{Value, json};
 
@@ -28,7 +30,7 @@ async fn world() -> World {
     w
 }
 
-/// Refused with this code, in at most the few mebibytes that a mebibyte of faults makes.
+/// Asserts this error code, and a response no larger than the few MiB that one MiB of invalid input causes.
 fn refused(answer: &Answer, code: u16) -> Value {
     let status = answer.json();
     assert_eq!(status["code"], code, "{:.300}", status["message"].as_str().unwrap_or_default());
@@ -128,7 +130,7 @@ async fn nothing_is_stored_that_cannot_be_read() {
     w.get(PODS).await.ok();
     w.delete(&format!("{PODS}/p")).await.ok();
 
-    // Managed fields lie deeper than what they tell of.
+    // Managed fields are nested deeper than the fields that they describe.
     let w = crate::custom::serving(crate::custom::widgets()).await;
     for (depth, code) in [(188, 413), (100, 201)] {
         let free = (0..depth).fold(json!(1), |inner, _| json!({ "a": inner }));

@@ -1,4 +1,4 @@
-//! `/metrics`.
+//! Tests of `/metrics`.
 
 use apiserver::server::Config;
 use tree::json;
@@ -74,7 +74,7 @@ const STABLE: [&str; 13] = [
     "kubernetes_healthchecks_total counter name status type",
 ];
 
-/// A cluster that asks this webhook about ConfigMaps.
+/// A cluster that calls this webhook for ConfigMaps.
 async fn asking(hooks: &Hooks) -> World {
     let world = cluster(true).await;
     let hook = json!({"name": "w.example.com", "clientConfig": hooks.url("w"), "sideEffects": "None",
@@ -207,7 +207,7 @@ async fn who_is_not_let_in_has_only_tried() {
 #[tokio::test]
 async fn a_request_without_time_is_terminated() {
     let world = cluster(true).await;
-    // Nobody writes that revision.
+    // That revision is never written.
     let late = world.get(&format!("{MAPS}?resourceVersion=999999999&timeout=10ms")).await;
     assert_eq!(late.code, 504);
     let labels = "code=504 resource=configmaps verb=LIST";
@@ -256,7 +256,7 @@ async fn pod_security_counts_what_it_judges() {
         ("mode=enforce decision=allow policy_level=privileged policy_version=latest", 1),
         ("mode=enforce decision=allow policy_level=baseline policy_version=future", 1),
         ("mode=enforce decision=deny request_operation=create resource=pod", 1),
-        // What is refused is audited, and not warned of.
+        // A rejected pod is audited, but gets no warning.
         ("mode=audit decision=deny", 2),
         ("mode=warn decision=deny", 1),
     ] {

@@ -1,4 +1,4 @@
-//! `metrics.k8s.io` with nothing installed: kubelets of our own say what is used.
+//! Tests of the built-in `metrics.k8s.io` API, with mock kubelets that report usage.
 
 use std::convert::Infallible;
 use std::sync::{
@@ -27,7 +27,7 @@ fn used(name: &str, cpu: u64, memory: u64) -> Value {
         "memory": {"time": "2026-01-02T03:04:05Z", "workingSetBytes": memory}})
 }
 
-/// A kubelet with two pods, and how often it was asked.
+/// A kubelet with two pods, and its request counter.
 async fn kubelet(authority: &Authority) -> (u16, Arc<AtomicUsize>) {
     let (chain, key) = authority.certificate();
     let config = ServerConfig::builder_with_provider(tls::provider())
@@ -112,7 +112,7 @@ async fn with_nothing_installed() {
     assert_eq!(list["resources"][0]["name"], "nodes");
     assert_eq!(asked.load(Ordering::Relaxed), 0);
 
-    // A node that does not answer has no figures, and does not stand in anybody's way.
+    // A node that does not respond has no metrics, and does not block the others.
     let nodes = world.get(&format!("{METRICS}/nodes")).await.ok();
     assert_eq!((&nodes["kind"], names(&nodes)), (&json!("NodeMetricsList"), vec!["n1"]));
     let node = world.get(&format!("{METRICS}/nodes/n1")).await.ok();
@@ -144,7 +144,7 @@ async fn with_nothing_installed() {
     let path = format!("{METRICS}/namespaces/default/pods");
     let table = world.send("GET", &path, &[("accept", table)], Vec::new()).await.ok();
     assert_eq!(table["rows"][0]["cells"], json!(["p", "3m", "1026Ki", "10s"]));
-    // All of this was one question.
+    // All of this caused one kubelet request.
     assert_eq!(asked.load(Ordering::Relaxed), 1);
 
     for (path, code, message) in [
@@ -177,14 +177,14 @@ async fn a_kubelet_that_hangs_is_found_out_though_nobody_waits_for_it() {
     let port = silent.local_addr().unwrap().port();
     world.post("/api/v1/nodes", node("silent", port)).await.ok();
     tokio::time::pause();
-    // With a version it does not wait for the store, whose time is real.
+    // With a resourceVersion the request does not wait for the store, which runs in real time.
     let path = format!("{METRICS}/nodes?timeout=3s&resourceVersion=0");
     assert_eq!(world.get(&path).await.code, 504);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(names(&world.get(&path).await.ok()).is_empty());
 }
 
-/// Whoever registers the version has it, and gives it back.
+/// An APIService for this version replaces the built-in API until it is deleted.
 #[tokio::test]
 async fn it_steps_aside() {
     let (world, _) = cluster().await;
@@ -205,7 +205,7 @@ async fn it_steps_aside() {
     assert_eq!(names(&world.get(&format!("{METRICS}/nodes")).await.ok()), ["n1"]);
 }
 
-/// Else whoever lists all that discovery names, as backups do, fails at it.
+/// Otherwise clients that list everything in discovery, such as backup tools, would fail on it.
 #[tokio::test]
 async fn a_server_that_cannot_ask_kubelets_does_not_offer_it() {
     let world = World::new().await;

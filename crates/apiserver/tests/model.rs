@@ -1,5 +1,5 @@
-//! Reads against a model. Much of an answer is kept with its revision for the next reader, so who has asked before, and
-//! in what form, must make no difference: here a seed says who asks when.
+//! Model-based tests of reads. Much of a response is cached with its revision, so earlier readers and their
+//! formats must make no difference. A seed determines the order of the reads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -36,7 +36,7 @@ const SELECTORS: [(&str, &[&str]); 5] =
 /// Namespace and name.
 type Key = (&'static str, &'static str);
 type State = BTreeMap<Key, Object>;
-/// All that there was, after each write.
+/// The full state after each write.
 type History = [(i64, State)];
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -60,7 +60,7 @@ impl Random {
     }
 }
 
-/// What a reader asks for. An empty namespace or name is any.
+/// A reader's query. An empty namespace or name matches any.
 #[derive(Clone, Copy, Debug)]
 struct View {
     plural: &'static str,
@@ -89,7 +89,7 @@ impl View {
         state.get(&key).copied().filter(|object| named && self.selector.1.contains(&object.label))
     }
 
-    /// What [`shown`] must make of an object.
+    /// The expected output of [`shown`] for an object.
     fn line(&self, (namespace, name): Key, object: Object) -> String {
         let version = if self.accept.contains("Partial") { "meta.k8s.io/v1" } else { self.version };
         let Object { revision, label, finalizer, deleting } = object;
@@ -100,7 +100,7 @@ impl View {
         state.keys().filter_map(|key| Some(self.line(*key, self.find(state, *key)?))).collect()
     }
 
-    /// What follows the first state of a history.
+    /// The events after the first state of a history.
     fn events(&self, history: &History) -> Vec<(&'static str, String)> {
         let mut events = Vec::new();
         for ((_, before), (revision, after)) in history.iter().zip(&history[1..]) {
@@ -122,7 +122,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// The objects of an answer: one alone, a list or a table.
+/// The objects of a response: a single object, a list or a table.
 fn shown(answer: &Value) -> Vec<String> {
     let line = |object: &Value| {
         let version = object["apiVersion"].as_str().unwrap_or(text(&answer["apiVersion"]));
@@ -143,7 +143,7 @@ fn shown(answer: &Value) -> Vec<String> {
     }
 }
 
-/// `None` for what is not there.
+/// `None` if the object does not exist.
 async fn read(w: &World, path: &str, accept: &str) -> Option<Value> {
     let answer = w.raw("GET", path, &[("accept", accept)], Vec::new()).await;
     if answer.status() == 404 {
@@ -182,7 +182,7 @@ enum Watch {
 }
 
 impl Watch {
-    /// Without a revision it begins with what is there.
+    /// Without a revision, the watch starts with the existing objects.
     async fn open(w: &World, view: View, from: Option<i64>) -> Self {
         let path =
             view.query(&from.map_or("watch=1".to_owned(), |at| format!("watch=1&resourceVersion={at}")));
@@ -207,7 +207,7 @@ impl Watch {
     }
 }
 
-/// One write, each of which changes something; what is left of the object.
+/// Performs one write that changes something, and returns the object's new state.
 async fn write(
     w: &World,
     random: &mut Random,
@@ -222,7 +222,7 @@ async fn write(
     let (method, body, new) = match old {
         None => {
             if kind == "Event" {
-                // The other group asks for more.
+                // The other group requires more fields.
                 view.version = "v1";
             }
             // Each kind takes the fields that it knows.
@@ -246,7 +246,7 @@ async fn write(
         }
     };
     let path = if old.is_some() { format!("{}/{}", view.path(key.0), key.1) } else { view.path(key.0) };
-    // An answer in JSON would make the writer the first reader.
+    // A JSON response would make the writer the first reader.
     let accept = if kind == "Widget" { JSON } else { random.pick(&[JSON, PROTOBUF, PROTOBUF, PROTOBUF]) };
     let media = if method == "PATCH" { "application/merge-patch+json" } else { JSON };
     let bytes = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
@@ -276,7 +276,7 @@ async fn check(seed: u64) {
         let last = history.len() - 1;
         let past = last.saturating_sub(12) + random.below(last.min(12) + 1);
         let mut state = history[last].1.clone();
-        // Writes come in runs, so that readers find revisions which nobody has seen.
+        // Writes come in runs, so that readers find revisions that were never read.
         if step % 24 < 12 {
             let new = write(&w, &mut random, view, kind, key, state.remove(&key)).await;
             state.extend(new.map(|new| (key, new)));
@@ -316,7 +316,7 @@ async fn check(seed: u64) {
     for (mut watch, view, seen) in open {
         watch.check(view, view.events(&history[seen..])).await;
     }
-    // Whatever was kept wrongly shows now.
+    // Any wrong cache entry shows up now.
     for &version in versions {
         for &accept in forms {
             let view = View { plural, version, accept, namespace: "", selector: SELECTORS[0], name: "" };
@@ -327,7 +327,7 @@ async fn check(seed: u64) {
 
 #[tokio::test]
 async fn who_has_asked_before_makes_no_difference() {
-    // The model takes the store's revision for that of its last write.
+    // The model assumes that the store's revision is that of its own last write.
     if World::is_elsewhere() {
         return;
     }

@@ -1,4 +1,5 @@
-//! Five admission plugins that are off by default, each set as an administrator would. What is expected here, upstream's server does.
+//! Tests of five admission plugins that are off by default, each configured as an administrator would. The
+//! expected results are those of upstream's server.
 
 use apiserver::admission::{Chain, configuration::Configuration};
 use apiserver::authentication;
@@ -33,7 +34,7 @@ async fn namespace(w: &World, name: &str, annotations: Value) {
     w.post("/api/v1/namespaces", json!({"metadata": {"name": name, "annotations": annotations}})).await.ok();
 }
 
-/// A field of the pod's specification as it would be stored, or the code of the refusal.
+/// A field of the pod's spec as it would be stored, or the code of the rejection.
 async fn pod(w: &World, namespace: &str, mut spec: Value, field: &str) -> Result<Value, u16> {
     if spec.get("containers").is_none() {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
@@ -60,7 +61,7 @@ async fn namespace_auto_provision() {
 #[tokio::test]
 async fn pod_node_selector() {
     const KEY: &str = "scheduler.alpha.kubernetes.io/node-selector";
-    // The file as it was before there was an AdmissionConfiguration.
+    // The legacy file format, from before AdmissionConfiguration.
     let file = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=common", "fenced": "pool=common, disk=ssd"}});
     let w = world("PodNodeSelector", &file);
     for (name, annotations) in [
@@ -132,7 +133,7 @@ async fn event_rate_limit() {
     };
     namespace(&w, "a", json!({})).await;
     namespace(&w, "b", json!({})).await;
-    // However slow this machine is, two come within a second at last.
+    // Even on a slow machine, two events eventually arrive within a second.
     let mut refused = None;
     for _ in 0..50 {
         refused = refused.or(Some(event("a", "").await).filter(|answer| answer.code != 201));
@@ -170,7 +171,7 @@ async fn image_policy_webhook() {
         let w = world("ImagePolicyWebhook", &file("ImagePolicyWebhook", policy));
         namespace(&w, "n", json!({})).await;
         let spec = |image: &str| json!({"initContainers": [{"name": "init", "image": image}]});
-        // The code, and how often the backend is asked.
+        // The code, and the number of backend calls.
         let ill = if fails_open { Ok(()) } else { Err(403) };
         for (seconds, image, expect) in [
             (0, "good", (Ok(()), 1)),
@@ -189,7 +190,7 @@ async fn image_policy_webhook() {
         assert!(w.post("/api/v1/namespaces/n/pods", annotated).await.fault().2.ends_with(": it is bad"));
         let expect = json!({"containers": [{"image": "bad"}], "annotations": {"a.image-policy.k8s.io/b": "c"}, "namespace": "n"});
         assert_eq!(backend.asked()[0].1["spec"], expect);
-        // A container that is added later is asked about, too.
+        // A container that is added later is reviewed too.
         let good =
             json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "good"}]}});
         w.post("/api/v1/namespaces/n/pods", good).await.ok();
@@ -268,7 +269,7 @@ async fn a_gang_has_its_template_and_keeps_its_size() {
             code
         );
     }
-    // Without the feature, the group that is left in the store holds nobody.
+    // Without the feature, a group that is left in the store restricts nothing.
     w.server = w.another(crate::access::config(true));
     apiserver::bootstrap::run(&w.server).await.unwrap();
     w.patch("merge", &format!("{jobs}/g"), json!({"spec": {"parallelism": 5}})).await.ok();

@@ -1,4 +1,5 @@
-//! Programs outside of the cluster that know tokens and rights: an issuer whose keys are found and rotated, and webhooks.
+//! Tests of external authenticators and authorizers: an OIDC issuer with key discovery and rotation, and
+//! webhooks.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -29,14 +30,14 @@ use crate::metrics::sum;
 use crate::tls::Authority;
 use crate::world::{Answer, World};
 
-/// What the program says, and what it was asked.
+/// The mock server's responses, and the requests that it received.
 #[derive(Default)]
 struct Said {
     keys: List,
     asked: Vec<(String, Value)>,
-    /// A token with claims that other tokens leave to whoever gives it, for the bearer of `t`.
+    /// The token with distributed claims, served to the bearer of `t`.
     claims: String,
-    /// Answers that come before any other.
+    /// Responses that are returned before any other.
     first: VecDeque<Response<Full<Bytes>>>,
 }
 
@@ -180,7 +181,7 @@ async fn send(world: &World, method: &str, path: &str, token: &str, object: Valu
 
 const WHOAMI: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-/// Whom the server takes the bearer of a token for.
+/// The user that a token authenticates as.
 async fn who(world: &World, token: &str) -> Option<Value> {
     let answer = send(world, "POST", WHOAMI, token, json!({})).await;
     match answer.code {
@@ -288,7 +289,7 @@ async fn issuers() {
     // Discovered once, and the keys fetched once.
     let paths: Vec<String> = outside.asked().into_iter().map(|(path, _)| path).collect();
     assert_eq!(paths, ["/.well-known/openid-configuration", "/keys"]);
-    // Groups that somebody else has, who must be believed, too.
+    // Groups from a distributed claim, whose issuer must be verified too.
     let mut far = claims(json!({"_claim_names": {"roles": "s"}, "_claim_sources": {"s": {
         "endpoint": format!("{}/claims", outside.url), "access_token": "t"}}}));
     far.as_object_mut().unwrap().remove("roles");
@@ -303,19 +304,19 @@ async fn issuers() {
         assert_eq!(found.map(|user| user["groups"].clone()), groups, "{aud}");
     }
     outside.asked();
-    // A key that is not known is looked for each time, and once it is published believed.
+    // An unknown key triggers a fetch each time, and is trusted once it is published.
     let rotated = second.sign(&claims(json!({}))).unwrap();
     assert_eq!(who(&world, &rotated).await, None);
     outside.said.lock().unwrap().keys = vec![second.public.to_jwk()].into();
     assert_eq!(who(&world, &rotated).await, Some(expect));
     assert_eq!(outside.asked().len(), 2);
-    // What was found good a moment ago still is, and then no longer.
+    // A recently verified token stays valid until its cache entry expires.
     assert!(who(&world, &good).await.is_some());
     world.advance(11);
     assert_eq!(who(&world, &good).await, None);
     let forged = rotated.rsplit_once('.').unwrap().0.to_owned() + ".AAAA";
     assert_eq!(who(&world, &forged).await, None);
-    // Others are believed, and nobody without a token but at one path.
+    // Reconfigure with other issuers, and allow anonymous access on only one path.
     let condition = configuration::AnonymousCondition { path: "/livez/ping".into() };
     let anonymous = configuration::Anonymous { enabled: true, conditions: vec![condition] };
     world.server.authenticator.reconfigure(Vec::new(), anonymous);
@@ -349,7 +350,7 @@ async fn the_fetching_of_keys_is_shown() {
     }
 }
 
-/// A proxy at `socket` as the way of the control plane, and how many tunnels it has made.
+/// An egress proxy for the control plane at `socket`, and its tunnel count.
 fn proxied(socket: &std::path::Path) -> (Egress, Arc<Mutex<usize>>) {
     let (listener, made) = (UnixListener::bind(socket).unwrap(), Arc::new(Mutex::new(0)));
     let counted = made.clone();
@@ -383,7 +384,7 @@ async fn issuers_and_webhooks_are_reached_by_the_selected_way() {
     };
     issuer("").unwrap().reach(Timestamp::UNIX_EPOCH).await.unwrap();
     assert_eq!(tunnels(), 0);
-    // For the issuer's description, and for its keys.
+    // One tunnel for the issuer's discovery, and one for its keys.
     issuer("controlplane").unwrap().reach(Timestamp::UNIX_EPOCH).await.unwrap();
     assert_eq!(tunnels(), 2);
     assert!(issuer("cluster").err().unwrap().contains("is not configured"));
@@ -419,13 +420,13 @@ async fn one_fetch_of_keys_serves_all_who_wait_for_it() {
     let issuer = believing(ISSUER, &outside, &[]).unwrap().remove(0);
     let token = key().sign(&json!({"iss": outside.url, "aud": "us", "exp": 1_700_003_600})).unwrap();
     let now = jiff::Timestamp::from_second(1_700_000_000).unwrap();
-    // Also if it fails.
+    // A failed fetch is shared too.
     for found in futures::future::join_all((0..10).map(|_| issuer.authenticate(&token, now))).await {
         assert!(found.is_err_and(|why| why.contains("reading the keys")));
     }
     let paths: Vec<String> = outside.asked().into_iter().map(|(path, _)| path).collect();
     assert_eq!(paths, ["/.well-known/openid-configuration", "/keys"]);
-    // And it goes on when who began it has left.
+    // The fetch continues after the request that started it is dropped.
     assert!(issuer.authenticate(&token, now).now_or_never().is_none());
     let asked = async {
         while outside.asked().is_empty() {
@@ -501,7 +502,7 @@ async fn tokens_that_a_webhook_knows() {
         assert_eq!(who(&world, "nobody").await, None);
     }
     let asked = outside.asked();
-    assert_eq!(asked.len(), 2, "both answers are remembered");
+    assert_eq!(asked.len(), 2, "both results are cached");
     assert_eq!(asked[0].1["metadata"], json!({}));
     assert_eq!(
         (&asked[0].1["apiVersion"], &asked[0].1["spec"]["token"]),
@@ -511,8 +512,8 @@ async fn tokens_that_a_webhook_knows() {
     assert!(who(&world, "outsider").await.is_some());
     assert_eq!(outside.asked().len(), 1);
     assert_eq!(asked[0].1["spec"]["audiences"], json!(["api"]));
-    assert_eq!(who(&world, "other").await, None, "it is for somebody else");
-    // Nor does it become good by a review, and an audience put before it.
+    assert_eq!(who(&world, "other").await, None, "the token is for another audience");
+    // Nor does a review with an additional audience make it valid.
     let both = json!({"spec": {"token": "other", "audiences": ["api", "elsewhere"]}});
     send(&world, "POST", "/apis/authentication.k8s.io/v1/tokenreviews", "outsider", both).await.ok();
     let protocol = "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.ZWxzZXdoZXJlCm90aGVy";
@@ -522,7 +523,7 @@ async fn tokens_that_a_webhook_knows() {
         .header("sec-websocket-protocol", protocol);
     let answer = world.server.handle(Peer::Plain, request.body(apiserver::server::body("")).unwrap()).await;
     assert_eq!(answer.status(), 401);
-    assert_eq!(who(&world, "number").await, None, "a name that is no text is not an empty one");
+    assert_eq!(who(&world, "number").await, None, "a non-string name is not treated as empty");
     assert_eq!(who(&world, "nulls").await.unwrap()["username"], "n");
     let review = |token: &str, audience: &str| json!({"spec": {"token": token, "audiences": [audience]}});
     for (token, audience, authenticated) in [
@@ -583,7 +584,7 @@ async fn a_webhook_that_is_late_is_not_asked_again() {
     let endpoint = outside.endpoint("silent").retrying_after(Duration::ZERO);
     let failure = endpoint.post(&json!({}), Duration::from_millis(300)).await.unwrap_err();
     assert!(failure.to_string().contains("deadline exceeded"), "{failure}");
-    // On a busy machine even the first question may not have arrived.
+    // On a busy machine even the first request may not have arrived.
     assert!(outside.asked().len() <= 1);
 }
 
@@ -592,7 +593,8 @@ async fn after_which_answers_a_review_and_a_delivery_go_on() {
     let outside = Outside::new().await;
     let endpoint = outside.endpoint("access").retrying_after(Duration::ZERO);
     let (plain, own, patience) = (("a", "b"), format!("{}/tokens", outside.url), Duration::from_secs(60));
-    // What is answered at first and how often; for each of the two whether it ends well, and after how many requests.
+    // The initial error response and its count; then, for a review and for a delivery, whether it succeeds
+    // and after how many requests.
     for (code, header, times, review, delivery) in [
         (502, plain, 1, (true, 2), (true, 2)),
         (502, plain, 9, (false, 5), (false, 5)),
@@ -667,7 +669,7 @@ async fn rights_that_a_webhook_knows() {
             "user": "yes", "groups": ["system:authenticated"], "uid": "0",
         })
     );
-    // Good news hold for a while, bad ones are asked for again.
+    // Allow decisions are cached, and others are requested again.
     for user in ["yes", "else"] {
         send(&world, "GET", maps, user, Value::Null).await;
     }
@@ -685,7 +687,7 @@ async fn rights_that_a_webhook_knows() {
     outside.asked();
     for (policy, condition, path, code, calls) in [
         ("Deny", "", "none", 500, 1),
-        ("Deny", "request.user == 'somebody'", "access", 200, 0),
+        ("Deny", "request.user == 'unknown-user'", "access", 200, 0),
         ("Deny", "request.resourceAttributes.verb == 'get'", "access", 200, 0),
         (
             "Deny",
@@ -707,7 +709,7 @@ async fn rights_that_a_webhook_knows() {
             answer.text
         );
     }
-    // Through all these configurations.
+    // The metrics accumulate across all these configurations.
     for (end, label, expect) in [
         ("webhook_evaluations_total", "result=error", 3),
         ("webhook_duration_seconds_count", "result=error", 3),

@@ -1,4 +1,5 @@
-//! Two servers over one store, of which only one serves LeaseCandidates: the other passes on what is asked of it.
+//! Tests of the peer proxy: two servers share a store, only one serves LeaseCandidates, and the other proxies
+//! to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// Signs for both servers, and for their way to each other.
+/// The CA of both servers and of their peer connections.
 struct Cluster {
     authority: Signer,
     front_proxy: Signer,
@@ -49,14 +50,14 @@ impl Cluster {
         config
     }
 
-    /// The server that lacks them.
+    /// The server that does not serve LeaseCandidates.
     async fn first(&self) -> World {
         let world = World::with(self.config());
         Box::pin(apiserver::bootstrap::run(&world.server)).await.unwrap();
         world
     }
 
-    /// The one that has them, once the first knows it.
+    /// The server that does. Returns once the first has discovered it.
     async fn second(&self, world: &World) -> Arc<ApiServer> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut config = self.config();
@@ -74,7 +75,7 @@ impl Cluster {
     }
 }
 
-/// Waits until the first server answers so for the candidates.
+/// Waits until the first server returns this code for the candidates.
 async fn until(world: &World, code: u16) {
     for _ in 0..1000 {
         if world.get(CANDIDATES).await.code == code {
@@ -114,15 +115,15 @@ async fn what_only_a_peer_serves() {
 
     let again = [("x-kubernetes-peer-proxied", "true")];
     assert_eq!(world.send("GET", CANDIDATES, &again, Vec::new()).await.code, 404);
-    // What a client says of itself does not get there: this user may do nothing.
+    // The client's identity headers are not forwarded: this forged user has no permissions.
     let forged = [("x-remote-user", "nobody")];
     assert_eq!(world.send("GET", CANDIDATES, &forged, Vec::new()).await.code, 200);
 
-    // As if it were killed: its address runs out, its Lease stays.
+    // Simulate a crash: the address expires, and the Lease stays.
     second.begin_shutdown();
     world.store.delete(etcd::KeyRange::prefix("/registry/peerserverleases/")).await.unwrap();
     assert_eq!(world.get(CANDIDATES).await.code, 503);
-    // Refused here, or it would be 503 too.
+    // The request is denied locally; otherwise it would get 503 too.
     let request = Request::get(CANDIDATES).header("authorization", "Bearer jane-token");
     assert_eq!(world.server.handle(Peer::Plain, request.body(body("")).unwrap()).await.status(), 403);
 
@@ -182,7 +183,7 @@ async fn a_server_says_where_it_is_unless_the_gate_is_off() {
         let said = lease["metadata"]["annotations"]["kubernetes.io/peer-advertise-address"].as_str();
         assert_eq!(said, on.then_some("192.0.2.7:6443"));
         let key = format!("/registry/peerserverleases/{}", lease["metadata"]["name"].as_str().unwrap());
-        // One lease of the store for both addresses, so that there is no more to renew.
+        // Both addresses share one store lease, so only one must be renewed.
         let both = world.store.get(b"/registry/masterleases/192.0.2.7").unwrap().lease;
         assert_eq!(world.store.get(key.as_bytes()).map(|kv| kv.lease), on.then_some(both));
     }

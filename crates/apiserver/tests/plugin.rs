@@ -1,4 +1,4 @@
-//! A program that answers calls of gRPC at a socket.
+//! A mock gRPC plugin on a Unix socket.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
-/// From a method and its message to the message that is sent back. `None` is the fault "the vault is shut".
+/// Maps a method and its request message to the response. `None` gives the error "the vault is shut".
 pub type Methods = dyn Fn(&str, &[u8]) -> Option<Vec<u8>> + Send + Sync;
 
-/// Listens until the task is ended.
+/// Listens until the task is aborted.
 pub fn serve(listener: UnixListener, methods: Arc<Methods>) -> JoinHandle<()> {
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let methods = methods.clone();

@@ -1,4 +1,4 @@
-//! Certificates of pods (KEP-4317), from the pod's volume to the signer's answer.
+//! Tests of pod certificates (KEP-4317), from the pod's volume to the signer's response.
 
 use apiserver::request::UserInfo;
 use apiserver::server::{Served, features::Gates};

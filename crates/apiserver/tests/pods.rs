@@ -1,4 +1,4 @@
-//! Pods: binding, grace, eviction.
+//! Tests of pods: binding, graceful deletion, eviction.
 
 use tree::{Value, json};
 
@@ -45,7 +45,7 @@ async fn binding() {
 #[tokio::test]
 async fn grace() {
     let w = World::new().await;
-    // Not on any node: gone at once.
+    // An unscheduled pod is deleted at once.
     w.post(PODS, pod("a")).await.ok();
     w.delete(&format!("{PODS}/a")).await.ok();
     assert_eq!(w.get(&format!("{PODS}/a")).await.code, 404);
@@ -62,7 +62,7 @@ async fn grace() {
     assert_eq!(sooner["metadata"]["deletionGracePeriodSeconds"], 10);
     let later = w.delete(&format!("{path}?gracePeriodSeconds=100")).await.ok();
     assert_eq!(later["metadata"]["deletionGracePeriodSeconds"], 10);
-    // The kubelet's last word.
+    // The kubelet's final delete.
     w.delete(&format!("{path}?gracePeriodSeconds=0")).await.ok();
     assert_eq!(w.get(&path).await.code, 404);
 }
@@ -79,8 +79,8 @@ async fn a_pod_that_is_bound_during_its_deletion_has_its_grace() {
     }
 }
 
-/// Upstream's `TestEvictionWithETCD` and `TestEviction`: the state of the pod and of its budget, the version and dry
-/// run of the request, and what becomes of it: code, cause, what is left of the budget, whether the pod goes.
+/// Upstream's `TestEvictionWithETCD` and `TestEviction`. Inputs: the state of the pod and its budget, and the
+/// request's version and dry run. Results: code, cause, remaining budget, and whether the pod is deleted.
 #[tokio::test]
 async fn evictions() {
     let w = World::new().await;
@@ -125,7 +125,7 @@ async fn evictions() {
         let eviction =
             json!({"kind": "Eviction", "apiVersion": format!("policy/{version}"), "metadata": {"name": "p"}});
         let path = format!("{PODS}/p/eviction");
-        // A rehearsal says the same and does nothing.
+        // A dry run returns the same and changes nothing.
         assert_eq!(w.post(&format!("{path}?dryRun=All"), eviction.clone()).await.code, code, "{case}");
         let rehearsed = w.get(&format!("{PODS}/p")).await.ok();
         assert!(rehearsed["metadata"]["deletionTimestamp"].is_null(), "{case}");
@@ -219,7 +219,7 @@ async fn bindings_know_their_pod() {
     );
     let fault = w.post(&format!("{PODS}/q/binding"), binding("")).await.fault();
     assert_eq!(fault.2, "name in URL does not match name in Binding object");
-    // The older way.
+    // The legacy `bindings` resource.
     w.post("/api/v1/namespaces/default/bindings", binding("")).await.ok();
     let bound = w.get(&format!("{PODS}/p")).await.ok();
     assert_eq!(bound["spec"]["nodeName"], "n1");
@@ -251,7 +251,8 @@ async fn nodes_out_of_reach() {
     assert_eq!(w.get(&format!("{PODS}/p/log")).await.fault().2, r#"nodes "gone" not found"#);
 }
 
-/// The engine's part of the pod's other ways in: who may be read and written through them, and what stays.
+/// The resource engine's handling of the other pod subresources: which fields they read and write, and which
+/// stay unchanged.
 #[tokio::test]
 async fn containers_added_and_resized() {
     let w = World::new().await;

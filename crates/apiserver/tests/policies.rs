@@ -1,4 +1,4 @@
-//! Admission policies through the whole server, after upstream's documentation and its tests
+//! Tests of admission policies through the whole server, based on upstream's documentation and tests
 //! (`test/integration/apiserver/cel`, `plugin/policy/*/`).
 
 use apiserver::request::UserInfo;
@@ -54,7 +54,7 @@ fn warnings(answer: &Answer) -> Vec<String> {
     answer.headers.get_all("warning").iter().map(|v| v.to_str().unwrap().to_owned()).collect()
 }
 
-/// One validation of config maps each: its fields, and what is said about a creation; nothing if it is let through.
+/// Each case is one validation of ConfigMaps, with the expected message for a create; none if it is admitted.
 #[tokio::test]
 async fn validations() {
     let w = World::new().await;
@@ -157,7 +157,7 @@ async fn validations() {
     }
 }
 
-/// Each variable is within the limits of an expression. Together they were too much for the stack.
+/// Each variable is within the limits of an expression, but together they could overflow the stack.
 #[tokio::test]
 async fn variables_that_wrap_one_another() {
     let w = World::new().await;
@@ -169,16 +169,16 @@ async fn variables_that_wrap_one_another() {
         (0..count).map(|n| json!({"name": format!("v{n}"), "expression": source(n)})).collect()
     };
     let wrapping = |count: usize| chain(count, "dyn([[[[[[[[[[", "]]]]]]]]]])");
-    // In their order, so that none waits for another.
+    // Evaluate them in order, so that no evaluation is nested.
     let all =
         |count: usize| (1..count).map(|n| format!("variables.v{n} != 1")).collect::<Vec<_>>().join(" && ");
-    // The tall part is done before the variable is named: this test's own stack is small.
+    // The deep part is evaluated before the variable is referenced, because this test's stack is small.
     let tall = format!("true{} && ", " == true".repeat(50));
     for (variables, source, expect) in [
         (wrapping(20), all(20), None),
         (wrapping(30), all(30), Some("nested too deeply")),
         (chain(20, "!", ""), "!variables.v19".to_owned(), None),
-        (chain(20, &tall, ""), "variables.v19".to_owned(), Some("too long a chain")),
+        (chain(20, &tall, ""), "variables.v19".to_owned(), Some("a chain of variables that is too long")),
         (
             json!([{"name": "v", "expression": "[dyn(variables)]"}]),
             "variables.v == variables.v".to_owned(),
@@ -194,7 +194,7 @@ async fn variables_that_wrap_one_another() {
     }
 }
 
-/// What the binding and the policy say about refusals and failures.
+/// The binding's validation actions, and the policy's failure policy.
 #[tokio::test]
 async fn actions_and_failures() {
     let w = World::new().await;
@@ -261,7 +261,7 @@ async fn actions_and_failures() {
         );
         gone(&w, "validating", "p").await;
     }
-    // All the same after the fact.
+    // The metrics reflect the same results.
     let metrics = w.get("/metrics").await.text;
     for line in [
         "apiserver_validating_admission_policy_check_total{enforcement_action=\"deny\",error_type=\"no_error\",policy=\"p\",\
@@ -273,7 +273,7 @@ async fn actions_and_failures() {
     }
 }
 
-/// Which requests a policy is asked about, over versions, updates, deletions and subresources.
+/// Which requests a policy matches, across versions, updates, deletions and subresources.
 #[tokio::test]
 async fn matching() {
     let w = World::new().await;
@@ -292,7 +292,7 @@ async fn matching() {
     w.delete(&one).await.ok();
     gone(&w, "validating", "p").await;
 
-    // By another version of the same thing, shown in the version that the policy names.
+    // A match through an equivalent version, with the object converted to the policy's version.
     let autoscaler = |api: &str| {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
         let path = format!("/apis/autoscaling/{api}/namespaces/default/horizontalpodautoscalers?dryRun=All");
@@ -332,7 +332,7 @@ async fn matching() {
         gone(&w, "validating", "p").await;
     }
 
-    // What configures admission is never asked about, nor what is asked to be decided.
+    // Admission configuration and review resources are exempt.
     let everything =
         json!({"matchConstraints": rules("*", "*", &["*"]), "validations": [{"expression": "false"}]});
     policy(&w, "validating", "p", everything, json!({})).await;
@@ -343,7 +343,7 @@ async fn matching() {
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
 }
 
-/// Parameters: by name, by labels, in a namespace or none, there or not.
+/// Parameters: by name or by labels, namespaced or not, present or missing.
 #[tokio::test]
 async fn parameters() {
     let w = World::new().await;
@@ -409,7 +409,7 @@ async fn parameters() {
         }
         gone(&w, "validating", "p").await;
     }
-    // A change counts at once.
+    // A change takes effect at once.
     policy(&w, "validating", "p", spec(maps()), named("few", "other", "Deny")).await;
     w.patch("merge", "/api/v1/namespaces/other/configmaps/few", json!({"data": {"max": "5"}})).await.ok();
     w.post(DEPLOYMENTS, deployment("d", 5)).await.ok();
@@ -429,7 +429,7 @@ async fn a_mutation_makes_no_other_kind() {
     }
 }
 
-/// Mutations, and what has become of the object.
+/// Mutations and their results.
 #[tokio::test]
 async fn mutations() {
     let w = World::new().await;
@@ -502,7 +502,7 @@ async fn mutations() {
         }
         gone(&w, "mutating", "p").await;
     }
-    // Lists by their keys, defaults of what is new, what is replaced as a whole refused.
+    // Lists merge by key, new fields are defaulted, and changes to atomic values are rejected.
     for (source, expect) in [
         (
             "Object{spec: Object.spec{template: Object.spec.template{spec: Object.spec.template.spec{containers: \
@@ -537,7 +537,7 @@ async fn mutations() {
     assert!(metrics.contains(line));
 }
 
-/// In order; again if somebody changes the object afterwards; and validations see what has become of it.
+/// Mutations run in order, are reinvoked after later changes, and validations see the result.
 #[tokio::test]
 async fn order() {
     let w = World::new().await;
@@ -560,11 +560,11 @@ async fn order() {
     policy(&w, "validating", "v", spec, json!({})).await;
     let made = w.post(MAPS, map("m", json!({"s": "-"}))).await.ok();
     assert_eq!(made["data"]["s"], "-aba");
-    // Nothing of it belongs to anybody who wrote it.
+    // No manager owns the mutated fields.
     assert!(!made["metadata"]["managedFields"].to_string().contains("aba"));
 }
 
-/// Custom kinds as what is asked about, and as parameters.
+/// Custom resources as the matched objects, and as parameters.
 #[tokio::test]
 async fn custom_kinds() {
     let w = World::new().await;
@@ -627,7 +627,7 @@ async fn custom_kinds() {
     );
 }
 
-/// Whoever cannot read parameters cannot let a policy read them.
+/// A user who cannot read the parameters cannot let a policy read them.
 #[tokio::test]
 async fn parameters_that_the_author_may_not_read() {
     let w = World::new().await;
@@ -676,7 +676,7 @@ async fn parameters_that_the_author_may_not_read() {
     assert_eq!(write(bindings, "all", bind(json!({"selector": {}}))).await, (422, refused));
 }
 
-/// The kind's strategy comes after them: no generation is counted yet, no status taken away.
+/// The kind's strategy runs after mutations, so no generation is set and no status is dropped yet.
 #[tokio::test]
 async fn mutations_see_what_was_sent() {
     let w = World::new().await;

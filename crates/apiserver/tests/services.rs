@@ -1,4 +1,4 @@
-//! Services and their addresses, through the API.
+//! Tests of Services and their IP and port allocation, through the API.
 
 use tree::{Value, json};
 
@@ -34,7 +34,7 @@ async fn addresses_and_ports() {
             )
         )
     );
-    // The old form of an update, without addresses, keeps them.
+    // A legacy update without IPs keeps them.
     let updated = w.put(&format!("{SERVICES}/a"), service("a", spec.clone())).await.ok();
     assert_eq!(updated["spec"]["clusterIP"], address.as_str());
     let node_port =
@@ -73,7 +73,8 @@ async fn many_at_once_never_share() {
     }
 }
 
-/// Each address has its object, which comes and goes with the Service; a further range serves when the first is full.
+/// Each IP has an IPAddress that is created and deleted with the Service. Another CIDR is used when the first
+/// is full.
 #[tokio::test]
 async fn addresses_are_objects() {
     const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
@@ -95,13 +96,13 @@ async fn addresses_are_objects() {
     assert_eq!(object["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
     assert_eq!(object["metadata"]["managedFields"][0]["manager"], "kube-apiserver");
 
-    // A Service that cannot be made leaves none behind, a dry run makes none.
+    // Neither a failed create nor a dry run leaves an IPAddress.
     assert_eq!(w.post(SERVICES, service("a", spec.clone())).await.fault().0, 409);
     w.post(&format!("{SERVICES}?dryRun=All"), service("dry", spec.clone())).await.ok();
     let count = |list: Value| list["items"].as_array().unwrap().len();
     assert_eq!(count(w.get(ADDRESSES).await.ok()), 1);
 
-    // Somebody else's address is not given away.
+    // An IPAddress with another owner is not allocated.
     let mut gateway = object.clone();
     gateway["metadata"] = json!({"name": "10.96.0.77"});
     gateway["spec"]["parentRef"] = json!({"group": "x.io", "resource": "gateways", "name": "g"});
@@ -136,13 +137,13 @@ async fn an_update_need_not_repeat_what_was_given() {
         service("a", json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports}));
     let made = w.post(SERVICES, sent.clone()).await.ok();
     assert_eq!(w.put(&path, sent.clone()).await.ok()["spec"], made["spec"]);
-    // One port takes the other's.
+    // One port takes the other's node port.
     let taken = &made["spec"]["ports"][0]["nodePort"];
     sent["spec"]["ports"][1]["nodePort"] = taken.clone();
     let moved = w.put(&path, sent).await.ok();
     assert_ne!(&moved["spec"]["ports"][0]["nodePort"], taken);
     assert_eq!(&moved["spec"]["ports"][1]["nodePort"], taken);
-    // Who knows only `clusterIP` gives up both fields with it.
+    // A client that knows only `clusterIP` clears both fields with it.
     let outside = json!({"spec": {"type": "ExternalName", "externalName": "example.com", "clusterIP": ""}});
     let outside = w.patch("merge", &path, outside).await.ok();
     assert!(outside["spec"]["clusterIPs"].is_null() && outside["spec"]["internalTrafficPolicy"].is_null());
@@ -249,7 +250,7 @@ async fn two_servers_give_a_node_port_once() {
     std::mem::swap(&mut w.server, &mut other);
     w.post(SERVICES, on_ports("b", [30007])).await.ok();
 
-    // Two at once, with nothing in common but the last of many ports; and two whose ports only lie among each other.
+    // Two concurrent creates that share only the last of many ports, and two whose ports merely interleave.
     let both = async |names: [&str; 2], ports: [Vec<u16>; 2]| {
         let create = async |server: &std::sync::Arc<apiserver::server::ApiServer>, at: usize| {
             let service = on_ports(names[at], ports[at].clone());

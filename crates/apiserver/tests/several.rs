@@ -1,4 +1,4 @@
-//! Several servers over one etcd are like one.
+//! Tests that several servers over one etcd behave like one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tree::json;
 use crate::access::{cluster, config};
 use crate::world::World;
 
-/// What another server has of the world's store. It stays as it is now until the mirror runs.
+/// Another server's copy of the world's store. It does not advance until the mirror runs.
 async fn mirror_of(w: &World) -> (etcd::Store, Mirror) {
     mirror_with(w, server::Config::default()).await
 }
@@ -54,7 +54,7 @@ async fn a_token_of_an_account_that_another_has_just_made() {
     let made = w.post(&format!("{accounts}/new/token"), json!({"spec": {}})).await.ok();
     let bearer = format!("Bearer {}", made["status"]["token"].as_str().unwrap());
     let request = Request::get("/version").header("authorization", bearer).body(body("")).unwrap();
-    // There is one thread: the mirror has its turn only when the request waits.
+    // With one thread, the mirror runs only while the request waits.
     tokio::spawn(async { mirror.run().await.unwrap() });
     assert_eq!(behind.handle(Peer::Plain, request).await.status(), 200);
 }
@@ -115,7 +115,7 @@ async fn a_server_that_catches_up_is_alive_but_not_ready() {
     let w = cluster(true).await;
     let (store, mirror) = mirror_of(&w).await;
     let behind = w.another_on(store.clone(), config(true));
-    // More than can be on its way at once.
+    // More than can be in flight at once.
     for _ in 0..20 {
         w.store.put(etcd::Put::new("/another/program", vec![0; 1 << 20])).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Service account tokens of an external signer (KEP-740), through the whole server.
+//! Tests of service account tokens with an external signer (KEP-740), through the whole server.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Pair {
         Parts { first, second }
     }
 
-    /// A token as it lies in a Secret, made without the server.
+    /// A legacy token as stored in a Secret, signed without the server.
     fn legacy_token(self) -> String {
         let claims = json!({"iss": "kubernetes/serviceaccount", "sub": SUBJECT,
             "kubernetes.io/serviceaccount/namespace": "default", "kubernetes.io/serviceaccount/secret.name": "s",
@@ -101,12 +101,12 @@ struct Key {
     is_excluded: bool,
 }
 
-/// What a signer says.
+/// The mock signer's responses.
 struct State {
     signs: Pair,
-    /// In place of what that would sign.
+    /// Returned instead of a real signature.
     forged: Option<Parts>,
-    /// With whether they are kept from relying parties.
+    /// The keys, each with whether it is excluded from discovery.
     keys: Vec<(Pair, bool)>,
     hint: i64,
     longest: i64,
@@ -143,7 +143,7 @@ struct Program {
     state: Arc<Mutex<State>>,
     endpoint: String,
     listening: JoinHandle<()>,
-    /// How long servers wait for it while it is gone.
+    /// How long servers wait for the signer while it is down.
     patience: Duration,
     _directory: tempfile::TempDir,
 }
@@ -193,14 +193,14 @@ fn token(made: &Answer) -> String {
     made.ok()["status"]["token"].as_str().unwrap().to_owned()
 }
 
-/// Whose a token is, or why nobody's.
+/// The token's user, or the error.
 async fn review(w: &World, token: &str) -> String {
     let asked = json!({"spec": {"token": token}});
     let review = w.post("/apis/authentication.k8s.io/v1/tokenreviews", asked).await.ok();
     review["status"]["error"].as_str().or(review["status"]["user"]["username"].as_str()).unwrap().to_owned()
 }
 
-/// The ids of the keys that relying parties are shown.
+/// The IDs of the published keys.
 async fn published(w: &World) -> String {
     let set = w.get(JWKS).await.ok();
     let keys = set["keys"].as_array().unwrap();
@@ -223,7 +223,7 @@ async fn tokens_and_the_change_of_a_key() {
         }
     }
 
-    // Tokens of a new key come from elsewhere, several at once. The old key only verifies.
+    // Tokens of a new key arrive concurrently from another server. The old key only verifies.
     program.state().keys = vec![(EC, true), (RSA, false)];
     let legacy = RSA.legacy_token();
     let answers = futures::future::join_all((0..8).map(|_| get(&w, "/api", &legacy))).await;
@@ -238,7 +238,7 @@ async fn tokens_and_the_change_of_a_key() {
     let new = token(&ask(&w).await);
     assert_eq!(review(&w, &new).await, SUBJECT);
 
-    // A review makes the server ask too, and so learn that the old key is gone. A bad signature does not.
+    // A review also triggers a fetch, which shows that the old key is gone. A bad signature does not.
     let third = Pair { id: "third", ..EC };
     program.state().keys = vec![(RSA, false), (third, false)];
     assert!(review(&w, &Pair { id: "rsa", ..EC }.legacy_token()).await.contains("invalid signature"));
@@ -331,7 +331,8 @@ async fn a_token_of_an_unknown_key_is_refused_before_the_fetch_gives_up() {
 async fn no_token_lasts_longer_than_the_signer_allows() {
     let program = Program::new();
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
-    // The signer's limit and the flag's; the life of a token that is asked for a day, and of an extended one.
+    // The signer's limit and the flag's; then the lifetime of a token requested for a day, and of an extended
+    // one.
     for (limit, flag, expect) in
         [(7200, None, [7200, 7200]), (2 * EXTENDED_SECONDS, Some(5000), [5000, EXTENDED_SECONDS])]
     {
@@ -351,7 +352,7 @@ async fn no_token_lasts_longer_than_the_signer_allows() {
 async fn what_keeps_a_server_from_starting() {
     for (limit, hint, flag, expect) in [
         (599, 900, None, "(599s) is less than acceptable (min 600s)"),
-        (3600, 900, Some(3601), "is 1h0m1s, but the signer signs for 1h0m0s at most"),
+        (3600, 900, Some(3601), "is 1h0m1s, but the signer's maximum is 1h0m0s"),
         (3600, 0, None, "while fetching its keys: found invalid refresh hint (0s)"),
     ] {
         let program = Program::new();

@@ -1,5 +1,4 @@
-//! Streams: a client on an HTTP/1.1 connection to the server, a kubelet on the other side, and what each gets of the
-//! other.
+//! Tests of streaming between an HTTP/1.1 client and a mock kubelet, through the server.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -54,8 +53,8 @@ struct Streams {
     kubelet: mpsc::Receiver<Got>,
 }
 
-/// `POST` with SPDY is switched to the first protocol that is offered, WebSocket to anything; a pod's log is two
-/// lines; a container named `none` is not there.
+/// A `POST` with SPDY is upgraded to the first offered protocol, and a WebSocket to any. A pod's log has two
+/// lines. A container named `none` does not exist.
 async fn answer(mut request: Request<Incoming>, got: mpsc::Sender<Got>) -> Response<Full<Bytes>> {
     let line = format!("{} {}", request.method(), request.uri());
     let headers = request.headers().clone();
@@ -142,7 +141,7 @@ impl Streams {
                 "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
                 "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}})
         };
-        // A port that was free a moment ago: nobody is there.
+        // A port that was just free, so nothing listens on it.
         let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
         for (pod, port, features) in
             [("p", port, &[][..]), ("able", port, &["ExtendWebSocketsToKubelet"]), ("lost", nobody, &[])]
@@ -200,7 +199,7 @@ impl Streams {
     }
 }
 
-/// The client's end, once the server has switched.
+/// The client's end of the connection, after the upgrade.
 async fn connected(answer: Response<Incoming>, protocol: &str) -> WebSocketStream<Socket> {
     assert_eq!(answer.status(), 101);
     let agreed = answer.headers().get("sec-websocket-protocol").map_or("", |v| v.to_str().unwrap());
@@ -222,7 +221,7 @@ async fn hear(client: &mut WebSocketStream<Socket>) -> Vec<u8> {
     }
 }
 
-/// What the kubelet writes and reads of SPDY.
+/// The kubelet's end of a SPDY connection.
 struct Spdy(Socket, Decoder, Encoder);
 
 impl Spdy {
@@ -285,7 +284,7 @@ async fn commands_are_translated() {
     assert!(matches!(client.next().await, Some(Ok(Message::Close(_)))));
     while client.next().await.is_some_and(|last| last.is_ok()) {}
     while !matches!(kubelet.hear().await, Frame::GoAway { .. }) {}
-    // Counted once the client is off.
+    // The request is counted after the client disconnects.
     let metrics = async || s.world.get("/metrics").await.text;
     while !metrics().await.contains("apiserver_stream_translator_requests_total{code=\"200\"} 1") {
         tokio::task::yield_now().await;
@@ -294,7 +293,7 @@ async fn commands_are_translated() {
     assert!(metrics().await.contains(routed));
 }
 
-/// Before the upgrade a refusal is an answer, after it a message.
+/// Before the upgrade an error is an HTTP response, and after it a stream message.
 #[tokio::test]
 async fn kubelets_that_refuse() {
     let s = Streams::new().await;
@@ -350,7 +349,7 @@ async fn kubelets_that_refuse() {
     }
 }
 
-/// What is not translated goes on as it is, without the client's token.
+/// Untranslated protocols are proxied unchanged, without the client's token.
 #[tokio::test]
 async fn older_protocols_pass() {
     let mut s = Streams::new().await;
@@ -433,7 +432,7 @@ async fn logs_in_messages() {
                 (_, other) => panic!("{other:?}"),
             }
         }
-        // An empty one says that there is a connection.
+        // An empty first message confirms the connection.
         assert_eq!((all[0].as_str(), all[1..].concat().as_str()), ("", "one\ntwo\n"), "{protocol}");
     }
 }
@@ -473,7 +472,7 @@ async fn watches_in_messages() {
         let bytes = hear(&mut packed).await;
         assert!(bytes.starts_with(b"\x0a\x05ADDED"), "{bytes:?}");
     }
-    // The client goes: so does the watch. The server goes: so does the other.
+    // Closing the client ends its watch, and server shutdown ends the other.
     json.send(Message::Close(None)).await.unwrap();
     assert!(matches!(json.next().await, Some(Ok(Message::Close(_))) | None));
     s.world.server.stop();

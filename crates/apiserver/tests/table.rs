@@ -1,4 +1,4 @@
-//! What kubectl prints, and other forms of an answer.
+//! Tests of the tables that kubectl prints, and of other response formats.
 
 use apiserver::server::Config;
 use tree::json;
@@ -67,7 +67,8 @@ async fn metadata_only() {
     assert_eq!(wrong.fault().0, 406);
 }
 
-/// What client-go sends when it is told to (and kubectl for access reviews): bodies and answers in protobuf.
+/// Protobuf requests and responses, as client-go sends them when configured to, and kubectl for access
+/// reviews.
 #[tokio::test]
 async fn protobuf() {
     use apimachinery::codec::protobuf::{decode, encode, envelope};
@@ -116,7 +117,7 @@ async fn yaml_and_indentation() {
     assert_eq!(none.fault().1, "NotAcceptable");
 }
 
-/// A scale is shown as one, whatever it scales.
+/// A Scale has its own table, whatever it scales.
 #[tokio::test]
 async fn scales() {
     let w = World::new().await;
@@ -167,7 +168,7 @@ async fn what_is_not_stored_has_metadata_but_no_rows() {
     assert_eq!(post(reviews, "PartialObjectMetadata", &review).await.ok()["kind"], "PartialObjectMetadata");
     assert_eq!(post(reviews, "Table", &review).await.code, 406);
 
-    // Made or there already: either will do.
+    // The account may already exist.
     w.post("/api/v1/namespaces/default/serviceaccounts", json!({"metadata": {"name": "default"}})).await;
     let pods = "/api/v1/namespaces/default/pods";
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -177,7 +178,8 @@ async fn what_is_not_stored_has_metadata_but_no_rows() {
     assert_eq!(bound.ok()["status"], "Success");
 }
 
-/// A single object's row is made of all of it; a list reads only parts, and the more so where its JSON cannot be kept.
+/// A single object's row is built from the whole object. A list reads only parts, and fewer if its JSON
+/// cannot be cached.
 #[tokio::test]
 async fn a_list_shows_of_pods_what_each_shows_alone() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -223,7 +225,7 @@ async fn a_list_shows_of_pods_what_each_shows_alone() {
         w.send("GET", &format!("{PODS}{query}"), &[("accept", accept)], vec![]).await.ok()
     };
     let before = encodings(&w).await;
-    // The second time some rows are kept.
+    // The second time, some rows are cached.
     for _ in 0..2 {
         assert_eq!(list("", KUBECTL).await["rows"], json!(rows));
         let only = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";

@@ -1,4 +1,4 @@
-//! Over the wire: TLS, both versions of HTTP, and the way to a kubelet and back.
+//! Tests over real connections: TLS, HTTP/1.1 and HTTP/2, and proxying to a kubelet.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -74,7 +74,7 @@ pub fn request(method: &str, path: &str) -> http::request::Builder {
         .header(header::AUTHORIZATION, "Bearer root-token")
 }
 
-/// A kubelet that logs one line, echoes what is said to a shell, and refuses attaching.
+/// A kubelet that logs one line, echoes exec input, and rejects attach.
 async fn kubelet(authority: &Authority) -> SocketAddr {
     let (chain, key) = authority.certificate();
     let config = ServerConfig::builder_with_provider(tls::provider())
@@ -183,7 +183,7 @@ async fn strangers_keep_no_connection() {
         timeout(Duration::from_secs(20), connection).await.unwrap().unwrap().unwrap();
     }
 
-    // Nor does who says nothing.
+    // Nor does a client that sends nothing.
     let mut silent = connect(&authority, address, "http/1.1").await;
     tokio::time::pause();
     let _ = timeout(Duration::from_secs(3600), silent.read_u8()).await.unwrap();
@@ -203,7 +203,7 @@ async fn many_headers_but_not_any_number() {
     assert_eq!(w.send("GET", "/version", &vec![("a", "b"); 3000], Vec::new()).await.code, 431);
 }
 
-/// Balancers count on a connection for a minute.
+/// Load balancers expect an idle connection to last a minute.
 #[tokio::test]
 async fn an_idle_connection_of_http_1_lasts_ninety_seconds() {
     let (authority, shutdown) = (Authority::new(), CancellationToken::new());
@@ -222,7 +222,7 @@ async fn an_idle_connection_of_http_1_lasts_ninety_seconds() {
     let _ = timeout(Duration::from_secs(20), connection).await.unwrap();
 }
 
-/// HTTP/2 by hand: hyper's client neither pings when asked to nor shows a GOAWAY.
+/// Raw HTTP/2, because hyper's client neither pings on demand nor exposes a GOAWAY.
 struct Frames(TlsStream<TcpStream>);
 
 impl Frames {
@@ -233,7 +233,7 @@ impl Frames {
     const GOAWAY: u8 = 7;
     const WINDOW_UPDATE: u8 = 8;
     const ACK: u8 = 1;
-    /// The end of the headers and of the request.
+    /// The flags END_HEADERS and END_STREAM.
     const WHOLE: u8 = 5;
 
     fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
@@ -241,13 +241,14 @@ impl Frames {
         [&head[..], payload].concat()
     }
 
-    /// A connection that has ended is noticed by who reads.
+    /// Ignores write errors; the reader notices a closed connection.
     async fn say(&mut self, kind: u8, flags: u8, stream: u8, payload: &[u8]) {
         let _ = self.0.write_all(&Self::frame(kind, flags, stream, payload)).await;
         let _ = self.0.flush().await;
     }
 
-    /// Kind and payload of the next frame; `None` at the end. The server's pings and settings are only answered.
+    /// The type and payload of the next frame; `None` at the end. The server's pings and settings are
+    /// acknowledged and skipped.
     async fn hear(&mut self) -> Option<(u8, Vec<u8>)> {
         loop {
             let mut head = [0; 9];
@@ -263,8 +264,8 @@ impl Frames {
         }
     }
 
-    /// The payload of a GOAWAY, if one comes within so many virtual seconds. Time goes in steps with a ping between them:
-    /// left to itself it would outrun the socket.
+    /// The payload of a GOAWAY, if one arrives within this many virtual seconds. Time advances in steps with
+    /// a ping between them, because auto-advance would outrun the socket.
     async fn goaway_within(&mut self, seconds: u64) -> Option<Vec<u8>> {
         for _ in 0..seconds / 5 {
             tokio::time::pause();
@@ -293,7 +294,7 @@ fn watch() -> Vec<u8> {
         (":path", "/api/v1/namespaces?watch=true"),
         ("authorization", "Bearer root-token"),
     ] {
-        // HPACK: both as they are, each after its length.
+        // HPACK: a literal name and value, each after its length.
         watch.push(0);
         for text in [name, value] {
             watch.push(u8::try_from(text.len()).unwrap());
@@ -384,7 +385,7 @@ async fn a_connection_without_streams_is_told_to_go() {
     // CANCEL.
     frames.say(Frames::RESET, 0, 1, &[0, 0, 0, 8]).await;
     assert_eq!(frames.goaway_within(60).await, None, "the client may have more to ask");
-    // In order: what is under way would still be answered, and there is no error.
+    // A graceful GOAWAY: requests in flight would still be served, and there is no error.
     assert_eq!(frames.goaway_within(200).await, Some(vec![0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]));
     while frames.hear().await.is_some() {}
 }
@@ -434,13 +435,13 @@ async fn the_wire() {
     let frame = watch.frame().await.unwrap().unwrap().into_data().unwrap();
     assert!(frame.starts_with(b"{\"type\":\"ADDED\""));
 
-    // The answer to HEAD has a length, and no body.
+    // The response to HEAD has a length and no body.
     let head =
         sender.send_request(request("HEAD", "/livez/ping").body(Full::default()).unwrap()).await.unwrap();
     assert_eq!((head.status(), &head.headers()[header::CONTENT_LENGTH]), (StatusCode::OK, &2.into()));
     assert_eq!(head.into_body().collect().await.unwrap().to_bytes(), "");
 
-    // Who forgets TLS is told.
+    // A plain HTTP client gets an explanation.
     let (mut plain, mut told) = (TcpStream::connect(address).await.unwrap(), String::new());
     plain.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     plain.read_to_string(&mut told).await.unwrap();
@@ -484,7 +485,7 @@ async fn the_wire() {
     let refused = open().await.send_request(exec("attach?stdin=true")).await.unwrap();
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
 
-    // The end: the watch ends in order, and so does the server.
+    // On shutdown, the watch and the server both end cleanly.
     shutdown.cancel();
     while let Some(frame) = watch.frame().await {
         assert_eq!(frame.unwrap().into_data().unwrap(), "", "nothing but the end");

@@ -1,7 +1,8 @@
-//! Authorization is closed by default: every resource, subresource and verb, asked by an outsider, by somebody
-//! without a role, as each role of the beginning, and as a node. What each may do stands in `walk.txt` and
-//! `walk_roles.txt`; with `BLESS=1` the tests write them. Upstream's server has given the same answers
-//! (`docs/dev/testing.md`), so a line that changes needs a reason.
+//! Tests that authorization denies by default. Every resource, subresource and verb is checked for an
+//! anonymous user, a user without roles, each bootstrap role, and a node.
+//!
+//! The expected permissions are in `walk.txt` and `walk_roles.txt`, which `BLESS=1` rewrites. Upstream's
+//! server gives the same results (`docs/dev/testing.md`), so a changed line needs a reason.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -45,7 +46,7 @@ const VERBS: [(&str, char); 8] = [
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const CERTIFICATES: &str = "certificates.k8s.io";
-/// Verbs that no method stands for, each with a group, resource and name that it is asked about.
+/// Verbs without an HTTP method, each with the group, resource and name to check it on.
 const SPECIAL: &[(&str, &str, &str, &str)] = &[
     ("bind", RBAC, "roles", "x"),
     ("bind", RBAC, "clusterroles", "cluster-admin"),
@@ -78,7 +79,7 @@ const SPECIAL: &[(&str, &str, &str, &str)] = &[
     ("request-serviceaccounts-token-audience", "", "audience", "x"),
 ];
 
-/// The questions of [`SPECIAL`], with their names in the tables. `namespace` is for what lies in one.
+/// The checks of [`SPECIAL`], with their names in the tables. `namespace` is used for namespaced resources.
 fn special(namespace: &str) -> Vec<(String, Attributes<'_>)> {
     let mut questions = Vec::new();
     for &(verb, group, whole, name) in SPECIAL {
@@ -99,7 +100,7 @@ fn special(namespace: &str) -> Vec<(String, Attributes<'_>)> {
     questions
 }
 
-/// Who asks: the name in the table, and the user.
+/// The users, with their names in the table.
 fn identities() -> Vec<(&'static str, UserInfo)> {
     let user =
         |name: &str, groups: &[&str]| UserInfo::new(name, &[groups, &["system:authenticated"]].concat());
@@ -218,12 +219,12 @@ fn compare(table: &str, known: &str, file: &str) {
     assert_eq!(table.lines().count(), known.lines().count());
 }
 
-/// Every role that a new cluster has is given to a user of its own, who is in no group and so has no other rights.
+/// Binds each bootstrap role to its own user, who is in no group and so has no other permissions.
 #[tokio::test]
 async fn every_role() {
     let world = cluster(true).await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
-    // By the user's name: the namespace in which the role holds.
+    // The namespace in which the role applies, by user name.
     let mut users = BTreeMap::new();
     for (kind, plural) in [("ClusterRole", "clusterroles"), ("Role", "roles")] {
         let roles = world.get(&format!("{rbac}/{plural}")).await.ok();
@@ -234,14 +235,17 @@ async fn every_role() {
                 for verb in rule["verbs"].as_array().unwrap() {
                     let verb = verb.as_str().unwrap();
                     let known = VERBS.iter().any(|it| it.0 == verb) || SPECIAL.iter().any(|it| it.0 == verb);
-                    assert!(known || verb == "*", "{name} has the verb {verb}, which nobody asks about");
+                    assert!(
+                        known || verb == "*",
+                        "{name} has the verb {verb}, which this test does not check"
+                    );
                 }
             }
             let (user, path) = match namespace {
                 "" => (name.to_owned(), format!("{rbac}/clusterrolebindings")),
                 _ => (format!("{namespace}/{name}"), format!("{rbac}/namespaces/{namespace}/rolebindings")),
             };
-            // Some roles have the name of a user who is bound to more.
+            // Some roles share their name with a user that has further bindings.
             let binding = json!({"metadata": {"name": format!("walk-{name}")},
                 "subjects": [{"kind": "User", "name": format!("walk-{user}"), "apiGroup": "rbac.authorization.k8s.io"}],
                 "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name}});
@@ -249,7 +253,7 @@ async fn every_role() {
             users.insert(user, namespace.to_owned());
         }
     }
-    // Roles know no versions.
+    // RBAC ignores versions.
     let mut all = BTreeMap::new();
     for resource in api::resources().iter().filter(|r| r.default_on) {
         for subresource in [""].into_iter().chain(resource.subresources.iter().map(|sub| &*sub.name)) {
@@ -257,7 +261,7 @@ async fn every_role() {
         }
     }
     let mut table = String::from(
-        "# For tests/walk.rs: what each role of the beginning allows by itself, of an object without a special name. Letters as in walk.txt.\n",
+        "# For tests/walk.rs: what each bootstrap role allows by itself, on an object without a special name. Letters as in walk.txt.\n",
     );
     for (name, namespace) in &users {
         let user = UserInfo::new(format!("walk-{name}"), &[]);
@@ -295,7 +299,7 @@ async fn every_role() {
     compare(&table, ROLES, "walk_roles.txt");
 }
 
-/// The same from outside: whatever the path, a stranger is told that it is forbidden, before anything else.
+/// The same through the pipeline: on any path, a client without permissions gets 403 before any other error.
 #[tokio::test]
 async fn strangers_see_nothing() {
     let world = cluster(true).await;

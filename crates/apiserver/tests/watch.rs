@@ -1,4 +1,4 @@
-//! Watches.
+//! Tests of watches.
 
 use apimachinery::codec::protobuf::{decode, envelope};
 use apiserver::server::Body;
@@ -51,7 +51,7 @@ async fn a_creation_is_one_also_after_its_deletion_was_shown() {
     w.post(MAPS, config_map("first", &[])).await.ok();
     let from_now = || format!("{MAPS}?watch=true&resourceVersion={}", w.store.revision());
     let early = from_now();
-    // So that nobody has had its JSON.
+    // Use protobuf, so that the object's JSON is not cached.
     let headers = [("content-type", "application/json"), ("accept", "application/vnd.kubernetes.protobuf")];
     let made = w.raw("POST", MAPS, &headers, config_map("a", &[]).to_string().into_bytes()).await;
     assert_eq!(made.status(), 201);
@@ -116,7 +116,7 @@ async fn a_forgotten_version_is_good_while_nothing_has_changed() {
     assert_eq!(quiet.brief().await, pair("DELETED", "a"));
     w.post(MAPS, config_map("b", &[])).await.ok();
     assert_eq!(quiet.brief().await, pair("ADDED", "b"));
-    // There are no secrets, as there were none, but one has come and gone.
+    // There are no Secrets before or after, but one was created and deleted in between.
     let mut changed = w.watch(&format!("{SECRETS}?watch=true&resourceVersion={from}")).await;
     assert_eq!(changed.next().await.unwrap()["object"]["code"], 410);
 }
@@ -224,7 +224,7 @@ fn field(message: &[u8], tag: u8) -> &[u8] {
     panic!("no field {tag}");
 }
 
-/// What is in an envelope, with its kind.
+/// The object in an envelope, with its kind.
 pub fn unpacked(bytes: &[u8]) -> Value {
     let opened = envelope::unwrap(bytes).unwrap();
     let (group, version) = apimachinery::gvk::split(opened.api_version).unwrap();
@@ -262,8 +262,8 @@ impl Frames {
     }
 }
 
-/// Whoever watches sees the same, whatever the form: what is there, what comes, changes, leaves the selection and
-/// goes, bookmarks, and an error.
+/// Every watch format shows the same: initial objects, creates, updates, objects leaving the selector,
+/// deletes, bookmarks, and an error.
 #[tokio::test]
 async fn every_form_tells_the_same() {
     let w = World::new().await;
@@ -302,7 +302,7 @@ async fn every_form_tells_the_same() {
         let object = &told["object"];
         assert_eq!((&told["type"], &object["kind"]), (&json!(event), &json!("ConfigMap")), "{number}");
         assert_eq!(object["metadata"]["name"].as_str().unwrap_or_default(), name);
-        // Each event has a version of its own: also the one that only says that an object has left.
+        // Each event has its own resourceVersion, including one for an object that left the selector.
         let newer: i64 = object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
         assert!(newer > version || name.is_empty(), "{number}: {newer} after {version}");
         version = newer;
@@ -320,7 +320,7 @@ async fn every_form_tells_the_same() {
         assert_eq!((&shown["type"], &shown["object"]["kind"]), (&json!(event), &json!("Table")));
         assert_eq!(shown["object"]["rows"][0]["object"], reduced);
         assert_eq!(shown["object"]["metadata"]["resourceVersion"], object["metadata"]["resourceVersion"]);
-        // Columns are told once.
+        // Column definitions are sent only once.
         assert_eq!(shown["object"]["columnDefinitions"].is_null(), number > 0);
     }
     w.store.compact(w.store.revision()).await.unwrap();
@@ -335,7 +335,7 @@ async fn every_form_tells_the_same() {
     }
 }
 
-/// Which parameters go together, and what a watch begins with.
+/// Which parameters can be combined, and which events a watch starts with.
 #[tokio::test]
 async fn parameters() {
     let w = World::new().await;
@@ -396,7 +396,7 @@ async fn parameters() {
                 name => assert_eq!(event["object"]["metadata"]["name"], name, "{query}"),
             }
         }
-        // And nothing else: the next is what happens now.
+        // There are no further initial events: the next one is this write.
         w.patch("merge", &format!("{MAPS}/b"), json!({"data": {"n": query}})).await.ok();
         assert_eq!(events.brief().await, pair("MODIFIED", "b"), "{query}");
     }
@@ -407,7 +407,7 @@ async fn parameters() {
     assert_eq!(event["object"]["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
 }
 
-/// Ways to one object, old and new.
+/// Watching a single object, in the legacy and the current way.
 #[tokio::test]
 async fn one_object() {
     let w = World::new().await;
@@ -430,8 +430,8 @@ async fn one_object() {
     assert_eq!(w.get(other).await.fault().2, "fieldSelector metadata.name doesn't match requested name");
 }
 
-/// A watcher that does not read: the others get everything at once, and it finds everything when it comes back,
-/// from the log, or is told that it is too late.
+/// A watcher that does not read delays no others. When it resumes, it gets all events from the log, or an
+/// expiry error.
 #[tokio::test]
 async fn a_slow_watcher_harms_nobody() {
     const WRITES: usize = 420;
@@ -458,7 +458,7 @@ async fn a_slow_watcher_harms_nobody() {
         assert_eq!(slow.brief().await, pair("ADDED", &format!("m{number}")));
     }
     if World::is_elsewhere() {
-        // All of it is in memory, and stays there for those who watch.
+        // With an external etcd everything is in memory, and is kept for watchers.
         return;
     }
     w.store.compact(w.store.revision()).await.unwrap();

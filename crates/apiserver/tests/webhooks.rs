@@ -1,5 +1,5 @@
-//! Webhooks of admission through the whole server, over HTTPS: what they are asked, what becomes of their answers, and
-//! what hostile ones can do.
+//! Tests of admission webhooks through the whole server, over HTTPS: their requests, the effect of their
+//! responses, and hostile webhooks.
 
 use apiserver::admission::{Chain, configuration::Configuration};
 use apiserver::authentication;
@@ -16,7 +16,7 @@ use crate::{
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// A hook on config maps, and what is said otherwise.
+/// A hook on ConfigMaps, with the overrides in `more`.
 fn hook(client: Value, more: Value) -> Value {
     let mut hook = json!({
         "name": "w.example.com",
@@ -36,7 +36,7 @@ async fn configure(w: &World, kind: &str, name: &str, hooks: List) {
     w.post(&path, json!({"metadata": {"name": name}, "webhooks": hooks})).await.ok();
 }
 
-/// One patient hook on a resource of the core group.
+/// Configures one hook with a long timeout, on a resource of the core group.
 async fn ask_about(w: &World, hooks: &Hooks, kind: &str, operation: &str, resource: &str) {
     let rule =
         json!({"operations": [operation], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]});
@@ -112,7 +112,8 @@ async fn what_is_asked() {
     // One connection has carried all of it.
     assert_eq!(hooks.connections(), 1);
 
-    // A collection is asked about one by one. Its objects' names are not the request's; a generated one is.
+    // A deletecollection calls the hook once per object. The request has no object name, but a create has the
+    // generated one.
     for _ in 0..2 {
         w.post(MAPS, json!({"metadata": {"generateName": "g-"}})).await.ok();
     }
@@ -128,7 +129,7 @@ async fn what_is_asked() {
         deleted.iter().all(|(_, r)| r["name"].is_null() && r["oldObject"]["metadata"]["name"].is_string())
     );
 
-    // What configures webhooks is not sent to them, and what nobody configures costs no call.
+    // Webhook configurations are exempt, and an unmatched request causes no call.
     let all = json!({"rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]});
     configure(&w, "validating", "all", vec![hook(hooks.url("all"), all)].into()).await;
     forget(&w, "validating", "v").await;
@@ -142,7 +143,7 @@ async fn what_is_asked() {
 async fn a_request_that_runs_out_of_time_is_no_failure_of_its_hook() {
     let hooks = Hooks::new(|_, _| Reply::Hang).await;
     let w = World::new().await;
-    // With whole seconds the two times end closest together.
+    // With whole seconds, the two timeouts expire closest together.
     let path = format!("{MAPS}?timeout=1s");
     for policy in ["Fail", "Ignore"] {
         let patient = hook(hooks.url("v"), json!({"failurePolicy": policy, "timeoutSeconds": 30}));
@@ -209,7 +210,7 @@ async fn refusals_and_warnings() {
     assert_eq!(fault.0, 400);
     assert_eq!(fault.2, "admission webhook \"silent.example.com\" denied the request without explanation");
     assert_eq!(answer.headers["warning"], "299 - \"careful\"");
-    // All of them were asked.
+    // All hooks were called.
     assert_eq!(hooks.asked().len(), 3);
     forget(&w, "validating", "v").await;
     configure(&w, "mutating", "m", vec![named("no", "no")].into()).await;
@@ -244,7 +245,7 @@ async fn mutation() {
     })
     .await;
     let w = World::new().await;
-    // In the order of the configurations' names, whatever they were made in.
+    // Hooks run in the order of their configurations' names, not of creation.
     configure(&w, "mutating", "b", vec![hook(hooks.url("add"), json!({}))].into()).await;
     configure(
         &w,
@@ -264,7 +265,7 @@ async fn mutation() {
         forget(&w, "mutating", name).await;
     }
 
-    // Who asks for it sees what others have changed since; once.
+    // A hook with `IfNeeded` is reinvoked once, and sees the later changes.
     let again = |path: &str, policy: &str| {
         hook(hooks.url(path), json!({"name": format!("{path}.example.com"), "reinvocationPolicy": policy}))
     };
@@ -280,7 +281,7 @@ async fn mutation() {
     assert_eq!(paths, ["once", "never", "add", "once"]);
     forget(&w, "mutating", "r").await;
 
-    // Defaults come after the patch, and built-in plugins look again.
+    // Defaults are applied after the patch, and built-in plugins run again.
     let pods = json!({"rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
     configure(&w, "mutating", "p", vec![hook(hooks.url("pod"), pods)].into()).await;
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -307,7 +308,7 @@ async fn a_connection_that_came_too_late_for_its_call_serves_the_next() {
     let mut client = hooks.url("v");
     client["url"] = json!(format!("https://{}/v", listener.local_addr().unwrap()));
     configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
-    // The call is given up before the handshake.
+    // The call is cancelled before the handshake.
     let mut near = tokio::select! {
         accepted = listener.accept() => accepted.unwrap().0,
         answer = w.post(MAPS, config_map("a", &[])) => panic!("{}", answer.text),
@@ -441,7 +442,7 @@ async fn who_is_asked() {
         w.post(&format!("/api/v1/namespaces/{namespace}/configmaps"), object.clone()).await.ok();
         assert_eq!(hooks.asked().len(), expect, "{object}");
     }
-    // A condition that cannot be evaluated refuses, unless failures are ignored.
+    // A condition that fails to evaluate rejects the request, unless failures are ignored.
     let fault = w.post(MAPS, config_map("faulty", &[("x", "fault")])).await.fault();
     assert_eq!((fault.0, &*fault.1), (403, "Forbidden"));
     assert!(
@@ -458,7 +459,7 @@ async fn who_is_asked() {
     assert_eq!(hooks.asked(), []);
     forget(&w, "validating", "i").await;
 
-    // What does not compile is refused when it is written.
+    // A condition that does not compile is rejected when it is written.
     let broken = json!({"matchConditions": [{"name": "bad", "expression": "... [] bad expression"}]});
     let path = format!("{GROUP}/validatingwebhookconfigurations");
     let fault = w
@@ -473,7 +474,7 @@ async fn who_is_asked() {
         fault.2
     );
 
-    // Side effects keep a hook from what is only tried.
+    // A hook with side effects is not called for a dry run.
     let mut older = hook(hooks.url("v"), json!({"admissionReviewVersions": ["v9", "v1beta1"]}));
     configure(&w, "validating", "beta", vec![older.clone()].into()).await;
     w.post(&format!("{MAPS}?dryRun=All"), config_map("dry", &[])).await.ok();
@@ -497,7 +498,8 @@ fn with_users(users: &str) -> World {
     World::with(config)
 }
 
-/// Who the server is to webhooks: a user of a kubeconfig file, for each sort its own; to itself it is itself.
+/// The server authenticates to webhooks with kubeconfig users, separately for mutating and validating ones.
+/// Calls to itself use its own identity.
 #[tokio::test]
 async fn credentials() {
     let hooks = Hooks::new(|_, _| allow()).await;
@@ -586,7 +588,7 @@ async fn reached_through_a_service() {
 async fn a_service_is_not_reached_like_a_url_that_spells_its_name() {
     let hooks = Hooks::new(|_, _| allow()).await;
     let w = World::new().await;
-    // As the first call of such a hook does, without asking anybody for the name.
+    // Create the target as the hook's first call would, without a DNS lookup.
     let url = json!({"url": format!("https://hooks.default.svc:{}/v", hooks.port), "caBundle": hooks.bundle});
     w.server.webhooks.target(&url, &Credentials::default()).unwrap();
     let named = json!({"type": "ExternalName", "externalName": "localhost"});
@@ -613,7 +615,7 @@ async fn certificates() {
     let table = [
         (with(&good, &good.bundle), None),
         (with(&good, &other.bundle), Some(unknown)),
-        // Nothing that this machine trusts has signed it.
+        // No system root has signed the certificate.
         (json!({"url": good.url("v")["url"]}), Some(unknown)),
         (with(&own, &own.bundle), None),
         (with(&own, &good.bundle), Some(unknown)),
@@ -635,7 +637,8 @@ async fn certificates() {
     }
 }
 
-/// Whatever a webhook does, the request ends in time with a clear error, or goes on unharmed if that is the policy.
+/// Whatever a webhook does, the request ends in time with a clear error, or continues unchanged if the hook
+/// fails open.
 #[tokio::test]
 async fn hostile_webhooks() {
     const BIG: usize = 10 << 20;
@@ -714,7 +717,7 @@ async fn hostile_webhooks() {
         assert_eq!(made["data"], json!({"k": "v"}), "{path}");
         forget(&w, "mutating", "m").await;
     }
-    // A patch that does not fit is no failure to call: no policy lets it pass.
+    // A patch that does not apply is not a call failure, so no failure policy ignores it.
     for path in ["nowhere", "kind", "nobody", "type"] {
         configure(
             &w,
@@ -734,13 +737,13 @@ async fn hostile_webhooks() {
         ),
         "{text}"
     );
-    // Warnings without end are cut.
+    // Excessive warnings are truncated.
     configure(&w, "validating", "v", vec![hook(hooks.url("warns"), json!({}))].into()).await;
     let answer = w.post(MAPS, config_map("warned", &[])).await;
     let warned: usize = answer.headers.get_all("warning").iter().map(|warning| warning.len()).sum();
     assert!(answer.code == 201 && warned > 4096 && warned < 16 << 10, "{} {warned}", answer.code);
     forget(&w, "validating", "v").await;
-    // Nobody listens there.
+    // Nothing listens on this port.
     let gone = json!({"url": "https://127.0.0.1:1/x", "caBundle": hooks.bundle});
     configure(&w, "validating", "v", vec![hook(gone, json!({}))].into()).await;
     let fault = w.post(MAPS, config_map("gone", &[])).await.fault();
@@ -758,7 +761,7 @@ async fn a_hook_moves_nothing_into_another_namespace() {
     ask_about(&w, &hooks, "mutating", "*", "configmaps").await;
     assert_eq!(w.post(MAPS, config_map("moved", &[])).await.code, 400);
     assert_eq!(w.get(&format!("{MAPS}/moved")).await.code, 404);
-    // One that is taken away is filled in again.
+    // A namespace that a patch removes is filled in again.
     assert_eq!(w.post(MAPS, config_map("a", &[])).await.ok()["metadata"]["namespace"], "default");
     let changed = w.put(&format!("{MAPS}/a"), config_map("a", &[("a", "b")])).await.ok();
     assert_eq!(changed["metadata"]["namespace"], "default");
@@ -997,7 +1000,7 @@ async fn what_waits_for_a_hook_does_not_outlive_its_definition() {
     tokio::select! {
         biased;
         () = asked.notified() => {}
-        _ = &mut late => panic!("nobody was asked"),
+        _ = &mut late => panic!("the webhook was not called"),
     }
     let definition = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
     w.delete(definition).await.ok();
@@ -1023,7 +1026,7 @@ async fn the_end_of_a_registration_leaves_its_successor_alone() {
     configure(&w, "validating", "v", vec![slow].into()).await;
     let service = |group: &str, managed: &str| registration::object(group, "v1", (1000, 100), managed);
     let pause = std::time::Duration::from_millis(5);
-    // No definition is behind it, so the server deletes it.
+    // It has no CRD, so the server deletes it.
     w.post(SERVICES, service("c.test", "true")).await.ok();
     while hooks.asked().is_empty() {
         tokio::time::sleep(pause).await;
@@ -1031,7 +1034,7 @@ async fn the_end_of_a_registration_leaves_its_successor_alone() {
     let path = format!("{SERVICES}/v1.c.test");
     w.delete(&path).await;
     w.post(SERVICES, service("c.test", "")).await.ok();
-    // This one goes when the server is done with the first.
+    // This one is deleted after the server is done with the first.
     w.post(SERVICES, service("d.test", "true")).await.ok();
     while w.get(&format!("{SERVICES}/v1.d.test")).await.code != 404 {
         tokio::time::sleep(pause).await;

@@ -1,4 +1,4 @@
-//! A server with its store, a clock that stands still, and randomness from a counter.
+//! The test fixture: a server with its store, a manual clock, and randomness from a counter.
 
 use std::{
     path::Path,
@@ -49,7 +49,7 @@ pub struct World {
     _directory: tempfile::TempDir,
 }
 
-/// What came back.
+/// A response.
 pub struct Answer {
     pub code: u16,
     pub headers: HeaderMap,
@@ -77,7 +77,7 @@ impl Answer {
     }
 }
 
-/// A store of the test's own, and its thread.
+/// A local store for the test, and its thread.
 #[allow(clippy::disallowed_methods, reason = "a test is its own binary and gives the writer its thread")]
 fn here(directory: &Path) -> (etcd::Store, JoinHandle<()>) {
     let disk = Arc::new(etcd::disk::RealDisk::new(directory));
@@ -89,8 +89,8 @@ fn here(directory: &Path) -> (etcd::Store, JoinHandle<()>) {
     (store, writer)
 }
 
-/// The same tests over an etcd that runs already (`CORTEN_TEST_ETCD_SERVERS=http://127.0.0.1:2379`), in which each has a prefix
-/// of its own.
+/// A store in an external etcd (`CORTEN_TEST_ETCD_SERVERS=http://127.0.0.1:2379`), with a separate prefix for
+/// each test.
 #[allow(clippy::disallowed_methods, reason = "a test is its own binary and gives the mirror its thread")]
 fn elsewhere(urls: &str, directory: &Path) -> (etcd::Store, JoinHandle<()>) {
     let client = etcd::client::Config {
@@ -147,7 +147,7 @@ impl World {
         Self { server, store, clock, writer: Some(writer), _directory: directory }
     }
 
-    /// The store is an etcd that runs already.
+    /// Whether the store is an external etcd.
     pub fn is_elsewhere() -> bool {
         std::env::var_os("CORTEN_TEST_ETCD_SERVERS").is_some()
     }
@@ -243,7 +243,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next frame; `None` at the end. Panics when none comes for a long while.
+    /// The next frame; `None` at the end. Panics on timeout.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some((line, rest)) = self.rest.split_once('\n') {

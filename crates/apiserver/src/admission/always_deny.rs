@@ -1,4 +1,4 @@
-//! Nothing is written (upstream `plugin/pkg/admission/deny`). Off by default.
+//! The AlwaysDeny plugin rejects every write (upstream `plugin/pkg/admission/deny`). Off by default.
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -7,7 +7,7 @@ use super::{AdmissionAttributes, forbidden};
 
 pub const NAME: &str = "AlwaysDeny";
 
-/// The last of mutating admission, so that nothing comes as far as validation.
+/// Runs last in mutating admission, so no request reaches validation.
 ///
 /// # Errors
 /// Always 403.

@@ -1,5 +1,5 @@
-//! Every container pulls its image anew, so that nobody runs a private image that happens to be on the node
-//! (upstream `plugin/pkg/admission/alwayspullimages`). Off by default.
+//! The AlwaysPullImages plugin makes every container pull its image, so that a pod cannot run a private image
+//! that is cached on the node (upstream `plugin/pkg/admission/alwayspullimages`). Off by default.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{AdmissionAttributes, Operation, View, forbidden, is_pod, items, text
 
 const LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// An update that brings no new image changes nothing.
+/// An update that adds no new image is ignored.
 fn is_ignored(a: &AdmissionAttributes<'_>, pod: &Value) -> bool {
     fn images(pod: &Value) -> impl Iterator<Item = &str> {
         let containers =
@@ -66,7 +66,7 @@ pub fn validate(_: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Resul
         check(&path.index(i).child("image").child("pullPolicy"), text(volume, "/image/pullPolicy"));
     }
     match field::aggregate_messages(faults) {
-        // Upstream gives the sum of its refusals no reason.
+        // Upstream's aggregated error has no reason.
         Some(all) => Err(Status::failure(500, "", all)),
         None => Ok(()),
     }

@@ -1,5 +1,5 @@
-//! Who approves, signs and attests for a signer needs to be allowed to do that for this very signer, and nobody
-//! gets a certificate of the administrators' group from the signer of clients (upstream
+//! The certificate plugins: approving, signing and attesting each need permission for the specific signer,
+//! and the client signer cannot be asked for a certificate of the administrators' group (upstream
 //! `plugin/pkg/admission/certificates`).
 
 use apimachinery::field::quote;
@@ -36,7 +36,7 @@ pub fn signing(view: &View<'_>, a: &AdmissionAttributes<'_>, request: &Value) ->
 pub fn attest(view: &View<'_>, a: &AdmissionAttributes<'_>, bundle: &Value) -> Result<(), Status> {
     let signer = text(bundle, "/spec/signerName");
     let writes = matches!(a.operation, Operation::Create | Operation::Update);
-    // Bundles without a signer are anybody's; the garbage collector changes owners and finalizers.
+    // A bundle without a signer needs no permission. The garbage collector changes owners and finalizers.
     if !writes || !is_about(a, GROUP, "clustertrustbundles", a.subresource) || signer.is_empty() {
         return Ok(());
     }
@@ -62,7 +62,7 @@ pub fn subject_restriction(_: &View<'_>, a: &AdmissionAttributes<'_>, request: &
     Ok(())
 }
 
-/// Whom a CertificateSigningRequest asks for.
+/// The subject of a CertificateSigningRequest.
 pub(super) fn subject(request: &Value) -> Result<Subject, String> {
     let pem = base64::engine::general_purpose::STANDARD.decode(text(request, "/spec/request"));
     Subject::of_request(&pem.unwrap_or_default())
@@ -85,7 +85,7 @@ fn may(
     Err(forbidden(a, object, format!("user not permitted to {words} signerName {}", quote(signer))))
 }
 
-/// Asks for the verb on the signer `example.com/name`, then on all signers of its domain, `example.com/*`.
+/// Authorizes the verb on the signer `example.com/name`, then on all signers of its domain, `example.com/*`.
 pub fn for_signer(verb: &str, signer: &str, may: impl Fn(&authorization::Attributes<'_>) -> bool) -> bool {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
     [signer, &all].into_iter().any(|name| {

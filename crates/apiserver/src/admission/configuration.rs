@@ -1,6 +1,6 @@
-//! What can be set about admission: `--admission-control-config-file`, an `AdmissionConfiguration` that names a
-//! configuration for each of some plugins, in the file itself or in another one (upstream
-//! `apiserver/pkg/admission/config.go`), and a few flags.
+//! Admission configuration: `--admission-control-config-file` and a few flags. The file is an
+//! `AdmissionConfiguration` with one configuration per plugin, inline or in another file (upstream
+//! `apiserver/pkg/admission/config.go`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,17 +16,17 @@ use super::{
 };
 use crate::webhook::credentials::Credentials;
 
-/// How the plugins are set.
+/// The settings of the plugins.
 #[derive(Clone, Debug)]
 pub struct Configuration {
     pub pod_security: pod_security::Configuration,
-    /// What may only be used where a quota covers it.
+    /// Resources that may only be consumed if a quota covers them.
     pub limited_resources: Vec<Limited>,
     pub node_selectors: pod_node_selector::Configuration,
     pub tolerations: pod_toleration_restriction::Configuration,
     pub event_limits: Arc<[event_rate_limit::Limit]>,
     pub image_policy: Option<Arc<image_policy_webhook::Backend>>,
-    /// Who this server is to webhooks that change objects, and to those that look at them.
+    /// This server's client credentials for mutating and for validating webhooks.
     pub mutating_credentials: Credentials,
     pub validating_credentials: Credentials,
     /// `--default-not-ready-toleration-seconds`.
@@ -52,7 +52,7 @@ impl Default for Configuration {
     }
 }
 
-/// Why a configuration is not taken.
+/// Why a configuration is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("reading the admission configuration: {0}")]
@@ -89,12 +89,12 @@ struct Entry {
 }
 
 impl Configuration {
-    /// Who this server is to webhooks of one sort.
+    /// This server's client credentials for mutating or for validating webhooks.
     pub fn credentials(&self, mutating: bool) -> &Credentials {
         if mutating { &self.mutating_credentials } else { &self.validating_credentials }
     }
 
-    /// Whether a plugin cannot work as it is set.
+    /// Whether a plugin lacks configuration that it needs.
     pub fn lacks(&self, plugin: &str) -> bool {
         match plugin {
             event_rate_limit::NAME => self.event_limits.is_empty(),
@@ -103,11 +103,11 @@ impl Configuration {
         }
     }
 
-    /// Reads an `AdmissionConfiguration`, in YAML or JSON. `open` reads the files that it names, relative to itself.
-    /// What it says of plugins that are off is not looked at.
+    /// Reads an `AdmissionConfiguration`, in YAML or JSON. `open` reads the files that it names, relative to
+    /// itself. Entries for disabled plugins are ignored.
     ///
     /// # Errors
-    /// The first thing that is wrong, with the plugin's name.
+    /// The first error, with the plugin's name.
     pub fn read(
         &mut self,
         text: &str,
@@ -115,7 +115,7 @@ impl Configuration {
         open: impl Fn(&str) -> Result<String, String>,
     ) -> Result<(), Error> {
         let value = parse(text).map_err(Error::Syntax)?;
-        // Before there was such a kind, the file was that of these two plugins.
+        // Legacy format: before this kind existed, the file configured these two plugins directly.
         let sections = [
             (image_policy_webhook::NAME, image_policy_webhook::SECTION),
             (pod_node_selector::NAME, pod_node_selector::SECTION),
@@ -142,7 +142,7 @@ impl Configuration {
                 tracing::warn!(plugin = %entry.name, "an admission plugin is off; its configuration has no effect");
                 continue;
             }
-            // A plugin's first entry counts.
+            // The first entry for a plugin wins.
             if !seen.insert(entry.name.clone()) {
                 continue;
             }
@@ -164,9 +164,10 @@ impl Configuration {
         open: &dyn Fn(&str) -> Result<String, String>,
     ) -> Result<(), Error> {
         let broken = |why: String| Error::OfPlugin { plugin: plugin.to_owned(), why };
-        // Of webhooks or of policies: to pass it over would let in what they refuse.
+        // Ignoring static webhooks or policies would admit requests that they reject.
         if given["staticManifestsDir"].as_str().is_some_and(|path| !path.is_empty()) {
-            let why = "staticManifestsDir needs the feature gate ManifestBasedAdmissionControlConfig, which is not built";
+            let why = "staticManifestsDir needs the feature gate ManifestBasedAdmissionControlConfig, which is \
+             not supported";
             return Err(broken(why.to_owned()));
         }
         match plugin {
@@ -218,7 +219,7 @@ impl Configuration {
     }
 }
 
-/// Of a `WebhookAdmissionConfiguration`.
+/// Reads the credentials of a `WebhookAdmissionConfiguration`.
 fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> Result<Credentials, String> {
     check(given, "apiserver.config.k8s.io", &["v1"], "WebhookAdmissionConfiguration")?;
     let path = given["kubeConfigFile"].as_str().unwrap_or_default();
@@ -232,7 +233,7 @@ fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> 
     Credentials::read(&open(path)?, file.parent().unwrap_or(file))
 }
 
-/// YAML or JSON, without the fields that are null.
+/// Parses YAML or JSON and drops null fields.
 pub(crate) fn parse(text: &str) -> Result<Value, String> {
     apimachinery::codec::yaml::settings(text).map_err(|e| e.to_string())
 }

@@ -1,4 +1,5 @@
-//! An Ingress without a class gets the default one (upstream `plugin/pkg/admission/network/defaultingressclass`).
+//! The DefaultIngressClass plugin gives an Ingress without a class the default one (upstream
+//! `plugin/pkg/admission/network/defaultingressclass`).
 
 use apimachinery::status::Status;
 use tree::Value;

@@ -1,4 +1,5 @@
-//! A claim without a class gets the default one (upstream `plugin/pkg/admission/storage/storageclass`).
+//! The DefaultStorageClass plugin gives a claim without a class the default one (upstream
+//! `plugin/pkg/admission/storage/storageclass`).
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -23,7 +24,7 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, claim: &mut Value) -
         let annotations = &class["metadata"]["annotations"];
         annotations[DEFAULT] == "true" || annotations[BETA_DEFAULT] == "true"
     };
-    // Should there be several, the newest, then the first by name.
+    // With several defaults, take the newest, then the first by name.
     let class =
         (view.list)("storage.k8s.io", "storageclasses", "").into_iter().filter(is_default).min_by_key(|c| {
             let created = text(c, "/metadata/creationTimestamp").to_owned();

@@ -1,5 +1,5 @@
-//! A pod stays five minutes on a node that is not ready or not reachable, unless it says otherwise (upstream
-//! `plugin/pkg/admission/defaulttolerationseconds`).
+//! The DefaultTolerationSeconds plugin lets a pod tolerate a not-ready or unreachable node for five minutes,
+//! unless it has its own toleration (upstream `plugin/pkg/admission/defaulttolerationseconds`).
 
 use apimachinery::status::Status;
 use tree::{Value, json};

@@ -1,4 +1,4 @@
-//! No Service takes addresses of the outside that it had not before (upstream
+//! The DenyServiceExternalIPs plugin rejects new external IPs on a Service (upstream
 //! `plugin/pkg/admission/network/denyserviceexternalips`). Off by default.
 
 use std::collections::HashSet;

@@ -1,4 +1,5 @@
-//! Events are not written faster than so and so (upstream `plugin/pkg/admission/eventratelimit`). Off by default.
+//! The EventRateLimit plugin limits the rate of Event writes (upstream
+//! `plugin/pkg/admission/eventratelimit`). Off by default.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -14,9 +15,9 @@ use super::{AdmissionAttributes, Operation, View, text};
 
 pub const NAME: &str = "EventRateLimit";
 
-/// Buckets of one limit, unless it says.
+/// Default number of token buckets per limit.
 const CACHE_SIZE: usize = 4096;
-/// What tells events apart for [`Sort::SourceAndObject`].
+/// The fields that form the bucket key for [`Sort::SourceAndObject`].
 const SOURCE_AND_OBJECT: [&str; 7] = [
     "/source/component",
     "/source/host",
@@ -27,7 +28,7 @@ const SOURCE_AND_OBJECT: [&str; 7] = [
     "/involvedObject/apiVersion",
 ];
 
-/// Who has a bucket of their own.
+/// The limit type: what gets its own bucket.
 #[derive(Clone, Copy, Debug, Deserialize)]
 enum Sort {
     Server,
@@ -36,13 +37,13 @@ enum Sort {
     SourceAndObject,
 }
 
-/// Token buckets, and how they fill.
+/// One rate limit and its token buckets.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Limit {
     #[serde(rename = "type")]
     sort: Sort,
-    /// Tokens a second, and in a full bucket.
+    /// The refill rate in tokens per second, and the bucket size.
     qps: NonZeroU32,
     burst: NonZeroU32,
     #[serde(default)]
@@ -54,7 +55,7 @@ pub struct Limit {
 #[derive(Debug, Default)]
 struct Buckets {
     by_key: BTreeMap<String, Bucket>,
-    /// The keys by the turn in which they were used last.
+    /// The keys in order of last use, for LRU eviction.
     by_turn: BTreeMap<u64, String>,
 }
 
@@ -65,10 +66,10 @@ struct Bucket {
     turn: u64,
 }
 
-/// The limits of a `Configuration`.
+/// Reads the limits of a `Configuration`.
 ///
 /// # Errors
-/// When there are none, or one is not whole.
+/// If there are no limits, or one is invalid.
 pub fn read(given: &Value) -> Result<Vec<Limit>, String> {
     let limits = Vec::<Limit>::deserialize(&given["limits"]).map_err(|error| format!("limits: {error}"))?;
     if limits.is_empty() { Err("limits: must not be empty".into()) } else { Ok(limits) }
@@ -94,7 +95,8 @@ impl Limit {
     }
 }
 
-/// Every limit counts an event, also one that another refuses. Those of `events.k8s.io` are not counted, as upstream.
+/// Every limit counts an event, even one that another limit rejects. As upstream, events of `events.k8s.io`
+/// are not counted.
 pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, event: &Value) -> Result<(), Status> {
     let is_written = matches!(a.operation, Operation::Create | Operation::Update) && !a.dry_run;
     if !is_written || !a.group.is_empty() || a.kind != "Event" {
@@ -110,7 +112,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, event: &Value) -> 
         (!limit.take(&key, Instant::now()))
             .then(|| format!("limit reached on type {:?} for key {key}", limit.sort))
     });
-    // Without a time to wait, or clients would try again.
+    // No retry delay is set, because clients would then retry.
     let refuse = |all| Status::failure(429, reason::TOO_MANY_REQUESTS, format!("Too many requests: {all}"));
     aggregate_messages(reached).map(refuse).map_or(Ok(()), Err)
 }
@@ -134,12 +136,12 @@ mod tests {
             (0, "a", false),
             (499, "a", false),
             (501, "a", true),
-            // No more than the burst is saved up.
+            // Tokens accumulate only up to the burst.
             (9000, "a", true),
             (9000, "a", true),
             (9000, "b", true),
             (9000, "a", false),
-            // This pushes b out, and then b pushes a.
+            // This evicts b, and then b evicts a.
             (9000, "c", true),
             (9000, "a", false),
             (9000, "c", true),

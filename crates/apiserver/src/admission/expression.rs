@@ -1,9 +1,9 @@
-//! Expressions of policies and match conditions, compiled once per stored revision and evaluated at every request
-//! that comes to them (upstream's `plugin/cel` and `plugin/webhook/matchconditions`). What they may name and what is
-//! wrong with them is [`kinds::admissionregistration::expression`]'s.
+//! CEL expressions of policies and match conditions (upstream's `plugin/cel` and
+//! `plugin/webhook/matchconditions`). They are compiled once per stored revision and evaluated for every
+//! matching request. Their environment and compile errors are defined in
+//! [`kinds::admissionregistration::expression`].
 //!
-//! Nothing is copied for an evaluation: objects are viewed where they are, and the request is described only if an
-//! expression looks at it.
+//! Evaluation copies nothing: objects are borrowed, and `request` is built only if an expression reads it.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -22,7 +22,7 @@ use super::{AdmissionAttributes, Operation};
 use crate::authorization::{self, Decision};
 use crate::request::UserInfo;
 
-/// An expression, or what is wrong with it: which is an error whenever it is evaluated.
+/// A compiled expression, or its compile error, which every evaluation then returns.
 pub struct Expression {
     pub source: String,
     program: Result<Program, String>,
@@ -42,24 +42,24 @@ impl Expression {
         (Self { source: source.to_owned(), program }, kind)
     }
 
-    /// What is wrong with it, if anything is.
+    /// The compile error, if any.
     pub fn fault(&self) -> Option<&str> {
         self.program.as_ref().err().map(String::as_str)
     }
 }
 
-/// The variables of a policy, and what its expressions are compiled with.
+/// The variables of a policy, and the environment in which its expressions are compiled.
 #[derive(Default)]
 pub struct Composition {
     variables: Vec<(String, Expression)>,
-    /// By name. Of two with one name the later one counts, as upstream has it.
+    /// Index by name. As upstream, the later of two variables with the same name wins.
     places: BTreeMap<String, usize>,
     types: Variables,
     params: bool,
 }
 
 impl Composition {
-    /// Compiles `spec.variables`, each of which may name those before it.
+    /// Compiles `spec.variables`. Each variable may refer to earlier ones.
     pub fn compile(variables: &[Value], params: bool) -> Self {
         let mut this = Self { params, ..Self::default() };
         for variable in variables {
@@ -80,7 +80,8 @@ impl Composition {
         language::environment(declared, Some(&self.types), Typed::default())
     }
 
-    /// Compiles an expression that may name them; `mutation` and `authorizer` are declared as said.
+    /// Compiles an expression that may refer to the variables. `declared` controls `mutation` and
+    /// `authorizer`.
     pub fn expression(&self, source: &str, declared: Declared, wanted: Wanted) -> Expression {
         let declared = Declared { params: self.params, ..declared };
         Expression::within(source, &self.environment(declared), wanted).0
@@ -94,19 +95,19 @@ pub struct Input<'a> {
     pub object: &'a Value,
     /// `Null` on create and connect.
     pub old: &'a Value,
-    /// The stored namespace; `Null` for what is in none, and in match conditions.
+    /// The stored Namespace; `Null` for cluster-scoped objects and in match conditions.
     pub namespace: &'a Value,
     pub request: &'a Request<'a>,
-    /// `Null` where the binding names none.
+    /// `Null` if the binding has no parameters.
     pub params: &'a Value,
-    /// Who is asked for decisions; none where expressions may not ask.
+    /// The `authorizer` variable; `None` where expressions may not use it.
     pub authorizer: Option<&'a Deciding<'a>>,
 }
 
-/// `request`, described when an expression looks at it.
+/// The `request` variable, built lazily when an expression reads it.
 pub struct Request<'a> {
     pub attributes: &'a AdmissionAttributes<'a>,
-    /// The kind in the request, and as what it matched.
+    /// The kind in the request, and the kind that matched.
     pub requested_kind: GroupVersionKind,
     pub kind: GroupVersionKind,
     pub resource: GroupVersionResource,
@@ -187,7 +188,7 @@ impl Lookup for Request<'_> {
     }
 }
 
-/// Answers expressions that ask whether somebody may do something.
+/// Performs the authorization checks of expressions.
 pub struct Deciding<'a> {
     pub user: &'a UserInfo,
     pub decide: &'a (dyn Fn(&UserInfo, &authorization::Attributes<'_>) -> Decision + Send + Sync),
@@ -234,11 +235,11 @@ impl authz::Authorizer for Deciding<'_> {
     }
 }
 
-/// What ends all evaluation of one policy: the budget is spent.
+/// The error that stops all evaluation of a policy when its cost budget is exhausted.
 pub const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// One look at a request by expressions that share a budget and what their variables have come to.
+/// The evaluation of one request by expressions that share a cost budget and variable values.
 pub struct Session<'a, 'e: 'a> {
     values: &'a [Option<Cel<'a>>],
     lazy: &'a Lazy<'a>,
@@ -246,7 +247,7 @@ pub struct Session<'a, 'e: 'a> {
 }
 
 impl<'a, 'e: 'a> Session<'a, 'e> {
-    /// Evaluates. The inner error is the expression's, in upstream's words.
+    /// Evaluates an expression. The inner error is the expression's own, in upstream's wording.
     ///
     /// # Errors
     /// [`OUT_OF_BUDGET`].
@@ -269,7 +270,7 @@ impl<'a, 'e: 'a> Session<'a, 'e> {
     }
 }
 
-/// Looks at a request with expressions; `composition` is the policy's, if it is one that looks.
+/// Runs an evaluation session for a request. A policy passes its `composition`.
 pub fn look<'e, T>(
     input: &Input<'_>,
     composition: Option<&Composition>,
@@ -314,28 +315,28 @@ pub fn look<'e, T>(
     look(&Session { values: &values, lazy: &lazy, expressions: std::marker::PhantomData })
 }
 
-/// Variables, each worked out when it is first looked at, once.
+/// Policy variables, each evaluated once, on first use.
 struct Lazy<'a> {
     variables: &'a [(String, Expression)],
     places: Option<&'a BTreeMap<String, usize>>,
     allowance: Allowance,
     found: Vec<OnceLock<cel::Result<Cel<'a>>>>,
     values: OnceLock<&'a [Option<Cel<'a>>]>,
-    /// By variables, since it was last charged.
+    /// The cost of variables that is not yet charged to the budget.
     spent: AtomicU64,
-    /// Those that wait for one another.
+    /// The stack of variables that are being evaluated.
     begun: Mutex<Vec<usize>>,
 }
 
-/// Variables of which each waits for the next, on the stack.
+/// Maximum number of nested variable evaluations.
 const LONGEST_CHAIN: usize = 64;
-/// Levels of their expressions, taken together.
+/// Maximum combined expression depth of nested variables.
 const TALLEST_CHAIN: usize = 1024;
 
 struct Handle<'a>(&'a Lazy<'a>);
 
 impl<'a> Lazy<'a> {
-    /// Whether there is stack for a variable on top of those that have begun.
+    /// Whether evaluating one more variable stays within the nesting limits.
     fn has_room(&self, begun: &[usize], next: usize) -> bool {
         let height = |at: usize| self.variables[at].1.program.as_ref().map_or(0, Program::height);
         let below: usize = begun.iter().map(|at| height(*at)).sum();
@@ -347,16 +348,16 @@ impl<'a> Lazy<'a> {
         let (_, expression) = self.variables.get(at)?;
         let begun = || self.begun.lock().unwrap_or_else(PoisonError::into_inner);
         let found = self.found.get(at)?;
-        // They are charged when the expression is done, and that can name thousands.
+        // Variables are charged only when the expression finishes, and it can refer to thousands.
         if self.spent.load(Ordering::Relaxed) > POLICY_BUDGET {
             return Some(Err(cel::Error::CostExceeded));
         }
-        // Through `dyn(variables)` one can name itself.
+        // A variable can refer to itself through `dyn(variables)`.
         if found.get().is_none()
             && Some(begun()).is_some_and(|all| !self.has_room(&all, at) || all.contains(&at))
         {
             return Some(Err(cel::Error::new(format!(
-                "composited variable {name:?} needs itself, or too long a chain of others"
+                "composited variable {name:?} refers to itself, or to a chain of variables that is too long"
             ))));
         }
         let found = found.get_or_init(|| {
@@ -395,20 +396,20 @@ impl Lookup for Handle<'_> {
     }
 }
 
-/// `matchConditions`: what must all be true for a webhook or a policy to be asked.
+/// `matchConditions`: expressions that must all be true for a webhook or a policy to be invoked.
 #[derive(Default)]
 pub struct MatchConditions {
     conditions: Vec<Expression>,
 }
 
 impl MatchConditions {
-    /// Of a webhook.
+    /// Compiles a webhook's conditions.
     pub fn of_webhook(conditions: &[Value]) -> Self {
         let declared = Declared { authorizer: true, ..Declared::default() };
         Self::read(conditions, |source| Expression::compile(source, declared, Wanted::Bool))
     }
 
-    /// Of a policy, with its variables.
+    /// Compiles a policy's conditions, with its variables.
     pub fn of_policy(conditions: &[Value], composition: &Composition) -> Self {
         let declared = Declared { authorizer: true, ..Declared::default() };
         Self::read(conditions, |source| composition.expression(source, declared, Wanted::Bool))
@@ -423,11 +424,12 @@ impl MatchConditions {
         self.conditions.is_empty()
     }
 
-    /// Whether all are true. One that is false decides; else one that fails does: with `fail` (the failure policy) as
-    /// an error, without it like one that is false. The namespace is not shown to them.
+    /// Whether all conditions are true. A false condition wins over a failed one. A failed condition is an
+    /// error if `fail` (the failure policy) is set, and counts as false otherwise. Conditions do not see the
+    /// namespace.
     ///
     /// # Errors
-    /// What the conditions that failed say.
+    /// The errors of the failed conditions.
     pub fn hold(
         &self,
         input: &Input<'_>,
@@ -462,7 +464,7 @@ impl MatchConditions {
     }
 }
 
-/// The text of a value, if it is one.
+/// The value as a string, if it is one.
 pub fn text<'v>(value: &'v Cel<'_>) -> Option<&'v str> {
     match value {
         Cel::String(Text::Borrowed(text)) => Some(text),

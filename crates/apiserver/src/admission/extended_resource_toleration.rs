@@ -1,4 +1,5 @@
-//! A pod that asks for an extended resource goes where only such pods go (upstream
+//! The ExtendedResourceToleration plugin lets a pod that requests an extended resource tolerate the taint of
+//! that name, which dedicates nodes to such pods (upstream
 //! `plugin/pkg/admission/extendedresourcetoleration`). Off by default.
 
 use std::collections::BTreeSet;
@@ -21,7 +22,7 @@ pub fn mutate(_: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> Res
     for name in names {
         let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
         let Some(all) = list_mut(&mut pod["spec"], "tolerations") else { continue };
-        // A toleration of the same taint, however it is written, becomes this one.
+        // An existing toleration of the same taint is replaced.
         let same = |t: &Value| ["key", "effect", "operator", "value"].iter().all(|f| t[f] == toleration[f]);
         match all.iter_mut().find(|t| same(t)) {
             Some(known) => *known = toleration,

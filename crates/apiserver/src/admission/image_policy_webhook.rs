@@ -1,5 +1,5 @@
-//! Another program is asked about the images of pods, with an ImageReview (upstream `plugin/pkg/admission/imagepolicy`). Off by
-//! default.
+//! The ImagePolicyWebhook plugin sends a pod's images to a backend in an ImageReview (upstream
+//! `plugin/pkg/admission/imagepolicy`). Off by default.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,15 +16,15 @@ use crate::registry::generic::Scope;
 use crate::remote::Endpoint;
 
 pub const NAME: &str = "ImagePolicyWebhook";
-/// What the plugin's configuration stands under.
+/// The top-level key of the plugin's configuration.
 pub const SECTION: &str = "imagePolicy";
-/// Annotations of pods with this in their key are shown to the program.
+/// Pod annotations whose key contains this are sent to the backend.
 const SHOWN: &str = ".image-policy.k8s.io/";
-/// Of annotations in the audit log.
+/// Prefix of audit annotations.
 const PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Each number is a default at 0 and none at -1.
+/// For each number, 0 selects the default and -1 disables it.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Settings {
@@ -38,15 +38,15 @@ struct Settings {
     default_allow: bool,
 }
 
-/// The program that is asked.
+/// The webhook backend.
 pub struct Backend {
     endpoint: Endpoint,
-    /// How long its yes holds, and its no.
+    /// Cache TTLs of allow and deny decisions.
     allowed: Duration,
     denied: Duration,
-    /// Pods are admitted when it cannot be asked.
+    /// Admit pods if the backend call fails.
     fails_open: bool,
-    /// Statuses of reviews, by their specifications.
+    /// Review statuses, keyed by spec.
     cache: Cache<Value>,
 }
 
@@ -58,7 +58,7 @@ impl fmt::Debug for Backend {
 
 impl Backend {
     /// # Errors
-    /// For a number out of range, and a kubeconfig file that does not read.
+    /// If a number is out of range or the kubeconfig cannot be read.
     pub fn read(given: &Value) -> Result<Self, String> {
         let given = Settings::deserialize(&given[SECTION]).map_err(|error| format!("{SECTION}: {error}"))?;
         let number = |name: &str, value: i64, default: u64, most: i64| match value {
@@ -76,7 +76,7 @@ impl Backend {
         Ok(Self { endpoint, allowed, denied, fails_open: given.default_allow, cache: Cache::default() })
     }
 
-    /// The status of a review.
+    /// Returns the status of a review.
     async fn ask(&self, scope: &Scope<'_>, spec: Value) -> Result<Value, String> {
         let (key, now) = (spec.to_string(), scope.server.clock.now());
         if let Some(known) = self.cache.get(&key, now) {
@@ -97,7 +97,7 @@ impl Backend {
     }
 }
 
-/// What the program is shown of a request; `None` if that is not for it.
+/// The ImageReview spec for a request; `None` if the plugin does not apply.
 fn spec(a: &AdmissionAttributes<'_>, pod: &Value) -> Option<Value> {
     let lists: &[&str] = match a.operation {
         Operation::Delete | Operation::Connect => return None,
@@ -121,7 +121,7 @@ fn spec(a: &AdmissionAttributes<'_>, pod: &Value) -> Option<Value> {
 }
 
 /// # Errors
-/// 403 when the program says no, or cannot be asked and has to be.
+/// 403 if the backend denies the pod, or if the call fails and the plugin fails closed.
 pub async fn validate(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Result<(), Status> {
     let Some(spec) = spec(a, pod) else { return Ok(()) };
     let Some(backend) = &scope.server.admission.configuration().image_policy else {
@@ -133,7 +133,7 @@ pub async fn validate(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, pod: &Valu
     let status = match backend.ask(scope, spec).await {
         Ok(status) => status,
         Err(why) if backend.fails_open => {
-            tracing::warn!("images are admitted unasked: {why}");
+            tracing::warn!("the image policy webhook failed; admitting the images without a review: {why}");
             note("failed-open", "true");
             return Ok(());
         }

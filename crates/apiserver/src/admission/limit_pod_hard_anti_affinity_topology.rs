@@ -1,5 +1,5 @@
-//! A pod keeps others away from its node only, not from a whole zone (upstream `plugin/pkg/admission/antiaffinity`).
-//! Off by default.
+//! The LimitPodHardAntiAffinityTopology plugin restricts required pod anti-affinity to a single node, rather
+//! than a whole zone (upstream `plugin/pkg/admission/antiaffinity`). Off by default.
 
 use apimachinery::status::Status;
 use tree::Value;

@@ -1,5 +1,5 @@
-//! LimitRanges: what containers get that say nothing, and between which bounds they, their pods and claims must stay
-//! (upstream `plugin/pkg/admission/limitranger`).
+//! The LimitRanger plugin applies the defaults of LimitRanges to containers, and enforces their bounds on
+//! containers, pods and claims (upstream `plugin/pkg/admission/limitranger`).
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use tree::Value;
 use super::{AdmissionAttributes, Operation, View, forbidden, is_about, items, map_mut, text};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// Where containers are in a spec, and what they are called.
+/// The container lists of a pod spec, with their names in messages.
 const CONTAINERS: [(&str, &str); 2] = [("/containers", "container"), ("/initContainers", "init container")];
 
 fn is_limited(a: &AdmissionAttributes<'_>) -> bool {
@@ -25,7 +25,7 @@ fn is_limited(a: &AdmissionAttributes<'_>) -> bool {
         }
         Operation::Delete | Operation::Connect => false,
     };
-    // What is going away is left in peace.
+    // Objects that are being deleted are skipped.
     about && a.old.is_none_or(|old| old["metadata"]["deletionTimestamp"].is_null())
 }
 
@@ -34,8 +34,9 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) 
         for range in (view.list)("", "limitranges", a.namespace) {
             set_defaults(&range, object);
         }
-        // What the pod as a whole asks for follows from its containers. Upstream adds that when it reads the pod back;
-        // here reads show what is stored, and the next write takes a new pod to have its defaults.
+        // Pod-level resources are defaulted from the containers. Upstream does that when it reads the pod
+        // back. Here reads return the stored object, and the next write assumes that a new pod has its
+        // defaults.
         if let (Some(_), Some(pod)) = (object["spec"].get("resources"), api::object_type("", "v1", "Pod")) {
             kinds::defaults::apply(pod, object);
         }
@@ -59,7 +60,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
     Ok(())
 }
 
-/// Gives containers what they do not say, and notes on the pod what was given.
+/// Defaults the containers' missing resources, and records that in an annotation on the pod.
 fn set_defaults(range: &Value, pod: &mut Value) {
     let mut notes = Vec::new();
     for (list, word) in CONTAINERS {
@@ -84,7 +85,7 @@ fn set_defaults(range: &Value, pod: &mut Value) {
     }
 }
 
-/// Which resources were given. What a later limit of the range says overrides an earlier one.
+/// Returns the resources that were defaulted. A later limit in the range overrides an earlier one.
 fn fill(range: &Value, default: &str, container: &mut Value, kind: &str) -> BTreeSet<String> {
     let mut set = BTreeSet::new();
     for limit in items(range, "/spec/limits").filter(|limit| limit["type"] == "Container") {
@@ -109,7 +110,7 @@ fn amounts(value: &Value) -> Amounts {
     all.filter_map(|(name, amount)| Some((name.to_string(), Quantity::from_value(amount).ok()?))).collect()
 }
 
-/// What is asked for and limited, and what both are measured against.
+/// Requests and limits, with the bounds that they are checked against.
 struct Measure<'a> {
     kind: &'a str,
     requests: &'a Amounts,
@@ -129,7 +130,7 @@ fn of_pod(range: &Value, pod: &Value) -> Result<Vec<String>, serde_json::Error> 
             }
             kind @ "Pod" => {
                 let mut spec = PodSpec::deserialize(&pod["spec"])?;
-                // Of huge pages, upstream counts only the containers' here.
+                // For huge pages, upstream counts only the containers' values here.
                 let whole = spec.resources.iter_mut().flat_map(|all| [&mut all.requests, &mut all.limits]);
                 whole.flatten().for_each(|amounts| amounts.retain(|name, _| !name.starts_with("hugepages-")));
                 let requests = resources::requests_of_containers(&spec);
@@ -161,7 +162,7 @@ fn of_claim(range: &Value, claim: &Value) -> Vec<String> {
     faults
 }
 
-/// The values in thousandths if all of them can be, else whole; what is absent is nothing.
+/// The values in milli-units if all of them fit, otherwise in whole units. An absent value is 0.
 fn comparable<const N: usize>(all: [Option<&Quantity>; N]) -> [i64; N] {
     const MAX: i64 = i64::MAX / 1000;
     let milli = all.iter().flatten().all(|quantity| quantity.value() <= MAX);
@@ -265,7 +266,7 @@ mod tests {
         assert_eq!(nothing, before);
     }
 
-    /// The texts of upstream's `TestPodLimitFunc` and `TestPersistentVolumeClaimLimitFunc`.
+    /// The messages of upstream's `TestPodLimitFunc` and `TestPersistentVolumeClaimLimitFunc`.
     #[test]
     fn limits() {
         let small = || container(json!({"cpu": "100m"}), json!({"cpu": "200m"}));

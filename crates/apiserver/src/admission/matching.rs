@@ -1,9 +1,9 @@
-//! Which requests a webhook or a policy is about: rules, selectors, and the other versions in which a resource may be
-//! meant (upstream's `plugin/webhook/predicates` and `plugin/policy/matching`). Pure: what has to be looked up is
-//! asked for through closures, and only when it matters.
+//! Matching of requests to webhooks and policies by rules, selectors and equivalent resource versions
+//! (upstream's `plugin/webhook/predicates` and `plugin/policy/matching`). Pure: lookups go through closures,
+//! which are called only when needed.
 //!
-//! [`Criteria`] is read once from a stored configuration; [`Criteria::matches`] is asked at every write and does the
-//! cheapest first.
+//! [`Criteria`] is parsed once from a stored configuration. [`Criteria::matches`] runs on every write,
+//! cheapest checks first.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ use tree::Value;
 use crate::request::{AdmissionAttributes, Operation};
 
 const GROUP: &str = "admissionregistration.k8s.io";
-/// What configures admission is itself never sent to what it configures: nobody could mend it any more.
+/// Admission configuration is exempt from admission hooks, so that a broken configuration can always be
+/// fixed.
 const EXEMPT: [&str; 6] = [
     "MutatingAdmissionPolicy",
     "MutatingAdmissionPolicyBinding",
@@ -28,13 +29,13 @@ const EXEMPT: [&str; 6] = [
     "ValidatingWebhookConfiguration",
 ];
 
-/// Whether webhooks are not asked about objects of this kind.
+/// Whether objects of this kind are exempt from webhooks.
 pub fn is_exempt(group: &str, kind: &str) -> bool {
     group == GROUP && EXEMPT.contains(&kind)
 }
 
-/// Whether policies are not asked about objects of this kind: policies and bindings. They may guard the
-/// configurations of webhooks, which webhooks may not.
+/// Whether objects of this kind are exempt from policies: policies and bindings are. Unlike webhooks,
+/// policies may guard webhook configurations.
 pub fn is_exempt_from_policies(group: &str, kind: &str) -> bool {
     is_exempt(group, kind) && !kind.ends_with("WebhookConfiguration")
 }
@@ -48,14 +49,14 @@ pub struct Request<'a> {
     pub resource: &'a str,
     /// Empty for the object itself.
     pub subresource: &'a str,
-    /// Of a request about a Namespace its own name; empty for everything else that is in none.
+    /// For a Namespace, its own name; empty for other cluster-scoped objects.
     pub namespace: &'a str,
-    /// Empty while a generated name is not made.
+    /// Empty until a generated name is assigned.
     pub name: &'a str,
 }
 
 impl<'a> Request<'a> {
-    /// As it came.
+    /// The request in its original version.
     pub fn of(a: &AdmissionAttributes<'a>) -> Self {
         let this = Self {
             operation: a.operation,
@@ -74,22 +75,22 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Another version, or another group's name, of the same stored thing; with the kind that a request for it has.
+/// Another version or group of the same stored resource, with the kind that its requests use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Equivalent {
     pub resource: GroupVersionResource,
     pub kind: GroupVersionKind,
 }
 
-/// As what a request matched, which is the version that its objects are shown in.
+/// The version in which a request matched, and in which its objects are presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Match {
-    /// As it came.
+    /// The request in its original version.
     Itself,
     As(Equivalent),
 }
 
-/// What has to be known of a request besides its coordinates.
+/// The inputs of matching beyond the request attributes.
 pub struct Facts<'a> {
     /// The new object; `Null` where there is none.
     pub object: &'a Value,
@@ -100,12 +101,12 @@ pub struct Facts<'a> {
     pub equivalents: &'a (dyn Fn() -> Vec<Equivalent> + Sync),
 }
 
-/// What a webhook or a policy wants to see.
+/// The match criteria of a webhook or a policy.
 #[derive(Clone, Debug)]
 pub struct Criteria {
     namespaces: Selector,
     objects: Selector,
-    /// Empty: everything, for a policy; nothing, for a webhook.
+    /// If empty, a policy matches everything and a webhook matches nothing.
     rules: Vec<Rule>,
     without_rules: bool,
     exclude: Vec<Rule>,
@@ -114,26 +115,26 @@ pub struct Criteria {
 }
 
 impl Criteria {
-    /// Of an entry of `webhooks`: `rules`, the selectors and `matchPolicy`.
+    /// Parses an entry of `webhooks`: `rules`, the selectors and `matchPolicy`.
     ///
     /// # Errors
-    /// A selector that cannot be read.
+    /// If a selector is invalid.
     pub fn of_webhook(hook: &Value) -> Result<Self, labels::Error> {
         Self::read(hook, "rules", false)
     }
 
-    /// Of a `MatchResources`: `resourceRules`, `excludeResourceRules`, the selectors and `matchPolicy`. `Null` is
-    /// everything.
+    /// Parses a `MatchResources`: `resourceRules`, `excludeResourceRules`, the selectors and `matchPolicy`.
+    /// `Null` matches everything.
     ///
     /// # Errors
-    /// A selector that cannot be read.
+    /// If a selector is invalid.
     pub fn of_policy(resources: &Value) -> Result<Self, labels::Error> {
         Self::read(resources, "resourceRules", true)
     }
 
     fn read(value: &Value, rules: &str, without_rules: bool) -> Result<Self, labels::Error> {
         let rules_of = |field: &str| value[field].as_array().into_iter().flatten().map(Rule::read).collect();
-        // One that is not there has been defaulted to an empty one.
+        // An absent selector has been defaulted to an empty one.
         let selector = |field: &str| match &value[field] {
             Value::Null => Ok(Selector::everything()),
             given => Selector::of_value(given),
@@ -148,10 +149,10 @@ impl Criteria {
         })
     }
 
-    /// Whether a request is wanted, and as what.
+    /// Whether a request matches, and in which version.
     ///
     /// # Errors
-    /// What [`Facts::namespace_labels`] said, if everything else matches.
+    /// The error of [`Facts::namespace_labels`], if everything else matches.
     pub fn matches(&self, request: &Request<'_>, facts: &Facts<'_>) -> Result<Option<Match>, Status> {
         let found = match self.rules.is_empty() && self.without_rules {
             true => Match::Itself,
@@ -171,7 +172,7 @@ impl Criteria {
         if !self.objects.is_everything() && !has(facts.object) && !facts.old.is_some_and(has) {
             return Ok(None);
         }
-        // What is in no namespace cannot be kept out by one.
+        // A namespace selector never excludes a cluster-scoped object.
         let is_somewhere = !request.namespace.is_empty() || request.resource == "namespaces";
         if is_somewhere && !self.namespaces.is_everything() {
             let labels = (facts.namespace_labels)()?;
@@ -182,7 +183,7 @@ impl Criteria {
         Ok(Some(found))
     }
 
-    /// By itself if any rule says so, else as the first equivalent of the first rule that has one.
+    /// An exact match of any rule wins, otherwise the first equivalent of the first rule that has one.
     fn find(&self, rules: &[Rule], request: &Request<'_>, facts: &Facts<'_>) -> Option<Match> {
         if rules.iter().any(|rule| rule.matches(request)) {
             return Some(Match::Itself);
@@ -208,7 +209,7 @@ enum Scope {
     All,
     Cluster,
     Namespaced,
-    /// Said in a word that is none of the three.
+    /// An unknown scope, which matches nothing.
     Nothing,
 }
 
@@ -266,7 +267,7 @@ impl Rule {
         }
     }
 
-    /// What does not depend on the version of the resource that is meant.
+    /// The checks that do not depend on the version of the resource.
     fn could_match(&self, request: &Request<'_>) -> bool {
         self.operations & bit(request.operation) != 0
             && self.resources.iter().any(|(_, sub)| sub == "*" || sub == request.subresource)
@@ -291,11 +292,11 @@ impl Rule {
     }
 }
 
-/// The labels that a namespace selector is held against: of a Namespace that is being written its own, else those of
-/// the stored one, which `stored` looks up.
+/// The labels that a namespace selector is matched against. A Namespace that is being written uses its own.
+/// Other requests use those of the stored Namespace, which `stored` looks up.
 ///
 /// # Errors
-/// 404 for a namespace that is not there.
+/// 404 if the namespace does not exist.
 pub fn namespace_labels(
     request: &Request<'_>,
     object: &Value,
@@ -309,9 +310,8 @@ pub fn namespace_labels(
     stored(request.namespace).ok_or_else(|| Status::not_found("", "namespaces", request.namespace))
 }
 
-/// The other resources among `served` that show what `resource` shows, and have the subresource, in the order of
-/// discovery. Resources that are stored under the same keys are the same (upstream's
-/// `EquivalentResourceRegistry`).
+/// The other resources in `served` that are equivalent to `resource` and have the subresource, in discovery
+/// order. Resources are equivalent if they share storage keys (upstream's `EquivalentResourceRegistry`).
 pub fn equivalents<'a>(
     served: impl Iterator<Item = &'a Resource>,
     resource: &Resource,
@@ -374,7 +374,7 @@ mod tests {
         api::resources().iter().filter(|resource| resource.default_on)
     }
 
-    /// What a request is to the criteria, with the namespace `ns` labelled `a: b`.
+    /// The result of matching a request, with the namespace `ns` labelled `a: b`.
     fn outcome(criteria: &Criteria, text: &str, object: &Value, old: Option<&Value>) -> String {
         let request = request(text);
         let resource = api::resource(request.group, request.version, request.resource);
@@ -435,7 +435,7 @@ mod tests {
             (rule(json!({"resourceNames": ["p", "q"]})), pod, "yes"),
             (rule(json!({"resourceNames": ["q"]})), pod, "no"),
             (rule(json!({"resourceNames": ["q"]})), "CREATE /v1/pods ns -", "no"),
-            // The other version of the same thing, and the same thing in another group.
+            // Another version of the same resource, and the same resource in another group.
             (
                 rule(v2.clone()),
                 "CREATE autoscaling/v1/horizontalpodautoscalers ns h",
@@ -453,7 +453,7 @@ mod tests {
                 "CREATE /v1/events ns e",
                 "events.k8s.io/v1/events Event",
             ),
-            // Nothing is stored in two ways that has no other version.
+            // A resource without other versions has no equivalents.
             (rule(json!({"apiGroups": ["extensions"]})), "CREATE apps/v1/deployments ns d", "no"),
         ];
         for (rule, text, expect) in table {
@@ -492,7 +492,7 @@ mod tests {
             let criteria = Criteria::of_webhook(hook).unwrap();
             assert_eq!(outcome(&criteria, text, object, old), expect, "{hook} {text} {object}");
         }
-        // A namespace that nobody finds does not matter to what is about something else.
+        // A missing namespace is no error if the rules do not match.
         let elsewhere = json!({"rules": [], "namespaceSelector": {"matchLabels": {"a": "b"}}});
         let criteria = Criteria::of_webhook(&elsewhere).unwrap();
         assert_eq!(outcome(&criteria, "CREATE /v1/pods other p", &b, None), "no");

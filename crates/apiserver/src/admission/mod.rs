@@ -1,10 +1,10 @@
-//! What is done to an object, and asked of it, before it is written.
+//! Admission control: the plugins that mutate and validate an object before it is written.
 //!
-//! [`Chain`] holds the built-in plugins as plain functions in one visible list, in upstream's order
-//! (`pkg/kubeapiserver/options/plugins.go`): first every plugin may change the object, then every plugin looks at
-//! what has become of it. One file per plugin, with upstream's name. [`configuration`] is what can be set.
+//! [`Chain`] holds the built-in plugins as plain functions in one list, in upstream's order
+//! (`pkg/kubeapiserver/options/plugins.go`). All mutating plugins run first, then all validating ones. Each
+//! plugin has one file, under upstream's name. [`configuration`] has their settings.
 //!
-//! [`policy`] holds the cluster owner's own rules, [`webhook`] asks programs of users.
+//! [`policy`] implements CEL admission policies, and [`webhook`] calls admission webhooks.
 
 mod always_deny;
 pub mod always_pull_images;
@@ -64,43 +64,43 @@ type Find<'a, T> = &'a (dyn Fn(&str, &str, &str, &str) -> Option<T> + Send + Syn
 /// Lists the objects of a group and resource in a namespace, or in all of them if it is empty.
 type List<'a, T> = &'a (dyn Fn(&str, &str, &str) -> Vec<T> + Send + Sync);
 
-/// What plugins may look at besides the request.
+/// The state that plugins may read besides the request.
 pub struct View<'a> {
     /// The newest stored object.
     pub get: Find<'a, Value>,
-    /// The same, decoded once for all requests: for kinds of which there are few objects, and which many writes
-    /// look at.
+    /// The same, from a cache of decoded objects shared by all requests. Meant for kinds that have few
+    /// objects and that many writes read.
     pub kept: Find<'a, Arc<Value>>,
     /// Every stored object of such a kind, in order.
     pub list: List<'a, Arc<Value>>,
     /// The pods of a namespace.
     pub pods: &'a (dyn Fn(&str) -> tree::List + Send + Sync),
-    /// A namespace's phase; `None` if there is no such namespace. Asked at every write, so it decodes nothing.
+    /// A namespace's phase; `None` if it does not exist. Called on every write, so it decodes nothing.
     pub phase: &'a (dyn Fn(&str) -> Option<String> + Send + Sync),
-    /// The labels of a stored object, which decodes nothing either; `None` if it is not there.
+    /// The labels of a stored object, also without decoding; `None` if it does not exist.
     pub labels: Find<'a, BTreeMap<String, String>>,
-    /// Whether the user of the request might do something else.
+    /// Whether the requesting user is authorized for another action.
     pub may: &'a (dyn Fn(&authorization::Attributes<'_>) -> bool + Send + Sync),
-    /// Adds a warning to the answer.
+    /// Adds a warning to the response.
     pub warn: &'a (dyn Fn(String) + Send + Sync),
     pub entropy: &'a dyn Entropy,
     pub configuration: &'a configuration::Configuration,
     pub gates: &'a crate::server::features::Gates,
-    /// Where Pod Security counts.
+    /// The metrics of Pod Security.
     pub judged: &'a crate::metrics::PodSecurity,
-    /// What policies look at.
+    /// Additional inputs for policies.
     pub policies: policy::Around<'a>,
 }
 
-/// Changes the object. `Null` on delete and connect.
+/// Mutates the object, which is `Null` on delete and connect.
 type Mutate = fn(&View<'_>, &AdmissionAttributes<'_>, &mut Value) -> Result<(), Status>;
-/// Looks at the object. `Null` on delete and connect.
+/// Validates the object, which is `Null` on delete and connect.
 type Validate = fn(&View<'_>, &AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
-/// Looks at what mutating admission has made of the object, webhooks included.
+/// Checks the result of mutating admission, webhooks included.
 type Conclude = fn(&AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
 
 struct Plugin {
-    /// Upstream's, for `--enable-admission-plugins` and `--disable-admission-plugins`.
+    /// Upstream's name, for `--enable-admission-plugins` and `--disable-admission-plugins`.
     name: &'static str,
     is_default: bool,
     mutate: Option<Mutate>,
@@ -116,10 +116,10 @@ const fn off(name: &'static str, mutate: Option<Mutate>, validate: Option<Valida
     Plugin { name, is_default: false, mutate, conclude: None, validate }
 }
 
-/// In order. NodeRestriction, which upstream's installers turn on, is on here.
+/// The plugins in order. NodeRestriction is on by default here, because upstream's installers enable it.
 const PLUGINS: &[Plugin] = &[
     off("AlwaysAdmit", None, None),
-    // Writes: see `namespace_auto_provision::provide`.
+    // Writes to the store: see `namespace_auto_provision::provide`.
     off(namespace_auto_provision::NAME, None, None),
     on(namespace_lifecycle::NAME, Some(namespace_lifecycle::mutate), None),
     off("NamespaceExists", None, Some(namespace_lifecycle::exists)),
@@ -129,7 +129,7 @@ const PLUGINS: &[Plugin] = &[
     on("NodeRestriction", Some(node_restriction::mutate), None),
     on("TaintNodesByCondition", Some(taint_nodes_by_condition::mutate), None),
     off("AlwaysPullImages", Some(always_pull_images::mutate), Some(always_pull_images::validate)),
-    // Waits: see `image_policy_webhook::validate`.
+    // Asynchronous: see `image_policy_webhook::validate`.
     off(image_policy_webhook::NAME, None, None),
     on("PodSecurity", None, Some(pod_security::validate)),
     off(pod_node_selector::NAME, Some(pod_node_selector::mutate), Some(pod_node_selector::validate)),
@@ -163,13 +163,13 @@ const PLUGINS: &[Plugin] = &[
     on("NodeDeclaredFeatureValidator", None, Some(node_declared_feature_validator::validate)),
     on("JobValidation", None, Some(pod_group::job_validation)),
     on("PodResizeValidator", None, Some(pod_resize_validator::validate)),
-    // May have to wait: see `policy::conversions::mutate`.
+    // May be asynchronous: see `policy::conversions::mutate`.
     on(policy::mutating::NAME, None, None),
-    // Waits: see `webhook::mutate` and `webhook::validate`.
+    // Asynchronous: see `webhook::mutate` and `webhook::validate`.
     on(webhook::MUTATING, None, None),
     on(policy::validating::NAME, None, Some(policy::validating::validate)),
     on(webhook::VALIDATING, None, None),
-    // Writes, and therefore waits: see `Chain::charge`.
+    // Asynchronous, because it writes: see `Chain::charge`.
     on(resource_quota::NAME, None, None),
     Plugin {
         conclude: Some(always_deny::refuse),
@@ -177,7 +177,7 @@ const PLUGINS: &[Plugin] = &[
     },
 ];
 
-/// Upstream's names of the plugins that are built, in order.
+/// Upstream's names of the supported plugins, in order.
 pub fn names() -> impl Iterator<Item = &'static str> {
     PLUGINS.iter().map(|plugin| plugin.name)
 }
@@ -188,7 +188,7 @@ pub fn is_on(name: &str, enabled: &[&str], disabled: &[&str]) -> bool {
     (is_default || enabled.contains(&name)) && !disabled.contains(&name)
 }
 
-/// The plugins that are on, and how they are set.
+/// The enabled plugins and their configuration.
 pub struct Chain {
     plugins: Vec<&'static Plugin>,
     configuration: configuration::Configuration,
@@ -218,7 +218,8 @@ impl Chain {
         &self.webhooks
     }
 
-    /// Lets every plugin at the object, in order; the first refusal ends it. After them come policies and webhooks.
+    /// Runs the mutating plugins in order, and stops at the first rejection. Policies and webhooks run
+    /// afterwards.
     pub fn mutate_with(
         &self,
         view: &View<'_>,
@@ -230,7 +231,7 @@ impl Chain {
         steps.try_for_each(|(at, mutate)| watch.lap_at(at, mutate(view, a, object)))
     }
 
-    /// The end of a round of mutating admission: asks the plugins that stand behind the webhooks.
+    /// Ends a round of mutating admission by running the plugins that come after the webhooks.
     pub fn conclude(
         &self,
         a: &AdmissionAttributes<'_>,
@@ -247,12 +248,12 @@ impl Chain {
         self.place(name).is_some()
     }
 
-    /// Which of those that are on a plugin is.
+    /// A plugin's index among the enabled plugins.
     pub fn place(&self, name: &str) -> Option<usize> {
         self.plugins.iter().position(|plugin| plugin.name == name)
     }
 
-    /// Asks the plugins at some places.
+    /// Runs the validating plugins at the given positions.
     pub fn validate_with(
         &self,
         places: impl RangeBounds<usize>,
@@ -266,7 +267,7 @@ impl Chain {
         steps.try_for_each(|(at, validate)| watch.lap_at(at, validate(view, a, object)))
     }
 
-    /// Takes from the namespace's quotas what the write will use: the last thing before it.
+    /// Charges the write's usage to the namespace's quotas. This is the last step before the write.
     pub async fn charge<'a>(
         &'a self,
         scope: &Scope<'a>,
@@ -279,7 +280,7 @@ impl Chain {
         }
     }
 
-    /// Waits until all objects of a resource are stored for which the quotas of a namespace were charged by now.
+    /// Waits for all pending writes of a resource that have already been charged to the namespace's quotas.
     pub async fn charged_are_written(&self, resource: &apimachinery::schema::Resource, namespace: &str) {
         if let Some(ledger) = &self.ledger {
             ledger.written(resource, namespace).await;
@@ -287,7 +288,7 @@ impl Chain {
     }
 }
 
-/// Is kept from the charge of a write until that is over.
+/// A guard that is held from the quota charge until the write ends.
 pub type Charged<'a> = Option<resource_quota::Place<'a>>;
 
 impl Default for Chain {
@@ -296,12 +297,12 @@ impl Default for Chain {
     }
 }
 
-/// Upstream's `admission.NewForbidden`: 403 that names the object as far as it has a name yet.
+/// Upstream's `admission.NewForbidden`: a 403 that names the object if it has a name yet.
 pub fn forbidden(a: &AdmissionAttributes<'_>, object: &Value, why: impl std::fmt::Display) -> Status {
     Status::forbidden(a.group, a.resource, name_of(a, object), why)
 }
 
-/// The name, or the beginning of one, or a word for none.
+/// The name, the `generateName` prefix, or a placeholder.
 fn name_of<'a>(a: &AdmissionAttributes<'a>, object: &'a Value) -> &'a str {
     let metadata = |key: &str| object["metadata"][key].as_str().filter(|s| !s.is_empty());
     match a.name {
@@ -328,7 +329,7 @@ fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value>
     value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
 }
 
-/// The list in a field of an object, made if it is missing.
+/// The list in a field of an object, created if missing.
 fn list_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut tree::List> {
     let slot = object.as_object_mut()?.entry(key).or_insert(Value::Null);
     if slot.is_null() {
@@ -337,7 +338,7 @@ fn list_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut tree::List> 
     slot.as_array_mut()
 }
 
-/// The map in a field of an object, made if it is missing.
+/// The map in a field of an object, created if missing.
 fn map_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Map> {
     let slot = object.as_object_mut()?.entry(key).or_insert(Value::Null);
     if slot.is_null() {

@@ -1,5 +1,5 @@
-//! Nothing is made in a namespace that does not exist or is going away, and three namespaces stay (upstream
-//! `admission/plugin/namespace/lifecycle`).
+//! The NamespaceLifecycle plugin rejects creates in a missing or terminating namespace, and protects three
+//! system namespaces from deletion (upstream `admission/plugin/namespace/lifecycle`).
 
 use apimachinery::status::{Cause, Status};
 use tree::Value;
@@ -43,7 +43,7 @@ pub fn judge(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Re
     Ok(())
 }
 
-/// NamespaceExists, off by default: nothing is deleted either in a namespace that does not exist.
+/// NamespaceExists, off by default: also rejects deletes in a namespace that does not exist.
 pub fn exists(view: &View<'_>, a: &AdmissionAttributes<'_>, _: &Value) -> Result<(), Status> {
     let is_namespace = a.group.is_empty() && a.resource == "namespaces";
     if a.namespace.is_empty()

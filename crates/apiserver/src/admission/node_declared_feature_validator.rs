@@ -1,5 +1,6 @@
-//! A pod that runs is not changed in a way that its node does not know (upstream
-//! `plugin/pkg/admission/nodedeclaredfeatures`, `component-helpers/nodedeclaredfeatures`, KEP-5328).
+//! The NodeDeclaredFeatureValidator plugin rejects a pod update that needs a feature that its node has not
+//! declared (upstream `plugin/pkg/admission/nodedeclaredfeatures`, `component-helpers/nodedeclaredfeatures`,
+//! KEP-5328).
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -42,13 +43,13 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
     Err(forbidden(a, pod, why))
 }
 
-/// The pod asks for other resources as a whole.
+/// Whether the pod-level resources change.
 fn resizes_pod(old: &Value, new: &Value) -> bool {
     let resources = |spec: &Value| spec.get("resources").filter(|r| !r.is_null()).cloned();
     resources(old) != resources(new)
 }
 
-/// An init container that is no sidecar asks for other resources.
+/// Whether the resources of a non-sidecar init container change.
 fn resizes_init_containers(old: &Value, new: &Value) -> bool {
     let mut pairs = items(old, "/initContainers").zip(items(new, "/initContainers"));
     pairs.any(|(old, new)| old["restartPolicy"] != "Always" && old["resources"] != new["resources"])

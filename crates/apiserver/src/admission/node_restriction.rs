@@ -1,6 +1,6 @@
-//! A kubelet writes only what is its own: its Node and lease, mirror pods, the status of pods bound to it, and
-//! tokens for those (upstream `plugin/pkg/admission/noderestriction`). The authorizer has looked at names; here
-//! it is about contents.
+//! The NodeRestriction plugin limits what a kubelet can write: its own Node and Lease, mirror pods, and the
+//! status and tokens of pods bound to it (upstream `plugin/pkg/admission/noderestriction`). The node
+//! authorizer checks names, and this plugin checks contents.
 
 use std::collections::BTreeSet;
 
@@ -72,7 +72,9 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) 
         ("certificates.k8s.io", "podcertificaterequests", "") if a.operation == Operation::Create => {
             pod_certificate_request(view, a, node, object)
         }
-        ("certificates.k8s.io", "podcertificaterequests", _) => no("a node can only create them".into()),
+        ("certificates.k8s.io", "podcertificaterequests", _) => {
+            no("a node can only create PodCertificateRequests".into())
+        }
         _ => Ok(()),
     }
 }
@@ -102,7 +104,7 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     match a.operation {
         Operation::Create => {}
         Operation::Delete => {
-            // Deleting a collection names nobody; the authorizer has refused it already.
+            // A delete of a collection has no name; the authorizer has already denied it.
             return match text(&existing_pod(view, a, a.name)?, "/spec/nodeName") == node {
                 true => Ok(()),
                 false => no(format!("node {node:?} can only delete pods with spec.nodeName set to itself")),
@@ -151,7 +153,8 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     }
     let mut plain = tree::json!({ "spec": pod["spec"] });
     plain["metadata"] = tree::json!({});
-    // Without its name, which is not validated yet and would be in that of each ephemeral volume's claim.
+    // Omit the pod name: it is not validated yet, and would be copied into each ephemeral volume's claim
+    // name.
     let references = node::references(&plain, a.namespace, "");
     let named = references.first().map(|(kind, ..)| match kind {
         node::Kind::Secret => "secrets",
@@ -167,7 +170,7 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, pod: &Value) ->
     }
 }
 
-/// What a volume needs of the API without naming it.
+/// The API access that a volume needs implicitly, if any.
 fn needs_the_api(volume: &Value) -> Option<&'static str> {
     const SOURCES: [(&str, &str); 5] = [
         ("csi", "csidrivers (via CSI volumes)"),
@@ -182,7 +185,8 @@ fn needs_the_api(volume: &Value) -> Option<&'static str> {
         .map(|(_, what)| what)
 }
 
-/// A signer believes what the request says of node, pod and account: all of it must be so (KEP-4317).
+/// A signer trusts the node, pod and service account in the request, so all of them are verified here
+/// (KEP-4317).
 fn pod_certificate_request(
     view: &View<'_>,
     a: &AdmissionAttributes<'_>,
@@ -191,18 +195,19 @@ fn pod_certificate_request(
 ) -> Result<(), Status> {
     let no = |why: String| Err(forbidden(a, request, why));
     let spec = |field: &str| request["spec"][field].as_str().unwrap_or_default();
-    // Another uid is no refusal: this server may be behind the one that the kubelet has heard, and the kubelet asks again.
+    // A UID mismatch is not a denial: this server may lag behind the one that the kubelet read from, and the
+    // kubelet retries.
     let named = |resource: &str, namespace: &str, name: &str, uid: &str| {
         let (name, uid) = (spec(name), spec(uid));
         let found =
             (view.get)("", resource, namespace, name).ok_or_else(|| Status::not_found("", resource, name))?;
         match text(&found, "/metadata/uid") {
             own if own == uid => Ok(found),
-            _ => Err(Status::internal(format!("{resource} {name:?} has another UID than {uid:?}"))),
+            _ => Err(Status::internal(format!("{resource} {name:?} does not have the UID {uid:?}"))),
         }
     };
     if spec("nodeName") != node {
-        return no(format!("node {node:?} can only ask for certificates with spec.nodeName set to itself"));
+        return no(format!("node {node:?} can only request certificates with spec.nodeName set to itself"));
     }
     named("nodes", "", "nodeName", "nodeUID")?;
     let pod = named("pods", a.namespace, "podName", "podUID")?;
@@ -240,7 +245,7 @@ fn pod_status(a: &AdmissionAttributes<'_>, node: &str, pod: &Value) -> Result<()
     Ok(())
 }
 
-/// Whether a part differs; absent, null and empty are the same.
+/// Whether a field differs. Absent, null and empty are equal.
 fn differs(old: &Value, new: &Value, pointer: &str) -> bool {
     fn part<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
         object.pointer(pointer).filter(|v| match v {
@@ -294,7 +299,7 @@ fn own_node(a: &AdmissionAttributes<'_>, node: &str, new: &Value) -> Result<(), 
     Ok(())
 }
 
-/// The labels that changed and are not a kubelet's to set.
+/// The changed labels that a kubelet may not set.
 fn forbidden_labels(new: &Value, old: &Value) -> String {
     let (new, old) = (&new["metadata"]["labels"], &old["metadata"]["labels"]);
     let keys = |v: &Value| v.as_object().map(|m| m.keys().cloned().collect::<Vec<_>>()).unwrap_or_default();
@@ -333,7 +338,7 @@ fn claim_status(a: &AdmissionAttributes<'_>, node: &str, new: &Value) -> Result<
     let (Operation::Update, Some(old)) = (a.operation, a.old) else {
         return Err(forbidden(a, new, format!("unexpected operation {:?}", word(a.operation))));
     };
-    // What the kubelet may change when it has grown a volume; the rest must be equal.
+    // Drop the fields that the kubelet may change after expanding a volume. The rest must be equal.
     let rest = |object: &Value| {
         let mut object = object.clone();
         for (part, fields) in [
@@ -415,7 +420,8 @@ fn token(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, request: &Val
     ))
 }
 
-/// Whether the CSI driver behind a volume asks for tokens of this audience. The error names what is not there to say so.
+/// Whether the volume's CSI driver requests tokens for this audience. The error names the object that is
+/// missing.
 fn driver_wants(
     view: &View<'_>,
     namespace: &str,
@@ -423,7 +429,7 @@ fn driver_wants(
     volume: &Value,
     audience: &str,
 ) -> Result<bool, String> {
-    // Of a pod's volume, and of the spec of a persistent one.
+    // Works for both a pod's volume and a PersistentVolume spec.
     let own_driver = |source: &Value| {
         let migrated = MIGRATED.iter().find(|old| source[old.source].is_object());
         migrated.map_or(text(source, "/csi/driver"), |old| old.driver).to_owned()

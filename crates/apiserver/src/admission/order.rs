@@ -1,5 +1,5 @@
-//! The order in which a server asks its plugins, against upstream's. Those that wait are not called from the list, so the
-//! list alone does not tell: a request is made, and the stopwatch says who has answered.
+//! Tests that plugins run in upstream's order. Asynchronous plugins are not called from the list, so the list
+//! alone proves nothing: the test sends a request and reads the order from the stopwatch.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ const UPSTREAM: &[(&str, &str)] = &[
     ("AlwaysDeny", "mv"),
 ];
 
-/// The one does nothing. The other is not timed; that it comes first, `tests/optional_plugins.rs` shows.
+/// The first does nothing. The second is not timed; `tests/optional_plugins.rs` shows that it runs first.
 const UNSEEN: [&str; 2] = ["AlwaysAdmit", namespace_auto_provision::NAME];
 
 /// A plugin, and `m` or `v`.
@@ -86,7 +86,7 @@ impl Entropy for Still {
     }
 }
 
-/// Who answers when a namespace is made, and the code of the refusal, if there is one.
+/// The plugins that run when a namespace is created, and the status code if the request is rejected.
 async fn ours(enabled: &[&str], namespace: &str) -> (Vec<Turn>, Option<u16>) {
     // A dry run writes nothing, so the writer need not run.
     let (store, _writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
@@ -103,7 +103,7 @@ fn upstreams(enabled: &[&str], steps: &str) -> Vec<Turn> {
     let mut turns = Vec::new();
     for step in steps.chars() {
         for &(name, does) in UPSTREAM {
-            // Upstream's installers turn it on, and so it is on here.
+            // It is on by default here, because upstream's installers enable it.
             let is_on = does.contains('d') || name == "NodeRestriction" || enabled.contains(&name);
             if is_on && does.contains(step) && !UNSEEN.contains(&name) {
                 turns.push((name, step));

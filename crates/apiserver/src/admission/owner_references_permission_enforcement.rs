@@ -1,5 +1,6 @@
-//! Who gives an object an owner must be allowed to delete the object, and who makes it hold up the owner's deletion
-//! must be allowed to do that (upstream `plugin/pkg/admission/gc`). Off by default.
+//! The OwnerReferencesPermissionEnforcement plugin: changing an object's owners needs permission to delete
+//! the object, and blocking an owner's deletion needs permission on that owner (upstream
+//! `plugin/pkg/admission/gc`). Off by default.
 
 use std::collections::HashSet;
 
@@ -13,7 +14,7 @@ use crate::authorization;
 const OWNERS: &str = "/metadata/ownerReferences";
 
 pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
-    // Old kubelets write owners wrongly there; what they write is not taken.
+    // Old kubelets send wrong owner references in status updates, which ignore them anyway.
     let is_pod_status = a.group.is_empty() && a.resource == "pods" && a.subresource == "status";
     let null = Value::Null;
     let old = a.old.unwrap_or(&null);

@@ -1,4 +1,5 @@
-//! A claim grows only if its class lets it (upstream `plugin/pkg/admission/storage/persistentvolume/resize`).
+//! The PersistentVolumeClaimResize plugin lets a claim grow only if its class allows expansion (upstream
+//! `plugin/pkg/admission/storage/persistentvolume/resize`).
 
 use apimachinery::quantity::Quantity;
 use apimachinery::status::Status;

@@ -1,5 +1,6 @@
-//! The three plugins about groups of pods (KEP-4671; upstream `plugin/pkg/admission/{scheduling/podgroupprotection,
-//! podgroup,job}`). Those of new groups do not look at the feature GenericWorkload: without it, none are made.
+//! The three PodGroup plugins (KEP-4671; upstream
+//! `plugin/pkg/admission/{scheduling/podgroupprotection,podgroup,job}`). Those for new groups do not check
+//! the GenericWorkload feature gate, because no group can be created without it.
 
 use apimachinery::status::Status;
 use tree::Value;
@@ -13,7 +14,7 @@ fn makes_a_group(a: &AdmissionAttributes<'_>) -> bool {
     a.operation == Operation::Create && is_about(a, GROUP, GROUPS, "")
 }
 
-/// A group stays until a controller has seen its pods gone.
+/// Protects a group from deletion until a controller has seen that its pods are gone.
 pub fn protection(_: &View<'_>, a: &AdmissionAttributes<'_>, group: &mut Value) -> Result<(), Status> {
     if makes_a_group(a) {
         add_finalizer(group, "scheduling.k8s.io/podgroup-protection");
@@ -21,7 +22,7 @@ pub fn protection(_: &View<'_>, a: &AdmissionAttributes<'_>, group: &mut Value) 
     Ok(())
 }
 
-/// The template that a new group names is there.
+/// Checks that the template of a new group exists.
 pub fn workload_exists(view: &View<'_>, a: &AdmissionAttributes<'_>, group: &Value) -> Result<(), Status> {
     let named = makes_a_group(a).then(|| &group["spec"]["podGroupTemplateRef"]["workload"]);
     let Some(named) = named.filter(|named| named.is_object()) else { return Ok(()) };
@@ -43,7 +44,7 @@ pub fn job_validation(view: &View<'_>, a: &AdmissionAttributes<'_>, job: &Value)
     let Some(old) = old.filter(|old| old["spec"]["parallelism"] != job["spec"]["parallelism"]) else {
         return Ok(());
     };
-    // Groups stay in the store when the feature is turned off, and nobody can delete them then.
+    // When the feature is turned off, groups stay in the store and cannot be deleted.
     if !view.gates.enabled("GenericWorkload") {
         return Ok(());
     }

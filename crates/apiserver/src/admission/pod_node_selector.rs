@@ -1,4 +1,5 @@
-//! The pods of a namespace go to certain nodes (upstream `plugin/pkg/admission/podnodeselector`). Off by default.
+//! The PodNodeSelector plugin restricts the pods of a namespace to certain nodes (upstream
+//! `plugin/pkg/admission/podnodeselector`). Off by default.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use tree::Value;
 use super::{AdmissionAttributes, Operation, View, is_pod, map_mut, namespace_annotation, text};
 
 pub const NAME: &str = "PodNodeSelector";
-/// What the plugin's configuration stands under.
+/// The top-level key of the plugin's configuration.
 pub const SECTION: &str = "podNodeSelectorPluginConfig";
 const ANNOTATION: &str = "scheduler.alpha.kubernetes.io/node-selector";
 /// For namespaces without the annotation.
@@ -18,13 +19,13 @@ const DEFAULT: &str = "clusterDefaultNodeSelector";
 
 type Labels = BTreeMap<String, String>;
 
-/// By namespace, all that its pods may select; and [`DEFAULT`].
+/// The allowed node selector labels per namespace, and [`DEFAULT`].
 #[derive(Clone, Debug, Default)]
 pub struct Configuration(BTreeMap<String, Labels>);
 
 impl Configuration {
     /// # Errors
-    /// The first selector that does not read. Upstream finds that out with each pod.
+    /// The first invalid selector. Upstream reports that only when it admits a pod.
     pub fn read(given: &Value) -> Result<Self, String> {
         let texts = Option::<BTreeMap<String, Option<String>>>::deserialize(&given[SECTION]);
         let read = |(name, text): (String, Option<String>)| {
@@ -36,7 +37,7 @@ impl Configuration {
     }
 }
 
-/// `a=b, c=d`.
+/// Parses `a=b, c=d`.
 fn labels(text: &str) -> Result<Labels, String> {
     let one = |term: &str| {
         let [key, value] = term.split('=').collect::<Vec<_>>()[..] else {
@@ -77,7 +78,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
     let allowed = view.configuration.node_selectors.0.get(a.namespace).filter(|allowed| !allowed.is_empty());
     let agrees = |labels: &Labels, key: &str, value: &Value| labels.get(key).map(|own| value == own.as_str());
     let why = if own().any(|(key, value)| agrees(&given, key, value) == Some(false)) {
-        "its node selector is at odds with that of its namespace"
+        "its node selector conflicts with that of its namespace"
     } else if allowed
         .is_some_and(|allowed| own().any(|(key, value)| agrees(allowed, key, value) != Some(true)))
     {

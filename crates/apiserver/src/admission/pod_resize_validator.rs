@@ -1,4 +1,5 @@
-//! A pod is not resized beyond its node (upstream `plugin/pkg/admission/podresize`).
+//! The PodResizeValidator plugin rejects a resize that exceeds the pod's node (upstream
+//! `plugin/pkg/admission/podresize`).
 
 use api::core::v1::PodSpec;
 use apimachinery::quantity::Quantity;

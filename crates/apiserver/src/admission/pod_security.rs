@@ -1,7 +1,9 @@
-//! Pod Security: what a namespace's labels demand of its pods. Below `enforce` a pod is refused, below `warn` its
-//! author is warned, for the templates of workloads too. A namespace that comes to demand more hears which of its
-//! pods fall short (upstream `k8s.io/pod-security-admission/admission`, KEP-2579). The levels are in
-//! `kinds::pod_security`.
+//! The PodSecurity plugin applies the standards that a namespace's labels select (upstream
+//! `k8s.io/pod-security-admission/admission`, KEP-2579).
+//!
+//! A pod that violates `enforce` is rejected. A pod or workload template that violates `warn` causes a
+//! warning. Tightening a namespace's level returns warnings for the existing pods that violate it. The levels
+//! are in `kinds::pod_security`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +16,10 @@ use tree::{List, Value};
 
 use super::{AdmissionAttributes, Operation, View, items, text};
 
-/// How many pods of a namespace are judged at most.
+/// Maximum number of existing pods that are checked in a namespace.
 const MAX_PODS: usize = 3000;
 
-/// What `PodSecurityConfiguration` says.
+/// A parsed `PodSecurityConfiguration`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
     /// For namespaces without labels.
@@ -31,7 +33,7 @@ impl Default for Configuration {
     }
 }
 
-/// Whom and what Pod Security does not look at.
+/// Exemptions from Pod Security.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Exemptions {
@@ -52,10 +54,10 @@ struct Defaults {
 }
 
 impl Configuration {
-    /// From a `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io`, v1 or v1beta1.
+    /// Reads a `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io`, v1 or v1beta1.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// All validation errors.
     pub fn read(value: &Value) -> Result<Self, String> {
         let defaults =
             Defaults::deserialize(value.get("defaults").unwrap_or(&Value::Object(Default::default())))
@@ -131,12 +133,12 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
     }
 }
 
-/// A note in the audit event.
+/// Adds an audit annotation.
 fn note(view: &View<'_>, key: &str, value: &str) {
     (view.policies.annotate)(&format!("{}{key}", pod_security::PREFIX), value);
 }
 
-/// What does not change a pod's spec, or not in a way that matters.
+/// Subresources that cannot change a pod's spec in a relevant way.
 fn is_ignored(subresource: &str) -> bool {
     matches!(
         subresource,
@@ -153,7 +155,7 @@ fn labels_of(object: &Value) -> BTreeMap<String, String> {
     all.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect()
 }
 
-/// Whether the request is not looked at, for who makes it, or where.
+/// Whether the request's user or namespace is exempt.
 fn is_exempt(view: &View<'_>, a: &AdmissionAttributes<'_>) -> bool {
     let exemptions = &view.configuration.pod_security.exemptions;
     match () {
@@ -202,15 +204,15 @@ fn pod(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Result<(), 
         tell(view, a, &policy, pod);
         return Ok(());
     }
-    // The refusal is warning enough.
+    // A rejected pod gets no warning as well.
     tell(view, a, &Policy { warn: Standard::PRIVILEGED, ..policy }, pod);
     let details = pod_security::details(&found);
     let why = format!("violates PodSecurity {}: {details}", quote(&policy.enforce.to_string()));
-    // Upstream names the pod as the request does, which for a generated name is not at all.
+    // Upstream uses the name from the request, which is empty for a generated name.
     Err(Status::forbidden(a.group, a.resource, a.name, why))
 }
 
-/// Where a workload's pod template is.
+/// The path of a workload's pod template.
 pub(crate) fn template_of(group: &str, resource: &str) -> Option<&'static str> {
     Some(match (group, resource) {
         ("", "podtemplates") => "/template",
@@ -222,7 +224,7 @@ pub(crate) fn template_of(group: &str, resource: &str) -> Option<&'static str> {
     })
 }
 
-/// The pods of a workload are refused when they are made; here is only word of it.
+/// A template only causes warnings and audit annotations. Its pods are rejected when they are created.
 fn template(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) {
     let Some(pointer) = template_of(a.group, a.resource) else { return };
     let Some(template) = object.pointer(pointer).filter(|template| !template.is_null()) else { return };
@@ -237,7 +239,7 @@ fn template(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) {
     tell(view, a, &policy, template);
 }
 
-/// Word of what would not be allowed, to the client and to the audit log.
+/// Reports violations as warnings to the client and as audit annotations.
 fn tell(view: &View<'_>, a: &AdmissionAttributes<'_>, policy: &Policy, pod: &Value) {
     let violation = |mode, standard: Standard| {
         let found = pod_security::evaluate(standard, &pod["metadata"], &pod["spec"]);
@@ -255,7 +257,7 @@ fn tell(view: &View<'_>, a: &AdmissionAttributes<'_>, policy: &Policy, pod: &Val
     }
 }
 
-/// Of what may change in a pod, images and new containers matter.
+/// Whether a pod update needs a new check: only images and new containers matter.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let images = |spec: &Value, list: &str| -> Vec<String> {
         items(spec, list).map(|container| text(container, "/image").to_owned()).collect()
@@ -301,7 +303,7 @@ fn namespace(view: &View<'_>, a: &AdmissionAttributes<'_>, namespace: &Value) ->
     Ok(())
 }
 
-/// `enforce=restricted:latest, warn=baseline:v1.30`: what labels set above `privileged`.
+/// Formats the levels that labels set above `privileged`: `enforce=restricted:latest, warn=baseline:v1.30`.
 fn asked_for(policy: &Policy, labels: &BTreeMap<String, String>) -> String {
     let modes = [("enforce", policy.enforce), ("audit", policy.audit), ("warn", policy.warn)];
     let set = modes.iter().filter(|(mode, standard)| {
@@ -312,8 +314,8 @@ fn asked_for(policy: &Policy, labels: &BTreeMap<String, String>) -> String {
     set.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Warnings about the pods of a namespace that violate what it demands now, one for each kind of violation. Pods of
-/// one controller are alike, so one of each is judged first.
+/// Warnings for the pods of a namespace that violate its new level, one per kind of violation. Pods of one
+/// controller are alike, so one pod per controller is checked first.
 fn falling_short(view: &View<'_>, namespace: &str, standard: Standard) -> Vec<String> {
     let pods: List =
         (view.pods)(namespace).into_iter().filter(|pod| !is_of_exempt_class(view, &pod["spec"])).collect();

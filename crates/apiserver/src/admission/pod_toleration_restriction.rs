@@ -1,5 +1,5 @@
-//! The pods of a namespace get certain tolerations, and may have no others than certain ones (upstream
-//! `plugin/pkg/admission/podtolerationrestriction`). Off by default.
+//! The PodTolerationRestriction plugin adds a namespace's default tolerations to its pods, and enforces its
+//! allowlist (upstream `plugin/pkg/admission/podtolerationrestriction`). Off by default.
 
 use apimachinery::field::{ErrorList, Path, aggregate};
 use apimachinery::status::Status;
@@ -17,13 +17,13 @@ const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 #[derive(Clone, Debug, Default)]
 pub struct Configuration {
     defaults: Vec<Value>,
-    /// Empty: all.
+    /// If empty, all tolerations are allowed.
     allowed: Vec<Value>,
 }
 
 impl Configuration {
     /// # Errors
-    /// All that is wrong with its tolerations.
+    /// All validation errors of the tolerations.
     pub fn read(given: &Value) -> Result<Self, String> {
         let mut faults = ErrorList::default();
         let mut list = |name: &str| {
@@ -46,7 +46,7 @@ struct Toleration {
     toleration_seconds: Option<i64>,
 }
 
-/// As they would stand in a pod.
+/// Normalizes tolerations to their form in a pod.
 fn normal(given: Option<Vec<Toleration>>) -> Vec<Value> {
     let one = |toleration| {
         let mut value = tree::to_value(&toleration).unwrap_or_default();
@@ -56,7 +56,7 @@ fn normal(given: Option<Vec<Toleration>>) -> Vec<Value> {
     given.into_iter().flatten().map(one).collect()
 }
 
-/// What an annotation of the namespace says, if it is there. An empty one is an empty list.
+/// The tolerations in a namespace annotation, if present. An empty annotation is an empty list.
 fn of_namespace(
     view: &View<'_>,
     a: &AdmissionAttributes<'_>,
@@ -104,6 +104,6 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
     let is_allowed = |one: &Value| allowed.is_empty() || allowed.iter().any(|wide| includes(wide, one));
     let Some(refused) = items(pod, "/spec/tolerations").find(|one| !is_allowed(one)) else { return Ok(()) };
     let scope = if own.is_some() { "namespace" } else { "cluster" };
-    // Upstream gives this refusal no reason, so that it is a 500.
+    // Upstream's error has no reason, so it becomes a 500.
     Err(Status::failure(500, "", format!("the pod's toleration {refused} is not on its {scope}'s whitelist")))
 }

@@ -1,5 +1,5 @@
-//! A pod learns the zone and region of its node, at its binding or when it is made for a node (upstream
-//! `plugin/pkg/admission/podtopologylabels`, KEP-4742).
+//! The PodTopologyLabels plugin copies the node's zone and region labels to a pod, on binding or when the pod
+//! is created with a node name (upstream `plugin/pkg/admission/podtopologylabels`, KEP-4742).
 
 use apimachinery::status::Status;
 use tree::Value;

@@ -1,4 +1,5 @@
-//! A pod's priority is worked out from its class (upstream `plugin/pkg/admission/priority`).
+//! The Priority plugin resolves a pod's priority from its PriorityClass (upstream
+//! `plugin/pkg/admission/priority`).
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
     match a.operation {
         Operation::Create => establish(view, a, pod),
         Operation::Update => {
-            // A client of old may not know these fields and leave them out.
+            // An old client may not know these fields and omit them.
             for field in ["priority", "preemptionPolicy"] {
                 let old = a.old.map_or(&Value::Null, |old| &old["spec"][field]);
                 if !old.is_null() && pod["spec"][field].is_null() {
@@ -73,7 +74,7 @@ fn establish(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> R
     Ok(())
 }
 
-/// The global default; should there be several, the lowest.
+/// The global default class, or the lowest one if there are several.
 fn default_class(view: &View<'_>) -> Option<Arc<Value>> {
     let classes = (view.list)(GROUP, "priorityclasses", "").into_iter();
     classes.filter(|c| c["globalDefault"] == true).min_by_key(|c| c["value"].as_i64())

@@ -1,12 +1,12 @@
-//! Mutating admission that runs a second time: when a webhook or a policy has changed the object, everything built in
-//! looks at it again, and so do those that asked for it (`reinvocationPolicy: IfNeeded`). Never a third time
-//! (upstream's `admission/reinvocation.go`).
+//! Reinvocation of mutating admission (upstream's `admission/reinvocation.go`). If a webhook or a policy
+//! changed the object, the built-in plugins run again, and so do webhooks and policies with
+//! `reinvocationPolicy: IfNeeded`. There is never a third round.
 
 use std::collections::BTreeSet;
 
 use tree::Value;
 
-/// How often one request's object has been through, and who is to see it again.
+/// The reinvocation state of one request: the current round, and which hooks run again.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
     is_second: bool,
@@ -20,7 +20,7 @@ impl Rounds {
         self.is_second
     }
 
-    /// Somebody outside has changed the object.
+    /// Records that a webhook or a policy changed the object.
     pub fn want_second(&mut self) {
         self.wants_second = true;
     }
@@ -33,32 +33,33 @@ impl Rounds {
     }
 }
 
-/// Of one plugin: who was asked, and wants to be asked again when others have changed the object since.
+/// The hooks of one plugin that have run and must be reinvoked if the object changes afterwards.
 #[derive(Clone, Debug, Default)]
 pub struct Invoked {
     before: BTreeSet<String>,
     again: BTreeSet<String>,
-    /// The object as it left the plugin; kept only if somebody wants to know.
+    /// The object as this plugin left it; kept only if a hook may be reinvoked.
     left: Option<Value>,
 }
 
 impl Invoked {
-    /// Somebody that is asked again was asked.
+    /// Records that a reinvocable hook has run.
     pub fn add(&mut self, who: &str) {
         self.before.insert(who.to_owned());
     }
 
-    /// The object was changed: all who were asked so far are to see it again.
+    /// Marks all recorded hooks for reinvocation, because the object changed.
     pub fn object_changed(&mut self) {
         self.again.append(&mut self.before);
     }
 
-    /// Whether somebody is asked in the second round.
+    /// Whether a hook runs in the second round.
     pub fn is_asked_again(&self, who: &str) -> bool {
         self.again.contains(who)
     }
 
-    /// The second round comes to the plugin: what others have done to the object in between counts, too.
+    /// Starts this plugin's second round. Changes that other plugins made in between also trigger
+    /// reinvocation.
     pub fn enter(&mut self, object: &Value) {
         if self.left.as_ref().is_some_and(|left| left != object) {
             self.object_changed();
@@ -82,7 +83,7 @@ mod tests {
         assert!(!rounds.begin_second());
         rounds.want_second();
         assert!(rounds.begin_second() && rounds.is_second());
-        // There is no third one, whoever wants it.
+        // There is no third round, even if one is requested.
         rounds.want_second();
         assert!(!rounds.begin_second());
     }

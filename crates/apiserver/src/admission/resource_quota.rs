@@ -1,15 +1,15 @@
-//! ResourceQuota: what a write will use is taken from the quotas of its namespace before it is done, so that their
-//! sum is never exceeded, however many write at once (upstream `apiserver/pkg/admission/plugin/resourcequota`). What
-//! counts how much is in `kinds::quota`.
+//! The ResourceQuota plugin charges a write's usage to the namespace's quotas before the write, so that
+//! concurrent writes never exceed them (upstream `apiserver/pkg/admission/plugin/resourcequota`). The usage
+//! evaluators are in `kinds::quota`.
 //!
-//! The requests of a namespace that come while its quotas are being written wait and are charged together, in the
-//! order in which they came: one write of a quota for all of them. The quota is compared and swapped, so several
-//! servers share it. A write that fails after its charge keeps it until the quota controller counts anew: giving it
-//! back here could give it back twice.
+//! Requests that arrive while their namespace's quotas are being written wait, and are charged as one batch
+//! in arrival order, with one write per quota. That write is a compare-and-swap, so several servers can share
+//! a quota. If a write fails after its charge, the charge stays until the quota controller recounts:
+//! releasing it here could release it twice.
 //!
-//! Between its charge and its write an object is in the quota and not in the store. A controller that counted then would
-//! give back what is in use, so a list waits for such writes ([`Ledger::written`]). Upstream's does not, and those of
-//! another server are not known here.
+//! Between its charge and its write, an object is in the quota but not in the store. A controller that
+//! recounted then would release usage that is in use, so a list waits for such writes ([`Ledger::written`]).
+//! Upstream's list does not wait, and this server does not know the pending writes of other servers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,31 +29,33 @@ use crate::registry::generic::Scope;
 use crate::server::ApiServer;
 
 pub const NAME: &str = "ResourceQuota";
-/// How often a batch is tried when somebody else has written a quota in between.
+/// Maximum attempts for a batch when a quota write conflicts.
 const ATTEMPTS: usize = 10;
 /// How long a request waits to be charged.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a list waits for writes that are charged. One of them may wait for a webhook that waits for the list.
+/// How long a list waits for charged writes. It is bounded because a write may wait for a webhook that waits
+/// for the list.
 const WRITING: Duration = Duration::from_secs(2);
 
-/// Who waits to be charged, by namespace.
+/// The requests that wait to be charged, by namespace.
 #[derive(Default)]
 pub struct Ledger {
     namespaces: Mutex<HashMap<String, Arc<Line>>>,
 }
 
-/// The requests of one namespace, in the order in which they came.
+/// The queue of one namespace's requests, in arrival order.
 #[derive(Default)]
 struct Line {
-    /// Held by who charges for all. If they give up, their work stays here for the next to go on with: its write may be
-    /// with the store already, so to begin anew would charge the others twice.
+    /// Held by the request that charges the batch. If that request is cancelled, its future stays here for
+    /// the next one to resume: the write may already have reached the store, so a restart would charge the
+    /// others twice.
     turn: tokio::sync::Mutex<Option<BoxFuture<'static, ()>>>,
     waiting: Mutex<Vec<Arc<Charge>>>,
-    /// Those who wait, and those who are charged and have not written yet.
+    /// Requests that wait, and requests that are charged but not written yet.
     unwritten: Mutex<Vec<Arc<Charge>>>,
 }
 
-/// A request that waits.
+/// A request that waits to be charged.
 struct Charge {
     object: Object<'static>,
     old: Option<Object<'static>>,
@@ -62,7 +64,7 @@ struct Charge {
     is_status: bool,
     dry_run: bool,
     answer: Mutex<Option<Answer>>,
-    /// Cancelled once its write is over, however that ended.
+    /// Cancelled when the request's write ends, with any outcome.
     over: CancellationToken,
 }
 
@@ -79,11 +81,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Ledger {
-    /// Charges a write to the quotas of its namespace; with nothing to charge it costs a look at a range of keys. The
-    /// place is to be kept until the write is over.
+    /// Charges a write to the quotas of its namespace. With nothing to charge, this costs one key range
+    /// lookup. The caller must hold the returned guard until the write ends.
     ///
     /// # Errors
-    /// 403 when a quota has no room, or cannot say so yet.
+    /// 403 if a quota is exceeded, or its usage is not known yet.
     pub(super) async fn charge<'a>(
         &'a self,
         scope: &Scope<'a>,
@@ -107,7 +109,7 @@ impl Ledger {
             return Ok(None);
         }
         let read = |value: &Value| {
-            // What counts is read from `v1`.
+            // Usage is computed from the `v1` form.
             let mut value = value.clone();
             if a.version != "v1" && crate::custom::of(scope.resource).is_none() {
                 crate::registry::conversion::convert(
@@ -147,7 +149,7 @@ impl Ledger {
         }
     }
 
-    /// Waits for the writes of a resource that are charged in a namespace by now.
+    /// Waits for the writes of a resource that are already charged in a namespace.
     pub(super) async fn written(&self, resource: &Resource, namespace: &str) {
         let Some(line) = lock(&self.namespaces).get(namespace).map(|line| lock(&line.unwritten).clone())
         else {
@@ -166,7 +168,7 @@ impl Ledger {
     fn enter<'a>(&'a self, namespace: &'a str, charge: Arc<Charge>) -> Place<'a> {
         let mut all = lock(&self.namespaces);
         let line = all.entry(namespace.to_owned()).or_default().clone();
-        // Before the map is let go, or who leaves would take the line for empty.
+        // Push before unlocking the map, or a departing request would see an empty queue and remove it.
         lock(&line.unwritten).push(charge.clone());
         drop(all);
         lock(&line.waiting).push(charge.clone());
@@ -174,7 +176,7 @@ impl Ledger {
     }
 }
 
-/// A claim of devices with the extended resources that it uses; anything else as it is.
+/// Adds the extended resources that a ResourceClaim uses. Other objects are returned unchanged.
 fn with_extended(scope: &Scope<'_>, object: Object<'static>) -> Object<'static> {
     const GROUP: &str = "resource.k8s.io";
     let Object::ResourceClaim(claim, _) = &object else { return object };
@@ -193,7 +195,7 @@ fn with_extended(scope: &Scope<'_>, object: Object<'static>) -> Object<'static> 
     all.swap_remove(all.len() - 1)
 }
 
-/// A place in a line, left when dropped.
+/// A request's entry in the queue, removed on drop.
 pub struct Place<'a> {
     ledger: &'a Ledger,
     namespace: &'a str,
@@ -208,7 +210,8 @@ impl Drop for Place<'_> {
         }
         self.charge.over.cancel();
         let mut all = lock(&self.ledger.namespaces);
-        // The map's line: ours may have gone with somebody who left at the same time, and a new one begun.
+        // Check the queue in the map: a request that left concurrently may have removed ours, and a new one
+        // may exist.
         if all.get(self.namespace).is_some_and(|line| lock(&line.unwritten).is_empty()) {
             all.remove(self.namespace);
         }
@@ -216,7 +219,7 @@ impl Drop for Place<'_> {
 }
 
 impl Place<'_> {
-    /// Waits until somebody has charged this request too, or does it for all who wait.
+    /// Waits until another request has charged this one, or charges all waiting requests.
     async fn wait(&self, server: &Arc<ApiServer>, quotas: &'static Resource) -> Answer {
         let mut turn = self.line.turn.lock().await;
         loop {
@@ -242,7 +245,7 @@ struct Book {
 }
 
 impl Book {
-    /// Gives each of them its answer.
+    /// Charges a batch, and gives each request its result.
     fn charge(self, batch: Vec<Arc<Charge>>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let answers = self.settle(&batch).await;
@@ -276,7 +279,7 @@ impl Book {
                 if failed.is_empty() {
                     break;
                 }
-                // What was written is paid; only the others are asked again.
+                // Charges that were written are final; only the others are retried.
                 stored = self.stored();
                 stored.retain(|(_, quota)| failed.iter().any(|(name, _)| *name == quota.name));
                 continue;
@@ -287,7 +290,7 @@ impl Book {
         answers.into_iter().map(|answer| answer.unwrap_or(Ok(()))).collect()
     }
 
-    /// The answer, unless it depends on whether the quotas can be written.
+    /// The result, unless it depends on writing the quotas.
     fn try_one(&self, charge: &Charge, quotas: &mut Vec<Quota>) -> Option<Answer> {
         let request = Request {
             object: &charge.object,
@@ -347,7 +350,7 @@ mod tests {
     fn a_line_goes_with_the_last_who_leaves() {
         let ledger = Ledger::default();
         let (first, second) = (ledger.enter("n", charge()), ledger.enter("n", charge()));
-        // On another thread the first has left, and not let go of the line yet.
+        // Simulate that the first request has left on another thread, but still references the queue.
         let _held = first.line.clone();
         drop(first);
         assert_eq!(lock(&ledger.namespaces).len(), 1);

@@ -1,4 +1,4 @@
-//! A pod of a runtime class gets that class's overhead and goes where the class runs (upstream
+//! The RuntimeClass plugin applies the overhead and scheduling constraints of a pod's RuntimeClass (upstream
 //! `plugin/pkg/admission/runtimeclass`).
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn overhead(class: Option<&Value>) -> Option<&Value> {
     class?.pointer("/overhead").filter(|overhead| !overhead.is_null()).map(|overhead| &overhead["podFixed"])
 }
 
-/// The overhead as the defaults of a pod leave it: in whole thousandths. A class's may be finer.
+/// The overhead rounded to milli-units, as pod defaulting does. A class's value may be more precise.
 fn rounded(overhead: &Value) -> Value {
     let mut overhead = overhead.clone();
     if let Some(amounts) = overhead.as_object_mut() {
@@ -30,7 +30,7 @@ fn rounded(overhead: &Value) -> Value {
     overhead
 }
 
-/// The same amounts, however they are written.
+/// Whether the quantities are equal, regardless of their format.
 fn same(a: &Value, b: &Value) -> bool {
     fn amounts(value: &Value) -> Vec<(&Text, Option<Quantity>)> {
         let all = value.as_object().into_iter().flatten();

@@ -1,5 +1,5 @@
-//! Every pod runs as a service account of its namespace, which must exist, and gets its token as a projected
-//! volume (upstream `plugin/pkg/admission/serviceaccount`).
+//! The ServiceAccount plugin gives every pod a service account, checks that it exists, and mounts its token
+//! as a projected volume (upstream `plugin/pkg/admission/serviceaccount`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -18,14 +18,14 @@ const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const MOUNTABLE: &str = "kubernetes.io/enforce-mountable-secrets";
-/// How long the kubelet's tokens live, in seconds; the odd number is how the server knows them.
+/// Lifetime of the projected token, in seconds. The server recognizes these tokens by this unusual value.
 const TOKEN_SECONDS: i64 = 3607;
-/// Where the containers are, and what they are called.
+/// The container lists of a pod, with their names in messages.
 const CONTAINERS: [(&str, &str); 2] =
     [("/spec/initContainers", "init container"), ("/spec/containers", "container")];
 const EPHEMERAL: [(&str, &str); 1] = [("/spec/ephemeralContainers", "ephemeral container")];
 
-/// Whether the pod shows what a kubelet runs without having been told to.
+/// Whether the pod is the mirror of a static pod.
 fn is_mirror(pod: &Value) -> bool {
     has_annotation(pod, MIRROR)
 }
@@ -53,8 +53,8 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
     Ok(())
 }
 
-/// A new namespace gets its account `default` a moment later: whether this pod is too early for it. Who asks may
-/// wait a little, as upstream does.
+/// Whether the pod arrived before the `default` service account of a new namespace was created. The caller
+/// may then wait briefly, as upstream does.
 pub fn is_early(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> bool {
     is_pod(a)
         && a.operation == Operation::Create
@@ -93,13 +93,13 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
     Ok(())
 }
 
-/// Pods of the account may use the secrets that it lists, and no others.
+/// Whether the service account limits its pods to the secrets that it lists.
 fn enforces(account: &Value) -> bool {
     let enforced = account["metadata"]["annotations"].get(MOUNTABLE).and_then(Value::as_str);
     enforced.is_some_and(|v| matches!(v, "1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
 
-/// The kubelet shows a static pod; by that it must not come to secrets.
+/// A kubelet must not gain access to secrets by creating a mirror pod.
 fn validate_mirror(a: &AdmissionAttributes<'_>, pod: &Value) -> Result<(), Status> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Err(forbidden(a, pod, "a mirror pod may not reference service accounts"));
@@ -131,7 +131,7 @@ fn automounts(account: &Value, pod: &Value) -> bool {
         .unwrap_or(true)
 }
 
-/// Mounts the token where a container has nothing mounted there, through one volume for all.
+/// Mounts the token from one shared volume, in each container that has no mount at that path.
 fn mount_token(view: &View<'_>, pod: &mut Value) {
     // Nothing is validated yet, and every container gets a copy of the name.
     let is_ours = |name: &&str| name.starts_with(VOLUME_PREFIX) && name.len() <= names::LABEL_MAX;
@@ -162,7 +162,7 @@ fn mount_token(view: &View<'_>, pod: &mut Value) {
     }
 }
 
-/// One for all pods.
+/// Shared by all pods.
 static TOKEN_SOURCE: LazyLock<Value> = LazyLock::new(|| {
     json!({
         "sources": [
@@ -176,7 +176,7 @@ static TOKEN_SOURCE: LazyLock<Value> = LazyLock::new(|| {
     })
 });
 
-/// A service account may say that its pods use no secrets but those it lists.
+/// Checks that a pod uses only the secrets that its service account lists.
 fn limit_secrets(account: &Value, pod: &Value) -> Result<(), String> {
     let listed = |key: &str| items(account, key).map(|s| text(s, "/name")).collect::<BTreeSet<_>>();
     let mountable = listed("/secrets");

@@ -1,5 +1,6 @@
-//! Volumes, claims and their attribute classes stay until nobody uses them: a finalizer that a controller takes off
-//! (upstream `plugin/pkg/admission/storage/storageobjectinuseprotection`).
+//! The StorageObjectInUseProtection plugin adds a finalizer to volumes, claims and volume attributes classes.
+//! A controller removes it when they are no longer in use (upstream
+//! `plugin/pkg/admission/storage/storageobjectinuseprotection`).
 
 use apimachinery::status::Status;
 use tree::Value;

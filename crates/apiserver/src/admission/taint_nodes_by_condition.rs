@@ -1,4 +1,5 @@
-//! A new node takes no pods before it was ready once (upstream `plugin/pkg/admission/nodetaint`).
+//! The TaintNodesByCondition plugin taints a new node, so that it gets no pods until it is ready (upstream
+//! `plugin/pkg/admission/nodetaint`).
 
 use apimachinery::status::Status;
 use tree::{Value, json};

@@ -1,4 +1,4 @@
-//! Each plugin with the cases of its upstream test.
+//! Tests of each plugin, with the cases of its upstream test.
 
 use std::sync::Mutex;
 
@@ -96,7 +96,7 @@ fn run(user: &UserInfo, what: &str, old: Option<&Value>, object: &mut Value) -> 
     run_in(&Chain::default(), user, what, old, object).0
 }
 
-/// What comes of it, and the warnings.
+/// Returns the result and the warnings.
 fn run_in(
     chain: &Chain,
     user: &UserInfo,
@@ -134,7 +134,7 @@ fn run_in(
     (done, warnings)
 }
 
-/// Looks at the objects of this file. Nobody may do anything; warnings are gathered.
+/// Provides a view of this file's fixtures. It denies all authorization checks, and collects warnings.
 fn with_view<T>(
     warnings: &mut Vec<String>,
     configuration: &configuration::Configuration,
@@ -244,7 +244,7 @@ fn a_plain_pod() {
                     "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}}]}}],
         }})
     );
-    // Done once, it is done.
+    // The mutation is idempotent.
     let before = pod.clone();
     run(&admin(), "CREATE pods ns", None, &mut pod).unwrap();
     assert_eq!(pod, before);
@@ -408,14 +408,14 @@ fn other_kinds() {
     }
 }
 
-/// With the name copied for each volume this is terabytes, which the time limit of a test ends.
+/// Copying the name for each volume would process terabytes, and hit the test's timeout.
 #[test]
 fn a_mirror_pod_with_a_long_name_and_many_volumes() {
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "one", "uid": "n1", "controller": true});
     let mut pod = json!({"spec": {"nodeName": "one"},
         "metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": [owner]}});
     pod["metadata"]["name"] = "m".repeat(64 << 20).into();
-    // All of one name, so that a failure takes time and not the machine's memory.
+    // All volumes share a name, so that a regression costs time and does not exhaust memory.
     pod["spec"]["volumes"] = vec![json!({"name": "v", "ephemeral": {}}); 30_000].into();
     let node = UserInfo::new("system:node:one", &["system:nodes"]);
     let said = run(&node, "CREATE pods ns m", None, &mut pod).unwrap_err().message;
@@ -603,7 +603,7 @@ fn node_restriction() {
     }
 }
 
-/// Without what precedes the reason.
+/// The error message without the prefix before the reason.
 fn reason(done: Result<(), Status>) -> String {
     let why = done.err().map(|status| status.message).unwrap_or_default();
     why.split_once("forbidden: ").map_or(why.clone(), |(_, why)| why.to_owned())
@@ -771,7 +771,7 @@ fn certificates_of_administrators() {
     }
 }
 
-/// Plugins that are off unless asked for.
+/// Plugins that are off by default.
 #[test]
 fn off_by_default() {
     let pod = |spec: Value| json!({"metadata": {"name": "p"}, "spec": spec});
@@ -1009,7 +1009,7 @@ fn configured() {
         (
             read("ValidatingAdmissionPolicy", json!({"staticManifestsDir": "/policies"})),
             "reading the configuration of the admission plugin ValidatingAdmissionPolicy: staticManifestsDir needs the \
-             feature gate ManifestBasedAdmissionControlConfig, which is not built",
+             feature gate ManifestBasedAdmissionControlConfig, which is not supported",
         ),
         (read("None", json!({})), "the admission configuration names the plugin \"None\", which is unknown"),
     ];

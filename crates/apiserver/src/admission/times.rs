@@ -1,6 +1,6 @@
-//! How long admission takes, by step and by plugin, as upstream's two histograms tell it.
+//! Admission latency by step and by plugin, as in upstream's two histograms.
 //!
-//! A write passes thirty plugins, so they share one table and one lock, which a step takes once.
+//! A write passes thirty plugins, so they share one table and one lock, which is taken once per step.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -26,7 +26,7 @@ type Histogram = Tally<{ BUCKETS.len() }>;
 /// The step, its operation, and whether the request was rejected.
 type Labels = (Step, Operation, bool);
 
-/// For each sort of step a histogram of each plugin, by its place in the chain, and at [`WHOLE`] that of them all.
+/// Per label set, one histogram for each plugin by its index in the chain, and the step's total at [`WHOLE`].
 #[derive(Default)]
 pub(super) struct Times(Mutex<Vec<(Labels, Vec<Histogram>)>>);
 
@@ -46,7 +46,7 @@ impl Chain {
         Stopwatch { chain: self, labels: (step, operation, false), last: Instant::now(), laps }
     }
 
-    /// In Prometheus' text form.
+    /// Writes the histograms in the Prometheus text format.
     pub fn write_metrics(&self, out: &mut String) {
         let all = self.times.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (of, places) in [("controller", 0..WHOLE), ("step", WHOLE..WHOLE + 1)] {
@@ -68,7 +68,7 @@ impl Chain {
 }
 
 impl Stopwatch<'_> {
-    /// The plugin of this name, if it is on, has answered; the answer is passed on.
+    /// Records that the named plugin has finished, if it is enabled, and returns its result.
     pub fn lap<T>(&mut self, name: &str, answer: Result<T, Status>) -> Result<T, Status> {
         match self.chain.plugins.iter().rposition(|plugin| plugin.name == name) {
             Some(at) => self.lap_at(at, answer),
@@ -89,7 +89,7 @@ impl Stopwatch<'_> {
 impl Drop for Stopwatch<'_> {
     fn drop(&mut self) {
         self.laps.push((WHOLE, self.laps.iter().map(|(_, took)| *took).sum()));
-        // Only the last plugin can have rejected, and with it the step.
+        // Only the last plugin can have rejected the request, which also marks the step as rejected.
         let (passed, last) = self.laps.split_at(self.laps.len().saturating_sub(2));
         let (step, operation, _) = self.labels;
         let mut all = self.chain.times.0.lock().unwrap_or_else(PoisonError::into_inner);

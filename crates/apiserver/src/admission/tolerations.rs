@@ -1,10 +1,10 @@
-//! Tolerations held against each other.
+//! Comparison and merging of tolerations.
 
 use tree::{List, Value};
 
-/// The tolerations without those that another one includes; of equal ones the first stays.
+/// Removes tolerations that another one includes. Of equal ones, the first is kept.
 pub(super) fn merged(all: &[Value]) -> List {
-    // Each is held against each, and what is said twice does no harm.
+    // Merging is quadratic, and redundant tolerations are harmless, so its size is capped.
     const MOST: usize = 256;
     if all.len() > MOST {
         return all.iter().cloned().collect();

@@ -1,4 +1,4 @@
-//! The objects of a request in the version in which a webhook or a policy wants to see them, and back.
+//! Conversion of a request's objects to the version that a webhook or a policy matched, and back.
 
 use std::borrow::Cow;
 
@@ -11,11 +11,11 @@ use crate::{
     storage,
 };
 
-/// An object of the request (or the stored one that it is about) as one of `kind`; `Null` stays `Null`. Of a request
-/// for a scale, whose object is the workload here, its Scale.
+/// Converts the request's new or old object to `kind`. `Null` stays `Null`. In a scale request the object
+/// here is the workload, and its Scale is returned.
 ///
 /// # Errors
-/// 500 for an object that cannot be shown so.
+/// 500 if the object cannot be converted.
 pub async fn shown<'v>(
     scope: &Scope<'_>,
     object: &'v Value,
@@ -35,8 +35,8 @@ pub async fn shown<'v>(
     Ok(Cow::Owned(object))
 }
 
-/// Whether what somebody has made of an object is still one of `kind`. A built-in one need not say so: a hook that
-/// makes its patch by comparing with a struct of its own may well remove `kind` and `apiVersion`.
+/// Whether a mutated object is still of `kind`. A built-in object need not state it: a hook that builds its
+/// patch by diffing against its own struct may remove `kind` and `apiVersion`.
 pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> bool {
     let is_custom = custom::of(scope.resource).is_some() && !is_scale(scope);
     let says = |field: &str, expect: &str| match changed[field].as_str().unwrap_or_default() {
@@ -46,11 +46,11 @@ pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> 
     says("kind", &kind.kind) && says("apiVersion", &kind.group_version().to_string())
 }
 
-/// What somebody has made of an object that was [`shown`], as the request has it: read anew, with defaults. `before`
-/// is the request's object as it was.
+/// Converts a mutated object from [`shown`] back to the request's version, decoded again and defaulted.
+/// `before` is the request's object before the mutation.
 ///
 /// # Errors
-/// 500 for what is no object of the kind any more, 422 and others for a Scale that cannot be.
+/// 500 if the object is no longer of the kind; 422 and others for an invalid Scale.
 pub async fn taken(
     scope: &Scope<'_>,
     before: &Value,
@@ -83,8 +83,7 @@ async fn converted(
     settled(scope, object, to)
 }
 
-/// An object of a kind in normal form, with defaults, whatever was written into it: what the kind does not have is
-/// gone.
+/// Normalizes and defaults an object, and drops fields that its kind does not have.
 fn settled(scope: &Scope<'_>, mut object: Value, kind: &GroupVersionKind) -> Result<Value, Status> {
     let found;
     let own = match kind.kind == scope.resource.kind {

@@ -1,5 +1,5 @@
-//! Whether an extension server can be asked: what can be seen without asking it, and its condition (upstream's
-//! `controllers/status/remote`). Pure.
+//! Availability of an extension server: the checks that need no request to it, and its `Available` condition
+//! (upstream's `controllers/status/remote`). Pure.
 
 use apimachinery::field::quote;
 use tree::{Value, json};
@@ -7,7 +7,7 @@ use tree::{Value, json};
 use super::resolve::is_ready;
 use super::service::{Reference, condition};
 
-/// What the condition `Available` shall say.
+/// The desired `Available` condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub available: bool,
@@ -30,7 +30,8 @@ impl Verdict {
     }
 }
 
-/// What stands against asking the server at all. `slices` are the Service's; `None`: the Service is not there.
+/// Why the server is unavailable without probing it, if it is. `slices` are the Service's EndpointSlices;
+/// `service` is `None` if it does not exist.
 pub fn obstacle(reference: &Reference, service: Option<&Value>, slices: &[Value]) -> Option<Verdict> {
     let who = format!("service/{} in {}", reference.name, quote(&reference.namespace));
     let no = |reason, message| Some(Verdict { available: false, reason, message });
@@ -59,8 +60,8 @@ pub fn obstacle(reference: &Reference, service: Option<&Value>, slices: &[Value]
     no("MissingEndpoints", message)
 }
 
-/// The APIService with the verdict in its status; `None` if it says so already. The time is that of the last change
-/// between available and not.
+/// The APIService with the verdict in its status; `None` if that is unchanged. The transition time changes
+/// only between available and unavailable.
 pub fn with_verdict(object: &Value, verdict: &Verdict, now: &str) -> Option<Value> {
     let status = if verdict.available { "True" } else { "False" };
     let said = condition(object);

@@ -1,5 +1,5 @@
-//! Discovery of extension servers among our own: which groups and versions there are besides those in the tables, and
-//! in which order all of them stand (upstream's `handler_discovery.go` and `handler_apis.go`).
+//! Merges extension servers into discovery: adds their groups and versions to those in the tables, and orders
+//! the result (upstream's `handler_discovery.go` and `handler_apis.go`).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::merge::text;
 use super::service::{CUSTOM_PRIORITY, Place, by_version, group_rank, priority};
 use crate::metrics_api;
 
-/// A version that others answer for.
+/// A group version that is not in the resource tables.
 pub(crate) struct Extra {
     place: Place,
     /// In the aggregated form, with `freshness`.
@@ -20,8 +20,8 @@ pub(crate) struct Extra {
 }
 
 impl Aggregator {
-    /// The versions that are not in the tables: those of extension servers, and the built-in metrics unless somebody
-    /// else has them.
+    /// The versions that are not in the tables: those of extension servers, and the built-in metrics API
+    /// unless another server provides it.
     pub(crate) fn extras(&self, store: &Store) -> Vec<Extra> {
         let services = self.services(store);
         let mut extras = Vec::new();
@@ -46,7 +46,7 @@ impl Aggregator {
         extras
     }
 
-    /// The paths of the versions that others answer for.
+    /// The paths of the extra versions.
     pub(crate) fn paths(&self, store: &Store) -> Vec<String> {
         let both = |extra: Extra| {
             let of = extra.place;
@@ -55,7 +55,7 @@ impl Aggregator {
         self.extras(store).into_iter().flat_map(both).collect()
     }
 
-    /// Adds the others to an `APIGroupDiscoveryList`, and puts all of it in order.
+    /// Adds the extra versions to an `APIGroupDiscoveryList`, and sorts it.
     pub(crate) fn add_to_aggregated(&self, store: &Store, document: &mut Value) {
         let extras = self.extras(store);
         let Some(items) = document["items"].as_array_mut() else { return };
@@ -71,7 +71,7 @@ impl Aggregator {
             };
             let Some(versions) = item["versions"].as_array_mut() else { continue };
             match versions.iter_mut().find(|version| version["version"] == of.version) {
-                // Who is asked is who describes it.
+                // The server that handles a version also describes it.
                 Some(version) => *version = extra.entry.clone(),
                 None => versions.push(extra.entry.clone()),
             }
@@ -80,7 +80,7 @@ impl Aggregator {
         order(&extras, items, name, true);
     }
 
-    /// Adds the others to an `APIGroupList`, and puts all of it in order.
+    /// Adds the extra versions to an `APIGroupList`, and sorts it.
     pub(crate) fn add_to_groups(&self, store: &Store, document: &mut Value) {
         let extras = self.extras(store);
         let Some(groups) = document["groups"].as_array_mut() else { return };
@@ -101,7 +101,7 @@ impl Aggregator {
         groups.iter_mut().for_each(prefer_first);
     }
 
-    /// The `APIGroup` of this name with the versions that others serve; `None` if nobody has any.
+    /// The named `APIGroup` including its extra versions; `None` if it has no versions.
     pub(crate) fn group(&self, store: &Store, name: &str, own: Option<Value>) -> Option<Value> {
         let extras = self.extras(store);
         let mut theirs = extras.iter().filter(|extra| extra.place.group == name).peekable();
@@ -119,7 +119,7 @@ impl Aggregator {
     }
 }
 
-/// Where a version stands.
+/// A version's sort position.
 fn place(extras: &[Extra], group: &str, version: &str) -> Place {
     let extra = extras.iter().find(|e| e.place.group == group && e.place.version == version);
     let priority = match extra {
@@ -129,7 +129,7 @@ fn place(extras: &[Extra], group: &str, version: &str) -> Place {
     Place { group: group.into(), version: version.into(), priority }
 }
 
-/// Puts groups, and the versions in each, in their order.
+/// Sorts groups, and the versions in each.
 fn order(extras: &[Extra], groups: &mut [Value], name: impl Fn(&Value) -> String, by_group_name: bool) {
     for group in groups.iter_mut() {
         let name = name(group);
@@ -145,7 +145,7 @@ fn order(extras: &[Extra], groups: &mut [Value], name: impl Fn(&Value) -> String
     });
 }
 
-/// Puts versions in their order.
+/// Sorts versions.
 fn sort_versions(versions: &mut tree::List, place: impl Fn(&Value) -> Place) {
     let mut placed: Vec<(Place, Value)> =
         std::mem::take(versions).into_iter().map(|version| (place(&version), version)).collect();
@@ -166,8 +166,8 @@ fn prefer_first(group: &mut Value) {
     }
 }
 
-/// A version's entry in an `APIGroupDiscoveryList` of somebody else, with nothing in it that does not belong there.
-/// What is not there has no resources.
+/// Extracts a version's entry from another server's `APIGroupDiscoveryList`, with known fields only. A
+/// missing entry has no resources.
 pub(super) fn entry(list: &Value, group: &str, version: &str) -> Value {
     let groups = list["items"].as_array().into_iter().flatten();
     let versions = groups
@@ -208,7 +208,7 @@ pub(super) fn resource(of: &Value) -> Option<Value> {
     Some(out)
 }
 
-/// Clients trip over one that is missing (kubernetes issue 118361).
+/// Clients fail on a missing kind (kubernetes issue 118361).
 fn kind(of: &Value) -> Value {
     json!({"group": text(&of["group"]), "version": text(&of["version"]), "kind": text(&of["kind"])})
 }
@@ -267,7 +267,7 @@ pub(super) fn converted(list: &Value, version: &str) -> Value {
 mod tests {
     use super::*;
 
-    /// Too many for each to be looked for among all.
+    /// Too many resources for a quadratic search.
     #[test]
     fn very_many_resources() {
         let rows: tree::List = (0..60_000).map(|number| json!({"name": number.to_string()})).collect();

@@ -1,6 +1,6 @@
-//! What an extension server says of itself: its discovery and its OpenAPI. Fetched when it becomes available and
-//! then once a minute by who watches over it ([`super::follow`]), so that no client waits for it. What it says is
-//! measured and read field by field: it may be anything.
+//! Fetches an extension server's discovery and OpenAPI documents. [`super::follow`] does so when the server
+//! becomes available and then once a minute, so that no client waits. The documents are untrusted: they are
+//! limited in size and read field by field.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,32 +16,32 @@ use crate::request::UserInfo;
 use crate::response;
 use crate::server::{ApiServer, body};
 
-/// How long one document may take.
+/// Timeout for fetching one document.
 pub(super) const DISCOVERY: Duration = Duration::from_secs(5);
 const SPECIFICATION: Duration = Duration::from_secs(60);
-/// Documents are no longer than this, in bytes.
+/// Maximum document size, in bytes.
 pub(super) const LARGEST_DISCOVERY: usize = 8 << 20;
 const LARGEST_SPECIFICATION: usize = 64 << 20;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
 
-/// What is at hand.
+/// The cached documents.
 #[derive(Default)]
 pub(crate) struct Documents {
     /// The version's entry in the aggregated form, `{"version", "resources"}`.
     pub discovery: Option<Value>,
-    /// The last fetch of it worked.
+    /// Whether the last discovery fetch succeeded.
     pub fresh: bool,
     discovery_tag: String,
-    /// Of its OpenAPI v3 document: the URL that names its contents.
+    /// The URL of its OpenAPI v3 document, which identifies the contents.
     pub newer: Option<String>,
     /// Its part of an OpenAPI v2 document.
     pub older: Option<Arc<openapi::Specification>>,
     older_tag: String,
 }
 
-/// An answer.
+/// A response.
 pub(super) struct Got {
     pub code: u16,
     headers: HeaderMap,
@@ -54,20 +54,20 @@ impl Got {
     }
 }
 
-/// What to ask for: a path, the forms that are taken, and the tag of what is known.
+/// A request for a document: its path, the accepted media types, and the cached ETag.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Question<'a> {
     pub path: &'a str,
     pub accept: &'a str,
     pub tag: &'a str,
-    /// In bytes; 0: the answer's text does not matter.
+    /// Maximum body size in bytes; 0 if the body is not needed.
     pub longest: usize,
 }
 
-/// Asks an extension server in the aggregator's own name.
+/// Sends a request to an extension server under the aggregator's own identity.
 ///
 /// # Errors
-/// What the transport says.
+/// Transport errors.
 pub(super) async fn ask(
     server: &ApiServer,
     remote: &Arc<Remote>,
@@ -79,7 +79,7 @@ pub(super) async fn ask(
     ask_at(&remote.server, &address, user, question, patience).await
 }
 
-/// [`ask`] of any server that believes this one.
+/// Like [`ask`], for any server that trusts this one as a front proxy.
 pub(super) async fn ask_at(
     there: &Arc<Server>,
     address: &Address,
@@ -131,7 +131,7 @@ pub(super) async fn refresh(server: &ApiServer, service: &Service) {
         }
         Err(why) => {
             documents.fresh = false;
-            tracing::warn!(apiservice = %service.description.name, %why, "reading an extension server's discovery");
+            tracing::warn!(apiservice = %service.description.name, %why, "failed to fetch an extension server's discovery");
         }
     }
     if let Ok(newer) = newer {
@@ -139,7 +139,7 @@ pub(super) async fn refresh(server: &ApiServer, service: &Service) {
     }
 }
 
-/// The version's entry and its tag; `None`: as it was.
+/// The version's entry and its ETag; `None` if not modified.
 async fn found(
     server: &ApiServer,
     service: &Service,
@@ -161,7 +161,7 @@ async fn found(
         }
         _ => {}
     }
-    // Older servers know only the older form.
+    // Older servers support only legacy discovery.
     let path = format!("/apis/{}/{}", of.group, of.version);
     let question = Question { path: &path, accept: "application/json", tag: "", longest: LARGEST_DISCOVERY };
     let got = ask(server, remote, &aggregator(), question, DISCOVERY).await?;
@@ -188,7 +188,7 @@ async fn newer(
     let index: Value = serde_json::from_slice(&got.body).map_err(|e| e.to_string())?;
     let path = format!("apis/{}/{}", of.group, of.version);
     let url = index["paths"][&path]["serverRelativeURL"].as_str();
-    // It is the server's own path, and nothing else: we go there.
+    // Accept only the server's own path, because this URL is requested later.
     let own = format!("/openapi/v3/{path}");
     Ok(url.filter(|url| url.split('?').next() == Some(&*own)).map(str::to_owned))
 }
@@ -213,7 +213,7 @@ pub(super) async fn refresh_older(server: &ApiServer, service: &Service) {
             return;
         }
         Err(why) => {
-            return tracing::warn!(apiservice = %of.name, %why, "reading an extension server's OpenAPI");
+            return tracing::warn!(apiservice = %of.name, %why, "failed to fetch an extension server's OpenAPI");
         }
     };
     let prefix = format!("/apis/{}/{}/", of.group, of.version);
@@ -223,6 +223,8 @@ pub(super) async fn refresh_older(server: &ApiServer, service: &Service) {
             (documents.older, documents.older_tag) =
                 (Some(Arc::new(specification)), got.header(header::ETAG));
         }
-        Err(why) => tracing::warn!(apiservice = %of.name, %why, "reading an extension server's OpenAPI"),
+        Err(why) => {
+            tracing::warn!(apiservice = %of.name, %why, "failed to fetch an extension server's OpenAPI")
+        }
     }
 }

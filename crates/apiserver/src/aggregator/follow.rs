@@ -1,6 +1,6 @@
-//! What the aggregator does on its own: it registers what is served here, and watches over the servers that are
-//! not (upstream's `autoregister`, `apiservice-status-*-available-controller`). Woken by what changes; only extension
-//! servers are asked every half minute whether they are there, as upstream does.
+//! The aggregator's controllers: they register local APIs and monitor extension servers (upstream's
+//! `autoregister`, `apiservice-status-*-available-controller`). They are event-driven, except that extension
+//! servers are probed every 30 seconds, as upstream does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,25 +25,24 @@ use crate::bootstrap;
 use crate::request::UserInfo;
 use crate::server::ApiServer;
 
-/// What did not work is tried again after this.
+/// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often a server that is there is asked whether it still is.
+/// Probe interval for an available server.
 const LOOK: Duration = Duration::from_secs(30);
-/// How long its documents are good.
+/// Refresh interval of its documents.
 const FRESH: Duration = Duration::from_secs(60);
-/// A server that is not there, or gives no discovery, is asked again after this, and then after twice as long each time, up
-/// to [`LOOK`].
+/// Initial retry delay for a server that is unavailable or returns no discovery. It doubles up to [`LOOK`].
 const SOON: Duration = Duration::from_millis(50);
-/// How long it may take to answer, and how often it is asked before it counts as gone.
+/// The probe timeout, and the number of attempts before a server counts as unavailable.
 const PATIENCE: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 5;
 
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
-/// Registers what is built in.
+/// Registers the built-in APIs.
 ///
 /// # Errors
-/// The first write that was refused.
+/// The first write that failed.
 pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
     let served = server.served.iter().map(|resource| (&*resource.group, &*resource.version));
     let wanted = registration::built_in(served);
@@ -54,7 +53,7 @@ pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
             && !wanted.iter().any(|object| object["metadata"]["name"] == of.name)
             && let Some(object) = still_ours(server, &of.name, "onstart")?
         {
-            // Not by its version: nobody would come by again after a write of its status.
+            // No resourceVersion precondition: nothing would retry after a conflict with a status write.
             let only = json!({"preconditions": {"uid": object["metadata"]["uid"]}});
             settled(write(server, Method::DELETE, &of.name, "", Some(&only)).await)?;
         }
@@ -74,7 +73,7 @@ fn watch(server: &ApiServer) -> Option<WatchStream> {
     Some(store.watch(Watch::new(range).start_revision(store.published() + 1)))
 }
 
-/// The next event. Without a stream, or when it breaks, false after a while.
+/// Waits for the next event. If the stream is missing or breaks, returns false after a delay.
 pub(super) async fn woken(stream: &mut Option<WatchStream>) -> bool {
     let next = match stream {
         Some(stream) => stream.next().await,
@@ -84,12 +83,12 @@ pub(super) async fn woken(stream: &mut Option<WatchStream>) -> bool {
         tokio::time::sleep(RETRY).await;
         return false;
     }
-    // What else has come by now is done with the same.
+    // Drain pending events, so that one sync handles them all.
     while let Some(Some(Ok(_))) = stream.as_mut().and_then(|stream| stream.next().now_or_never()) {}
     true
 }
 
-/// Who watches over a server, until this is dropped.
+/// The task that monitors a server, stopped on drop.
 struct Watched {
     remote: Arc<Remote>,
     _until: DropGuard,
@@ -135,12 +134,12 @@ async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
     }
 }
 
-/// Does what [`registration::plan`] says, and says of what is served here that it is available.
+/// Applies [`registration::plan`], and marks local APIServices as available.
 async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), Status> {
     let wanted = server.aggregator.custom().clone();
     let existing = services.iter().map(|service| &service.description);
     let steps = wanted.map(|wanted| registration::plan(existing, &wanted)).unwrap_or_default();
-    // One that is refused hinders no other.
+    // A failed write does not block the others.
     let mut all = Ok(());
     for step in steps {
         let done = match step {
@@ -168,7 +167,7 @@ async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), 
     all
 }
 
-/// Somebody else was quicker: their write is an event, and we come by again.
+/// Ignores a lost race: the other write causes an event, and with it another sync.
 fn settled(result: Result<(), Status>) -> Result<(), Status> {
     match result {
         Err(status) if status.is_conflict() || status.is_not_found() || status.is_already_exists() => Ok(()),
@@ -181,7 +180,7 @@ fn stored(server: &ApiServer, name: &str) -> Result<Option<Value>, Status> {
     resource.map_or(Ok(None), |resource| server.storage.read(resource, "", name))
 }
 
-/// An APIService that was seen to be `managed` so, unless somebody has taken it over since, or put their own in its place.
+/// The APIService, if it is still `managed` in this way and has not been taken over or replaced.
 fn still_ours(server: &ApiServer, name: &str, managed: &str) -> Result<Option<Value>, Status> {
     Ok(stored(server, name)?.filter(|object| object["metadata"]["labels"][MANAGED] == managed))
 }
@@ -198,7 +197,7 @@ async fn write(
     server.call(UserInfo::loopback(), method, &path, object).await.map(|_| ())
 }
 
-/// Writes a verdict into the status, where it is not there yet.
+/// Writes a verdict to the status, if it differs.
 async fn judge(server: &Arc<ApiServer>, name: &str, verdict: &Verdict) -> Result<(), Status> {
     let Some(object) = stored(server, name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
@@ -210,26 +209,26 @@ async fn judge(server: &Arc<ApiServer>, name: &str, verdict: &Verdict) -> Result
     Ok(())
 }
 
-/// Looks after one extension server until `until`.
+/// Monitors one extension server until `until` is cancelled.
 async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, until: CancellationToken) {
     let until = until.cancelled();
     let watching = async {
         let mut streams = changes(&server, &remote.reference);
         let mut delay = SOON;
         let mut read: Option<Instant> = None;
-        // Every client that discovers is told of an error for as long as this lasts.
+        // While this lasts, every discovery client sees an error.
         let unread = || !remote.documents().fresh;
         loop {
             let Some(service) = server.aggregator.service(server.storage.store(), &name) else { return };
             let seen = behind(&server, &remote.reference, true);
             let verdict = verdict(&server, &service, &remote, &seen).await;
             if !verdict.available {
-                // What comes back may be another release.
+                // The server may come back as another release.
                 read = None;
             }
             let stale = read.is_none_or(|read| read.elapsed() >= FRESH);
             if verdict.available && (stale || unread()) {
-                // Before anybody hears that it is there.
+                // Fetch before marking the server as available.
                 documents::refresh(&server, &service).await;
             }
             let written = judge(&server, &name, &verdict).await;
@@ -244,10 +243,10 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
                 _ => (pause, delay) = (delay, (delay * 2).min(LOOK)),
             }
             if let Err(error) = written.as_ref().map_err(|status| &status.message) {
-                tracing::debug!(apiservice = %name, %error, "writing whether an extension server is there");
+                tracing::debug!(apiservice = %name, %error, "failed to update the availability of an APIService");
             }
             let end = Instant::now() + pause;
-            // Until the time is over, or what leads there changes.
+            // Wait for the interval, or for a change of the Service or its endpoints.
             loop {
                 let next = select_all(streams.iter_mut().map(|stream| woken(stream).boxed()));
                 let good = tokio::select! {
@@ -273,7 +272,7 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
     }
 }
 
-/// Streams of what may change where a Service leads.
+/// Watches of the objects that determine a Service's addresses.
 fn changes(server: &ApiServer, reference: &Reference) -> [Option<WatchStream>; 2] {
     let store = server.storage.store();
     let from = store.published() + 1;
@@ -302,7 +301,7 @@ async fn verdict(
         "" => format!("/api/{}", of.version),
         group => format!("/apis/{group}/{}", of.version),
     };
-    // Some of the endpoints may be gone without anybody knowing; one that answers is enough.
+    // Some endpoints may be stale; one that responds is enough.
     let Err(why) = probe(server, remote, &path).await else { return Verdict::passed() };
     let mut others: FuturesUnordered<_> =
         (1..ATTEMPTS).map(|_| probe(server, remote, &path).boxed()).collect();

@@ -1,4 +1,4 @@
-//! A request goes on to an extension server, and its answer comes back (upstream's `handler_proxy.go`).
+//! Proxies requests to extension servers (upstream's `handler_proxy.go`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +23,16 @@ use crate::response;
 use crate::server::{ApiServer, Body, BoxError, Upgrade, body};
 use crate::storage::scan;
 
-/// Discovery should be quick, for everybody asks for all of it.
+/// Discovery has a short timeout, because every client fetches all of it.
 const DISCOVERY: Duration = Duration::from_secs(5);
-/// What may stand in a header's name beside letters and digits, but for `%`.
+/// Characters allowed in a header name besides letters and digits, except `%`.
 const IN_NAMES: &[u8] = b"!#$&'*+-.^_`|~";
 
 impl Aggregator {
-    /// Where the Service of an extension server leads now.
+    /// Resolves an extension server's Service to an address.
     ///
     /// # Errors
-    /// In upstream's words.
+    /// In upstream's wording.
     pub(crate) fn resolve(&self, server: &ApiServer, reference: &Reference) -> Result<Address, String> {
         let (service, slices) = behind(server, reference, self.config.to_endpoints);
         let (name, port) = (&reference.name, reference.port);
@@ -64,10 +64,10 @@ pub(super) fn behind(server: &ApiServer, reference: &Reference, slices: bool) ->
     (service, found.into())
 }
 
-/// Who asks, for a server that believes us. What the client says of that is gone.
+/// Sets the front proxy's identity headers, and removes any that the client sent.
 ///
 /// # Errors
-/// Something of it cannot stand in a header.
+/// If part of the identity is not a valid header value.
 pub(super) fn identify(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), header::InvalidHeaderValue> {
     let value = |text: &str| HeaderValue::from_bytes(text.as_bytes());
     headers.insert("x-remote-user", value(&user.name)?);
@@ -90,7 +90,7 @@ pub(super) fn identify(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), h
     Ok(())
 }
 
-/// Answers for an APIService that leads elsewhere; its faults are plain text, as upstream's.
+/// Proxies a request for a remote APIService. As upstream, errors are plain text.
 pub(crate) async fn forward(
     server: &Arc<ApiServer>,
     service: &Service,
@@ -110,14 +110,14 @@ pub(crate) async fn forward(
         Ok(address) => address,
         Err(error) => {
             let name = &service.description.name;
-            tracing::warn!(apiservice = %name, %error, "finding the way to an extension server");
+            tracing::warn!(apiservice = %name, %error, "failed to resolve the address of an extension server");
             return response::text(503, "service unavailable");
         }
     };
     to(server, (&remote.server, &address), user, info, query, request).await
 }
 
-/// Lets another server answer, at this address of it.
+/// Proxies a request to a server at this address.
 pub(super) async fn to(
     server: &Arc<ApiServer>,
     (there, address): (&Arc<Server>, &Address),
@@ -136,8 +136,8 @@ pub(super) async fn to(
     }
 }
 
-/// Path and query, written anew from how they were read here. Go drops a parameter with a `;` or a broken escape, and with it a
-/// selector by which the request was allowed.
+/// Rebuilds the path and query from their parsed form. Go drops a parameter with a `;` or an invalid escape,
+/// which could drop the selector that the request was authorized with.
 fn as_authorized(info: &RequestInfo, query: &Query) -> Result<http::Uri, http::uri::InvalidUri> {
     let pairs: Vec<String> =
         query.iter().map(|(key, value)| format!("{}={}", escape(key), escape(value))).collect();
@@ -196,7 +196,7 @@ async fn passed_on(
     }
 }
 
-/// A body that breaks off when it is not complete in time.
+/// A body that fails if it is not complete within the timeout.
 fn bounded(content: Body, patience: Duration) -> Body {
     if http_body::Body::is_end_stream(&content) {
         return content;
@@ -208,13 +208,14 @@ fn bounded(content: Body, patience: Duration) -> Body {
             Ok(Some(Ok(frame))) => Some((Ok(frame), Some(content))),
             Ok(Some(Err(error))) => Some((Err(error), None)),
             Ok(None) => None,
-            Err(_) => Some((Err(BoxError::from("the extension server took too long")), None)),
+            Err(_) => Some((Err(BoxError::from("the extension server's response timed out")), None)),
         }
     });
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// The answer to a request for another protocol. If it is granted, a task carries bytes both ways.
+/// Handles the response to an upgrade request. If the upgrade succeeds, a task copies bytes in both
+/// directions.
 fn switched(
     mut answer: Response<hyper::body::Incoming>,
     client: Upgrade,

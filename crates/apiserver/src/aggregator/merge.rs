@@ -1,10 +1,10 @@
-//! The aggregated discovery of several API servers as one (upstream's `peer_aggregated_handler.go`). Pure.
+//! Merges the aggregated discovery of several API servers (upstream's `peer_aggregated_handler.go`). Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tree::{List, Value};
 
-/// The groups of all servers, which come in the order of their names.
+/// Merges the groups of all servers, which are passed in name order.
 pub(super) fn groups(servers: &[&[Value]]) -> List {
     united(servers, name_of_group, group)
 }
@@ -31,7 +31,7 @@ fn version(first: &mut Value, other: &Value) {
     first["resources"] = united(&lists, |one| text(&one["resource"]), resource).into();
 }
 
-/// What either can do.
+/// Merges the capabilities of two entries for a resource.
 fn resource(first: &mut Value, other: &Value) {
     for (field, name) in [("verbs", None), ("subresources", Some("subresource"))] {
         let both = items(&first[field]).iter().chain(items(&other[field]));
@@ -44,7 +44,7 @@ fn resource(first: &mut Value, other: &Value) {
     }
 }
 
-/// One of each name. `add` is for two of a name that differ.
+/// The union by name. `add` merges two different entries with the same name.
 fn united(lists: &[&[Value]], name: fn(&Value) -> &str, add: fn(&mut Value, &Value)) -> List {
     let mut by_name: BTreeMap<&str, Value> = BTreeMap::new();
     for one in lists.iter().copied().flatten() {
@@ -57,8 +57,8 @@ fn united(lists: &[&[Value]], name: fn(&Value) -> &str, add: fn(&mut Value, &Val
     order(&names).into_iter().filter_map(|name| by_name.remove(name)).collect()
 }
 
-/// Every name, so that each list keeps its order. The alphabet decides what the lists leave open, and everything if they
-/// contradict each other; but a list that has all names is taken as it is.
+/// All names, in an order consistent with each list. Ties are broken alphabetically, and conflicting lists
+/// give a fully alphabetical order. A list that contains all names is used unchanged.
 fn order<'a>(lists: &[Vec<&'a str>]) -> Vec<&'a str> {
     let mut waits_for: BTreeMap<&str, usize> = lists.iter().flatten().map(|name| (*name, 0)).collect();
     if let Some(whole) = lists.iter().find(|list| BTreeSet::from_iter(list.iter()).len() == waits_for.len()) {

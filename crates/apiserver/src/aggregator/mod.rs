@@ -1,17 +1,16 @@
-//! The aggregator: other servers answer for some groups and versions, and clients do not notice (upstream's
-//! kube-aggregator, KEP-263).
+//! The aggregation layer: proxies some groups and versions to extension servers, transparently for clients
+//! (upstream's kube-aggregator, KEP-263).
 //!
-//! Every group and version has an APIService. Those of what is served here are registered by [`registration`]; one
-//! with a Service leads elsewhere: [`follow`] watches whether that server can be asked and writes it into the
-//! status, [`forward`] carries requests there in the name of who asks, [`documents`] keeps its discovery and OpenAPI
-//! at hand, which [`discovery`] and [`openapi`] merge into our own. [`peers`] are the cluster's other API servers, which
-//! are asked in the same way.
+//! Every group version has an APIService. [`registration`] creates the local ones. An APIService with a
+//! Service is remote: [`follow`] probes its server and updates the status, [`forward`] proxies requests with
+//! the user's identity, and [`documents`] caches its discovery and OpenAPI, which [`discovery`] and
+//! [`openapi`] merge with the local ones. [`peers`] handles the cluster's other API servers in the same way.
 //!
-//! What is known of APIServices follows the store by watch and is taken in when a request comes. Without extension
-//! servers nothing runs and a request costs one comparison.
+//! The APIService cache watches the store, and catches up when a request arrives. Without extension servers
+//! nothing runs, and a request costs one comparison.
 //!
-//! **Invariant.** A request is authenticated and authorized here before anything of it goes elsewhere, and it goes
-//! nowhere without saying who asks.
+//! **Invariant.** A request is authenticated and authorized here before any part of it is forwarded, and it
+//! is always forwarded with the user's identity.
 
 pub(crate) mod availability;
 pub(crate) mod discovery;
@@ -39,10 +38,11 @@ use self::service::{Description, Reference, group_version};
 use crate::authorization::Set;
 use crate::connection::{Server, Way, trust::Trust};
 
-/// What the aggregator is told.
+/// The aggregator's configuration.
 #[derive(Clone, Default)]
 pub struct Config {
-    /// `--proxy-client-cert-file`: shown to extension servers, which then believe who we say asks.
+    /// `--proxy-client-cert-file`: the client certificate that makes extension servers trust the identity
+    /// headers.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
     /// `--enable-aggregator-routing`: go to a Service's endpoints, not to its cluster IP.
     pub to_endpoints: bool,
@@ -50,7 +50,7 @@ pub struct Config {
     pub forwards_redirects: bool,
 }
 
-/// An APIService and, if it leads elsewhere, what is at hand of there.
+/// An APIService and, if it is remote, the state of its server.
 pub(crate) struct Service {
     pub description: Description,
     pub remote: Option<Arc<Remote>>,
@@ -69,23 +69,23 @@ impl Remote {
     }
 }
 
-/// What is known of APIServices.
+/// The cache of APIServices.
 pub struct Aggregator {
     config: Config,
     /// How extension servers are reached.
     way: Way,
-    /// Whether the server can answer for `metrics.k8s.io` itself: it has credentials for kubelets.
+    /// Whether this server can serve `metrics.k8s.io` itself, which needs kubelet credentials.
     pub(crate) has_metrics: bool,
     followed: Set,
     /// By name.
     known: RwLock<BTreeMap<String, Arc<Service>>>,
-    /// How many of them lead elsewhere.
+    /// The number of remote APIServices.
     remote: AtomicUsize,
-    /// The versions of custom kinds that are served; `None`: nobody has said yet.
+    /// The served versions of custom resources; `None` until they are first reported.
     custom: Mutex<Option<BTreeSet<registration::GroupVersion>>>,
-    /// Custom versions have come or gone.
+    /// Notified when custom versions are added or removed.
     changed: Notify,
-    /// By name and reason: how often it became unavailable.
+    /// Transitions to unavailable, counted by name and reason.
     lost: Mutex<BTreeMap<(String, String), u64>>,
     merged: openapi::Merged,
 }
@@ -106,8 +106,8 @@ impl Aggregator {
         }
     }
 
-    /// These are the versions of custom kinds that are served now: their APIServices are made and kept, those of others
-    /// go. Cheap when nothing has changed.
+    /// Sets the served versions of custom resources. Their APIServices are created and maintained, and those
+    /// of other custom versions are deleted. Cheap if nothing has changed.
     pub fn serve_custom(&self, versions: BTreeSet<registration::GroupVersion>) {
         let mut custom = self.custom();
         if custom.as_ref() != Some(&versions) {
@@ -120,7 +120,7 @@ impl Aggregator {
         self.custom.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in what has been written since the last time.
+    /// Applies the store's changes since the last call.
     fn catch_up(&self, store: &Store) {
         self.followed.catch_up(store, |_, _, name, object| self.observe(name, object));
     }
@@ -138,7 +138,7 @@ impl Aggregator {
             let Some(object) = object else { return };
             let description = Description::new(object);
             let remote = description.service.as_ref().map(|reference| {
-                // What is open and known stays, as long as it is the same server.
+                // Keep connections and cached documents if the server is the same.
                 let kept = before.as_ref().and_then(|before| before.remote.clone());
                 kept.filter(|kept| kept.reference == *reference).unwrap_or_else(|| self.remote(reference))
             });
@@ -169,7 +169,7 @@ impl Aggregator {
         self.known.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// The APIService that takes a path elsewhere.
+    /// The remote APIService that handles a path.
     pub(crate) fn elsewhere(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
         self.catch_up(store);
         if self.remote.load(Ordering::Acquire) == 0 {
@@ -180,13 +180,13 @@ impl Aggregator {
         known.get(&registration::name_of(group, version)).filter(|found| found.remote.is_some()).cloned()
     }
 
-    /// An APIService that was available is no longer.
+    /// Counts a transition from available to unavailable.
     fn count_loss(&self, name: &str, reason: &str) {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         *lost.entry((name.to_owned(), reason.to_owned())).or_default() += 1;
     }
 
-    /// Under upstream's names (`controllers/status/metrics`).
+    /// Writes the metrics under upstream's names (`controllers/status/metrics`).
     pub(crate) fn write_metrics(&self, store: &Store, out: &mut String) {
         use exposition::Samples;
         let help = "[ALPHA] 1 for an APIService that is not available, else 0.";
@@ -194,7 +194,7 @@ impl Aggregator {
         for service in self.services(store) {
             family.sample(&[("name", &service.description.name)], u8::from(!service.description.available));
         }
-        let help = "[ALPHA] How often it ceased to be, and why.";
+        let help = "[ALPHA] Transitions of an APIService to unavailable, by reason.";
         let mut family = Samples::counter(out, "aggregator_unavailable_apiservice_total", help);
         for ((name, reason), count) in &*self.lost.lock().unwrap_or_else(PoisonError::into_inner) {
             family.sample(&[("name", name), ("reason", reason)], count);

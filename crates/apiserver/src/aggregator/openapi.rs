@@ -1,6 +1,6 @@
-//! OpenAPI of extension servers: their v3 documents stay with them and only stand in the index, their v2 documents
-//! are merged into the one that everybody gets (upstream's `controllers/openapi` and `openapiv3`). A server that has no v3
-//! gets one here, made of its v2.
+//! OpenAPI of extension servers (upstream's `controllers/openapi` and `openapiv3`). Their v3 documents are
+//! only listed in the index and proxied, while their v2 documents are merged into the cluster's. For a server
+//! without v3, a v3 document is converted from its v2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -17,9 +17,10 @@ use super::{Aggregator, Service};
 
 const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
-/// What shared parameters may come to once they are in place, in bytes: a long one can be referred to again and again.
+/// Maximum size in bytes of shared parameters after inlining, because a long one can be referenced many
+/// times.
 const MOST_IN_PLACE: usize = 64 << 20;
-/// What the maps and lists of a document may take, in bytes: a few of text can stand for hundreds.
+/// Maximum memory in bytes for a document's maps and lists, because a few bytes of JSON can need hundreds.
 const MEMORY: usize = 128 << 20;
 
 /// The part of an OpenAPI v2 document that is about one version.
@@ -27,9 +28,9 @@ const MEMORY: usize = 128 << 20;
 pub(crate) struct Specification {
     pub paths: Map,
     pub definitions: Map,
-    /// Names the contents.
+    /// A hash of the contents.
     pub sum: String,
-    /// It as v3 in gzip, of JSON and of protobuf, or why there is none: made when somebody first asks.
+    /// The gzipped v3 conversion in JSON and in protobuf, or its error. Built on first request.
     pub as_v3: [OnceLock<Result<Bytes, String>>; 2],
 }
 
@@ -38,7 +39,7 @@ pub(crate) struct Specification {
 pub(crate) struct Merged(Mutex<Arc<Specification>>);
 
 impl Specification {
-    /// Keeps the paths with this beginning, and the definitions that they reach.
+    /// Keeps the paths with this prefix, and the definitions that they reach.
     pub(super) fn read(text: &[u8], prefix: &str) -> Result<Self, serde_json::Error> {
         let mut document =
             apimachinery::codec::json::parse_within(text, MEMORY).map_err(serde_json::Error::custom)?;
@@ -64,7 +65,7 @@ impl Specification {
     }
 }
 
-/// Puts the parameters that paths and operations share where they are referred to, as our documents have theirs.
+/// Inlines the shared parameters into paths and operations, as in the local documents.
 fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> {
     let sized: BTreeMap<&str, (&Value, usize)> = shared
         .iter()
@@ -78,7 +79,7 @@ fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> 
             let Some(&(one, size)) = name.and_then(|name| sized.get(name)) else { continue };
             added += size;
             if added > MOST_IN_PLACE {
-                return Err(serde_json::Error::custom("its shared parameters come to too much"));
+                return Err(serde_json::Error::custom("its shared parameters are too large when inlined"));
             }
             *parameter = one.clone();
         }
@@ -86,7 +87,7 @@ fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> 
     Ok(())
 }
 
-/// About what a copy takes beside its texts, in bytes.
+/// The approximate size of a copy in bytes, excluding its strings.
 fn weight(value: &Value) -> usize {
     64 + match value {
         Value::Object(fields) => fields.values().map(weight).sum::<usize>(),
@@ -132,7 +133,7 @@ fn renamed(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// The same type: who it is told to belong to does not count.
+/// Whether two definitions are equal, ignoring the kinds that they are attributed to.
 fn same(a: &Value, b: &Value) -> bool {
     let strip = |value: &Value| {
         let mut value = value.clone();
@@ -144,11 +145,12 @@ fn same(a: &Value, b: &Value) -> bool {
     strip(a) == strip(b)
 }
 
-/// Everything of several servers beside our own: a definition that is there already is not said twice, and another of
-/// the same name gets a new one, `NAME_v2`. `own` calls with each of our definitions.
+/// Merges the documents of several servers for use beside the local one. An identical definition is not
+/// repeated, and a different one with the same name is renamed to `NAME_v2`. `own` visits each local
+/// definition.
 fn merge(parts: &[Arc<Specification>], own: impl FnOnce(&mut dyn FnMut(&str, Value))) -> Specification {
     let mut taken: BTreeSet<String> = BTreeSet::new();
-    // Name and number of the part: ours is the same.
+    // Definitions that equal the local one, by name and part index.
     let mut shared: BTreeSet<(String, usize)> = BTreeSet::new();
     own(&mut |name, definition| {
         taken.insert(name.to_owned());
@@ -199,7 +201,7 @@ fn sum_of(parts: &[Arc<Specification>]) -> String {
 }
 
 impl Aggregator {
-    /// What extension servers add to the OpenAPI v2 document. `own` calls with each definition in it.
+    /// The additions of extension servers to the OpenAPI v2 document. `own` visits each local definition.
     pub(crate) fn specification(
         &self,
         store: &Store,
@@ -231,7 +233,7 @@ impl Aggregator {
         }
     }
 
-    /// What the server has that answers for this path (`apis/GROUP/VERSION`), if that is an OpenAPI v2 document only.
+    /// The OpenAPI v2 document of the server for this path (`apis/GROUP/VERSION`), if it has no v3.
     pub(crate) fn older_document(&self, store: &Store, path: &str) -> Option<Arc<Specification>> {
         let path = format!("/{path}");
         let (group, version) = group_version(&path).filter(|(group, _)| !group.is_empty())?;

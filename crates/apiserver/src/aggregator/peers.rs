@@ -1,11 +1,13 @@
-//! The other API servers of the cluster, which may be of another release or have another `--runtime-config`: what only they
-//! serve is in the aggregated discovery here, and requests for it go on to one of them (KEP-4020, upstream's `util/peerproxy`).
+//! The mixed-version proxy (KEP-4020, upstream's `util/peerproxy`). Peer API servers may run another release
+//! or `--runtime-config`. Resources that only they serve appear in this server's aggregated discovery, and
+//! requests for them are proxied to a peer.
 //!
-//! Their Leases say who they are, the store where ([`presence`]), their discovery what they serve. None of this runs
-//! without `--peer-ca-file`.
+//! Peers are identified by their Leases, their addresses come from the store ([`presence`]), and their
+//! resources from their discovery. None of this runs without `--peer-ca-file`.
 //!
-//! **Invariant.** A request goes on once at most, and only for a resource that is not served here. What a peer served is
-//! remembered for as long as its Lease is there: a 404 would tell the garbage collector that the objects are gone.
+//! **Invariant.** A request is proxied at most once, and only for a resource that is not served locally. A
+//! peer's resources are remembered as long as its Lease exists: a 404 would tell the garbage collector that
+//! the objects are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,35 +32,36 @@ use crate::server::{ApiServer, Body};
 
 pub const GATE: &str = "UnknownVersionInteroperabilityProxy";
 
-/// On a request that has been passed on. A client that sets it only keeps its own request here.
+/// Marks a proxied request. A client that sets it only prevents its own request from being proxied.
 const PASSED_ON: &str = "x-kubernetes-peer-proxied";
-/// What every API server has in its certificate, whatever its address.
+/// The name in every API server's certificate, whatever its address.
 const NAME: &str = "kubernetes.default.svc";
-/// A server that does not know the profile has only its own to tell.
+/// A server that does not know this profile returns only its local discovery anyway.
 const OWN_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList;profile=nopeer,\
     application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-/// A peer that does not answer is asked again after this: at first, and at last.
+/// Initial and maximum retry delay for a peer that does not respond.
 const RETRY: Duration = Duration::from_millis(50);
 const LONGEST_RETRY: Duration = Duration::from_secs(4);
-/// And one that does, since it may have named a custom kind in the moment that this was deleted.
+/// Refresh interval for a peer that responds: it may have listed a custom resource just as that was deleted.
 const FRESH: Duration = Duration::from_secs(300);
 
-/// What a server is told about its peers.
+/// The configuration of the peer proxy.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// `--peer-ca-file`, PEM. Without it they find this server, but it does not ask them.
+    /// `--peer-ca-file`, PEM. Without it, peers can reach this server, but it does not contact them.
     pub authority: Option<String>,
-    /// `--peer-advertise-ip` and `--peer-advertise-port`: where they find it, if not where clients do.
+    /// `--peer-advertise-ip` and `--peer-advertise-port`: the address for peers, if it differs from that for
+    /// clients.
     pub advertise: Option<Address>,
 }
 
-/// Where the peers are told to find this server.
+/// The address that this server advertises to peers.
 pub(crate) fn own_address(config: &crate::server::Config) -> Option<Address> {
     let of_clients = config.advertise.map(|(ip, port)| Address { host: ip.to_string(), port });
     config.peers.advertise.clone().or(of_clients).filter(|_| config.gates.enabled(GATE))
 }
 
-/// The way to the peers, and what they serve.
+/// The transport to the peers, and the resources that they serve.
 pub struct Peers {
     way: Way,
     identity: Option<Arc<dyn ResolvesClientCert>>,
@@ -73,7 +76,7 @@ fn connections(way: &Way, authority: &str, identity: Option<Arc<dyn ResolvesClie
 }
 
 impl Peers {
-    /// `None` if they are not to be asked.
+    /// `None` if the peer proxy is disabled.
     pub(crate) fn new(config: &crate::server::Config) -> Option<Self> {
         let authority = config.peers.authority.as_deref()?;
         let (way, identity) = (config.egress.control_plane.clone(), config.aggregator.identity.clone());
@@ -81,7 +84,7 @@ impl Peers {
         Some(Self { way, identity, connections, served: Mutex::default() })
     }
 
-    /// From now on this authority vouches for peers.
+    /// Replaces the CA that verifies peers.
     pub fn trust(&self, authority: &str) {
         *self.connections() = connections(&self.way, authority, self.identity.clone());
     }
@@ -103,10 +106,10 @@ impl Peers {
         document["items"] = merge::groups(&all).into();
     }
 
-    /// Where a request goes whose resource is not served here; `None`: nowhere.
+    /// Finds a peer for a request whose resource is not served locally; `None` if no peer serves it.
     ///
     /// # Errors
-    /// 503 if all who serve it are away.
+    /// 503 if all peers that serve it are unavailable.
     pub(crate) fn locate(
         &self,
         server: &ApiServer,
@@ -134,7 +137,7 @@ impl Peers {
         Ok(Some(there.swap_remove(at)))
     }
 
-    /// Lets the peer at `address` answer.
+    /// Proxies a request to the peer at `address`.
     pub(crate) async fn forward(
         &self,
         server: &Arc<ApiServer>,
@@ -157,7 +160,8 @@ fn has(groups: &[Value], info: &RequestInfo) -> bool {
     version.flat_map(|version| items(&version["resources"])).any(|one| one["resource"] == info.resource)
 }
 
-/// Asks each peer once, before this server is ready: until then it would say 404 for what only they serve.
+/// Fetches each peer's discovery once before this server is ready. Until then it would return 404 for their
+/// resources.
 pub(crate) async fn meet(server: &ApiServer) {
     let Some(peers) = &server.peers else { return };
     let first = presence::others(server).into_keys().map(|name| async move {
@@ -168,10 +172,10 @@ pub(crate) async fn meet(server: &ApiServer) {
     let _ = tokio::time::timeout(documents::DISCOVERY, futures::future::join_all(first)).await;
 }
 
-/// Follows who the peers are, until the server ends.
+/// Tracks the set of peers until shutdown.
 pub(crate) async fn keep(server: Arc<ApiServer>) {
     let Some(peers) = &server.peers else { return };
-    // By name and holder: one that has started anew may serve something else.
+    // Keyed by name and holder, because a restarted peer may serve other resources.
     let mut asked: BTreeMap<(String, String), DropGuard> = BTreeMap::new();
     let mut stream = watch(&server);
     loop {
@@ -199,7 +203,7 @@ fn watch(server: &ApiServer) -> Option<WatchStream> {
     Some(store.watch(Watch::new(presence::leases()?).start_revision(store.revision() + 1)))
 }
 
-/// Keeps what one peer serves at hand.
+/// Keeps one peer's discovery up to date.
 async fn learn(server: Arc<ApiServer>, name: String) {
     let Some(peers) = &server.peers else { return };
     let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
@@ -215,7 +219,7 @@ async fn learn(server: Arc<ApiServer>, name: String) {
             Err(why) => {
                 // The Lease of a server that was killed stays for an hour or two.
                 if why != told {
-                    tracing::warn!(peer = %name, %why, "reading another API server's discovery");
+                    tracing::warn!(peer = %name, %why, "failed to fetch a peer API server's discovery");
                     told = why;
                 }
                 backoff.next(&*server.entropy)
@@ -241,13 +245,14 @@ async fn fetch(server: &ApiServer, peers: &Peers, name: &str) -> Result<List, St
         let list: Value = serde_json::from_slice(&got.body).map_err(|e| e.to_string())?;
         groups.extend_from_slice(items(&list["items"]));
     }
-    // It may have known of a definition sooner than this server.
+    // The peer may have seen a CRD before this server did.
     server.storage.store().linearizable().await.map_err(|e| e.to_string())?;
     shared.extend(not_built_in(server));
     Ok(built_in(&groups, &shared))
 }
 
-/// The versions of custom kinds and extension servers. Each server has them from the store, and a peer's word would outlast them.
+/// The versions of custom resources and extension servers. Every server reads these from the store, and a
+/// peer's cached discovery would outlive them.
 fn not_built_in(server: &ApiServer) -> BTreeSet<GroupVersion> {
     let services = server.aggregator.services(server.storage.store());
     let remote = services.iter().filter(|service| service.remote.is_some());
@@ -256,7 +261,7 @@ fn not_built_in(server: &ApiServer) -> BTreeSet<GroupVersion> {
     custom.iter().map(|one| (String::from(&*one.group), String::from(&*one.version))).chain(remote).collect()
 }
 
-/// A peer's groups without these versions, and with nothing in them that does not belong there.
+/// A peer's groups without these versions, and with known fields only.
 fn built_in(groups: &[Value], without: &BTreeSet<GroupVersion>) -> List {
     let mut kept = List::new();
     for group in groups {

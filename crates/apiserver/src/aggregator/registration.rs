@@ -1,5 +1,5 @@
-//! The APIServices of what is served here: the built-in versions, put right at every start, and those of custom
-//! kinds, kept all the time (upstream's `controllers/autoregister`). Pure.
+//! Registration of local APIServices (upstream's `controllers/autoregister`). Those of built-in versions are
+//! reconciled at every start, and those of custom resources continuously. Pure.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub fn name_of(group: &str, version: &str) -> String {
     format!("{version}.{group}")
 }
 
-/// The APIService of something that is served here.
+/// The APIService of a local group version.
 pub fn object(group: &str, version: &str, (of_group, of_version): (i64, i64), managed: &str) -> Value {
     json!({
         "apiVersion": "apiregistration.k8s.io/v1",
@@ -27,7 +27,7 @@ pub fn object(group: &str, version: &str, (of_group, of_version): (i64, i64), ma
     })
 }
 
-/// Those of the built-in versions among these.
+/// The APIServices of the built-in versions among `served`.
 pub fn built_in<'a>(served: impl Iterator<Item = (&'a str, &'a str)>) -> tree::List {
     let all: BTreeSet<(&str, &str)> = served.filter(|(group, _)| *group != OWN_GROUP).collect();
     let known =
@@ -35,7 +35,7 @@ pub fn built_in<'a>(served: impl Iterator<Item = (&'a str, &'a str)>) -> tree::L
     known.map(|(group, version, priority)| object(group, version, priority, "onstart")).collect()
 }
 
-/// At a start: what is ours says again what it should; what is somebody else's stays.
+/// At startup, resets an auto-managed APIService to its expected state. Others are left unchanged.
 pub fn put_right(existing: &Value, expected: &Value) -> Change {
     let managed = existing["metadata"]["labels"][MANAGED].as_str().unwrap_or_default();
     if !matches!(managed, "onstart" | "true") || existing["spec"] == expected["spec"] {
@@ -46,16 +46,16 @@ pub fn put_right(existing: &Value, expected: &Value) -> Change {
     Change::Update(object)
 }
 
-/// What is to be done about an APIService of custom kinds.
+/// An action on the APIService of a custom resource version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Create(Value),
-    /// Its `spec` is to be this one.
+    /// Replace its `spec` with this one.
     Update(Value),
     Delete(String),
 }
 
-/// What brings the APIServices that are kept all the time to what is wanted.
+/// The steps that bring the continuously managed APIServices to the desired state.
 pub fn plan<'a>(
     existing: impl Iterator<Item = &'a Description>,
     wanted: &BTreeSet<GroupVersion>,

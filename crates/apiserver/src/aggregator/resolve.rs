@@ -1,5 +1,5 @@
-//! Where a Service leads by its cluster IP (upstream's `util/proxy`); by its endpoints it is [`crate::proxy::service`].
-//! Pure.
+//! Resolves a Service by its cluster IP (upstream's `util/proxy`). [`crate::proxy::service`] resolves by
+//! endpoints. Pure.
 
 use apimachinery::field::quote;
 use tree::Value;
@@ -17,10 +17,10 @@ fn type_of(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
 }
 
-/// The cluster IP, or the name that an ExternalName stands for.
+/// The cluster IP, or the target of an ExternalName.
 ///
 /// # Errors
-/// What is wrong with the Service, in upstream's words.
+/// If the Service cannot be used, in upstream's wording.
 pub fn cluster_ip(service: &Value, port: u16) -> Result<Address, String> {
     let ip = service["spec"]["clusterIP"].as_str().unwrap_or_default();
     match type_of(service) {
@@ -37,7 +37,7 @@ pub fn cluster_ip(service: &Value, port: u16) -> Result<Address, String> {
     }
 }
 
-/// An endpoint that does not say counts as ready.
+/// An endpoint without a `ready` condition counts as ready.
 pub fn is_ready(endpoint: &Value) -> bool {
     endpoint["conditions"]["ready"].as_bool().unwrap_or(true)
 }

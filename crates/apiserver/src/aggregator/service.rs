@@ -1,4 +1,4 @@
-//! An APIService as the aggregator needs it, and the order in which groups and versions are shown. Pure.
+//! The aggregator's view of an APIService, and the order of groups and versions in discovery. Pure.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -9,15 +9,15 @@ use tree::Value;
 /// `kube-aggregator.kubernetes.io/automanaged`: `onstart` or `true`.
 pub const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 
-/// The aggregator's own group, which is shown before all others and is registered by nobody.
+/// The aggregator's own group, which is listed first and has no APIService.
 pub const OWN_GROUP: &str = "apiregistration.k8s.io";
 const OWN_PRIORITY: i64 = 20_001;
 
-/// What custom kinds get (upstream `controlplane/controller/crdregistration`).
+/// The priorities of custom resources (upstream `controlplane/controller/crdregistration`).
 pub const CUSTOM_PRIORITY: (i64, i64) = (1000, 100);
 
-/// Where in the lists a built-in version stands: group, version, the group's priority, the version's. Upstream's
-/// `controlplane/apiserver/aggregator.go` and `cmd/kube-apiserver/app/aggregator.go`.
+/// The discovery order of built-in versions: group, version, group priority, version priority. From
+/// upstream's `controlplane/apiserver/aggregator.go` and `cmd/kube-apiserver/app/aggregator.go`.
 const PRIORITIES: &str = "\
     / v1 18000 1
     apps v1 17800 15
@@ -81,7 +81,7 @@ static BY_VERSION: LazyLock<Priorities> = LazyLock::new(|| {
     PRIORITIES.lines().filter_map(read).collect()
 });
 
-/// The priorities of a built-in group and version; `None` for what is not built in.
+/// The priorities of a built-in group and version; `None` for any other.
 pub fn priority(group: &str, version: &str) -> Option<(i64, i64)> {
     if group == OWN_GROUP {
         return Some((OWN_PRIORITY, 0));
@@ -89,14 +89,14 @@ pub fn priority(group: &str, version: &str) -> Option<(i64, i64)> {
     BY_VERSION.get(&(group, version)).copied()
 }
 
-/// Who answers for a group and version that this server does not serve itself.
+/// The Service of an extension server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reference {
     pub namespace: String,
     pub name: String,
     pub port: u16,
     pub insecure: bool,
-    /// PEM; empty: none is given.
+    /// The CA bundle in PEM; empty if there is none.
     pub authority: Vec<u8>,
 }
 
@@ -114,15 +114,15 @@ pub struct Description {
     pub name: String,
     pub group: String,
     pub version: String,
-    /// The group's, and the version's.
+    /// The group priority and the version priority.
     pub priority: (i64, i64),
-    /// `None`: served here.
+    /// `None` for a local APIService.
     pub service: Option<Reference>,
-    /// What its status says.
+    /// Whether its status reports it as available.
     pub available: bool,
-    /// The value of [`MANAGED`]; empty: somebody else's.
+    /// The value of [`MANAGED`]; empty if it is not auto-managed.
     pub managed: String,
-    /// The condition says that it is served here.
+    /// Whether the condition reports it as local.
     pub says_local: bool,
 }
 
@@ -189,8 +189,8 @@ pub fn by_version(a: &Place, b: &Place) -> Ordering {
     b.priority.1.cmp(&a.priority.1).then_with(|| compare_versions(&b.version, &a.version))
 }
 
-/// Where a group stands among others; smaller is earlier. `by_group_name`: the aggregated form breaks ties by the
-/// group's name, the older one by that of the APIService with the highest priority.
+/// A group's sort key; smaller is earlier. With `by_group_name` (aggregated discovery), ties are broken by
+/// group name. Legacy discovery uses the name of the APIService with the highest priority.
 pub fn group_rank(places: &[&Place], by_group_name: bool) -> (Reverse<i64>, String) {
     let most = places.iter().map(|place| place.priority.0).max().unwrap_or_default();
     let best = places.iter().filter(|place| place.priority.0 == most);
@@ -201,8 +201,8 @@ pub fn group_rank(places: &[&Place], by_group_name: bool) -> (Reverse<i64>, Stri
     (Reverse(most), name.unwrap_or_default())
 }
 
-/// `v10` > `v2` > `v1` > `v11beta2` > `v10beta3` > `v3beta1` > `v12alpha1` > anything else, by its letters backwards
-/// (upstream's `version.CompareKubeAwareVersionStrings`).
+/// `v10` > `v2` > `v1` > `v11beta2` > `v10beta3` > `v3beta1` > `v12alpha1` > anything else, in reverse
+/// alphabetical order (upstream's `version.CompareKubeAwareVersionStrings`).
 pub fn compare_versions(a: &str, b: &str) -> Ordering {
     match (parts_of(a), parts_of(b)) {
         (Some(a), Some(b)) => a.cmp(&b),

@@ -1,4 +1,4 @@
-//! What is recorded of one request at one stage: an `Event` of `audit.k8s.io/v1`.
+//! The `Event` of `audit.k8s.io/v1`, which records one request at one stage.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -14,9 +14,9 @@ use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
 use crate::storage;
 
-/// A longer User-Agent is cut.
+/// A longer User-Agent is truncated.
 const LONGEST_USER_AGENT: usize = 1024;
-/// Answers that unfold to more are not recorded.
+/// Responses that decompress to more than this are not recorded.
 const LARGEST: u64 = 64 << 20;
 
 /// Field order and omissions are upstream's.
@@ -45,7 +45,7 @@ pub(super) struct Event {
     object_ref: Option<ObjectReference>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<Value>,
-    /// The request's body, until it is read: by a handler, or else when the event is written.
+    /// The raw request body, until a handler decodes it or the event is written.
     #[serde(skip)]
     pub sent: Option<Vec<u8>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,13 +98,13 @@ struct ObjectReference {
     subresource: String,
 }
 
-/// What an event begins with.
+/// The initial data of an event.
 pub(super) struct Begun<'a> {
     pub level: Level,
     pub audit_id: &'a str,
     pub uri: &'a http::Uri,
     pub headers: &'a HeaderMap,
-    /// The other end of the connection.
+    /// The connection's remote address.
     pub address: Option<std::net::IpAddr>,
     pub info: &'a RequestInfo,
     pub user: Option<&'a UserInfo>,
@@ -153,7 +153,8 @@ impl Event {
             taken.constraint.as_ref().map(|verb| tree::json!({"impersonationConstraint": verb}));
     }
 
-    /// The object that was sent: its names complete the reference, the whole is kept from [`Level::Request`] on.
+    /// Records the request object. Its names complete the object reference, and the whole object is kept from
+    /// [`Level::Request`] up.
     pub fn requested(&mut self, object: Value) {
         self.named(&object);
         if self.level >= Level::Request {
@@ -163,7 +164,7 @@ impl Event {
 
     /// Completes the reference by the names in the object that was sent.
     pub fn named(&mut self, object: &Value) {
-        // Other bodies are no objects, and nobody looks at the names in them.
+        // The bodies of other verbs are not objects, so names in them are ignored.
         let is_object = matches!(self.verb.as_str(), "create" | "update");
         if let Some(reference) = self.object_ref.as_mut().filter(|_| is_object) {
             let metadata = &object["metadata"];
@@ -179,7 +180,7 @@ impl Event {
         }
     }
 
-    /// The answer. A `Status` in it is told on every level, anything else only on the last.
+    /// Records the response. A `Status` is recorded at every level, other objects only at the highest.
     pub fn answered(&mut self, code: u16, object: Option<Value>) {
         let mut status = json!({"metadata": {}});
         match &object {
@@ -200,13 +201,13 @@ impl Event {
     }
 }
 
-/// The status of a request whose client did not wait. As after any timeout, what it asked for may have been done.
+/// The status of a request whose client disconnected. As after any timeout, the operation may have succeeded.
 pub(super) fn unanswered() -> Value {
     json!({"metadata": {}, "status": "Failure", "message": "Connection closed early", "reason": "Timeout", "code": 504})
 }
 
-/// Where a request comes from: proxies' headers first, which anybody can write, the connection last (upstream
-/// `utilnet.SourceIPs`).
+/// The source IPs of a request: first those from proxy headers, which any client can set, then the
+/// connection's (upstream `utilnet.SourceIPs`).
 fn source_addresses(headers: &HeaderMap, connection: Option<std::net::IpAddr>) -> Vec<String> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // A proxy that listens on both families writes `::ffff:1.2.3.4`.
@@ -228,7 +229,8 @@ fn user_agent(headers: &HeaderMap) -> String {
     text
 }
 
-/// The object in an answer, which may be compressed. A request is read as it comes, whatever its headers claim.
+/// Decodes a response body, which may be compressed. A request body is never decompressed, whatever its
+/// headers claim.
 pub(super) fn answer(bytes: &[u8], headers: &HeaderMap, without_managed_fields: bool) -> Option<Value> {
     match headers.get(header::CONTENT_ENCODING) {
         None => object(bytes, without_managed_fields),
@@ -241,7 +243,7 @@ pub(super) fn answer(bytes: &[u8], headers: &HeaderMap, without_managed_fields: 
     }
 }
 
-/// A body as an object, whatever its form; `None` for what is none.
+/// Decodes a body in any supported encoding; `None` if it is not an object.
 pub(super) fn object(bytes: &[u8], without_managed_fields: bool) -> Option<Value> {
     let object = if envelope::is_envelope(bytes) {
         let whole = envelope::unwrap(bytes).ok()?;
@@ -258,7 +260,7 @@ pub(super) fn object(bytes: &[u8], without_managed_fields: bool) -> Option<Value
     (object.is_object() || object.is_array()).then(|| shown(object, without_managed_fields))
 }
 
-/// An object as an event has it.
+/// An object in the form that an event records.
 pub(super) fn shown(mut object: Value, without_managed_fields: bool) -> Value {
     if without_managed_fields {
         each(&mut object, &mut |object| {
@@ -272,7 +274,7 @@ pub(super) fn shown(mut object: Value, without_managed_fields: bool) -> Value {
     object
 }
 
-/// The object, and what a list or a table of objects holds.
+/// Visits the object, and the objects in a list or a table.
 fn each(object: &mut Value, change: &mut dyn FnMut(&mut Value)) {
     change(object);
     for (list, inner) in [("items", None), ("rows", Some("object"))] {

@@ -1,4 +1,4 @@
-//! The id under which a request is known in logs: `Audit-Id`, as the client names it, else our own (upstream's
+//! Audit IDs, which identify requests in logs: the client's `Audit-Id` header, or a generated ID (upstream's
 //! `WithAuditInit`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,17 +8,16 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 pub const HEADER: HeaderName = HeaderName::from_static("audit-id");
 
-/// A client's own id is cut off here.
+/// A client's ID is truncated to this length.
 const LONGEST: usize = 64;
 
-/// Makes ids that differ from each other. They need not be secret, so a counter does, spread out over a
-/// random start.
+/// Generates unique IDs. They need not be secret, so they are mixed from a counter and a random start.
 pub struct AuditIds {
     start: (u64, u64),
     count: AtomicU64,
 }
 
-/// Every bit of the input changes half of the output (the end of splitmix64).
+/// The splitmix64 finalizer: every input bit flips about half of the output bits.
 fn spread(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -33,7 +32,7 @@ impl AuditIds {
         Self { start: (a, b), count: AtomicU64::new(0) }
     }
 
-    /// The id of a request, as it goes into the answer.
+    /// The ID of a request, as a response header value.
     pub fn of(&self, headers: &HeaderMap) -> HeaderValue {
         let given = headers.get(HEADER).filter(|id| !id.is_empty());
         if let Some(id) = given {
@@ -51,7 +50,8 @@ impl AuditIds {
             digits >>= 4;
         }
         let mut id = HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        // It never comes again: HPACK is not to push what does out of its table for it (RFC 7541, 6.2.3).
+        // The value never repeats, so it must not evict useful entries from the HPACK table (RFC 7541,
+        // 6.2.3).
         id.set_sensitive(true);
         id
     }

@@ -1,8 +1,9 @@
-//! Audit: who did what, and when (upstream `apiserver/pkg/audit`).
+//! Audit logging (upstream `apiserver/pkg/audit`).
 //!
-//! An [`Auditor`] is a [`Policy`] and the [`Sink`]s that its events go to. A request that the policy wants recorded has
-//! a [`Trail`], in its extensions: whoever has something to add annotates it. Bodies are copied as they pass, and looked
-//! into once the answer has ended. Without an auditor, and for requests that no rule wants, nothing of this is done.
+//! An [`Auditor`] is a [`Policy`] and the [`Sink`]s that receive its events. An audited request has a
+//! [`Trail`] in its extensions, which any stage can annotate. Bodies are copied as they stream, and decoded
+//! after the response has ended. None of this happens without an auditor, or for requests that the policy
+//! does not record.
 
 mod event;
 pub mod ids;
@@ -38,19 +39,19 @@ use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::Body;
 
-/// Bytes of an answer that waits for its event.
+/// Maximum size in bytes of a response that is held back until its event is written.
 const HELD_BACK: usize = 1 << 20;
 
-/// What is recorded, and where it goes.
+/// The audit policy and its backends.
 pub struct Auditor {
     policy: Policy,
     sinks: Vec<Sink>,
-    /// Events written, and requests refused for want of them.
+    /// Counts of events written, and of requests rejected because auditing failed.
     events: AtomicU64,
     refused: AtomicU64,
-    /// The server ends. Connections that speak another protocol outlast its listener.
+    /// Cancelled at shutdown. Upgraded connections outlive the listener.
     ending: CancellationToken,
-    /// A task for each of those, which records its end.
+    /// One task per upgraded connection, which records its end.
     streams: TaskTracker,
 }
 
@@ -59,14 +60,14 @@ pub(crate) struct Arrival<'a> {
     pub audit_id: &'a str,
     pub info: &'a RequestInfo,
     pub address: Option<IpAddr>,
-    /// Who sent it; nobody when that could not be found out.
+    /// The user; `None` if authentication failed.
     pub user: Option<&'a UserInfo>,
-    /// Its bodies are not objects of this server. As upstream, they are not recorded: a policy that spares secrets does
-    /// not know those of an extension server.
+    /// The bodies are not objects of this server. As upstream, they are not recorded: a policy that omits
+    /// Secrets does not know an extension server's sensitive resources.
     pub is_opaque: bool,
 }
 
-/// What is gathered about one request. Cheap to clone.
+/// The audit state of one request. Cheap to clone.
 #[derive(Clone)]
 pub struct Trail(Arc<Inner>);
 
@@ -75,11 +76,11 @@ struct Inner {
     clock: Arc<dyn Clock>,
     wanted: Wanted,
     is_opaque: bool,
-    /// It is refused before anybody is known. As upstream, it has one event, whose stage is `ResponseStarted`.
+    /// The request failed authentication. As upstream, it has one event, with the stage `ResponseStarted`.
     is_unknown: bool,
     event: Mutex<Event>,
-    /// Its end has been recorded. If not, it is when nobody holds this any more: the client has hung up before the answer,
-    /// or before the change of protocols.
+    /// Whether the final event was recorded. If not, it is recorded on drop: the client disconnected before
+    /// the response or the upgrade.
     ended: AtomicBool,
 }
 
@@ -95,7 +96,7 @@ impl Auditor {
         })
     }
 
-    /// At the server's end: records the end of streams that are still open, and waits until all is out or has had its time.
+    /// At shutdown, records the end of open streams, and waits until all events are delivered or time out.
     pub async fn finish(&self) {
         self.ending.cancel();
         self.streams.close();
@@ -137,15 +138,15 @@ impl Auditor {
         })))
     }
 
-    /// Upstream's metrics of audit, in the text form.
+    /// Writes upstream's audit metrics in the Prometheus text format.
     pub(crate) fn write_metrics(&self, out: &mut String) {
         use exposition::Samples;
-        Samples::counter(out, "apiserver_audit_event_total", "Audit events that were made.")
+        Samples::counter(out, "apiserver_audit_event_total", "Audit events generated.")
             .sample(&[], self.events.load(Ordering::Relaxed));
         let help = "Requests that failed because they could not be audited.";
         Samples::counter(out, "apiserver_audit_requests_rejected_total", help)
             .sample(&[], self.refused.load(Ordering::Relaxed));
-        let help = "Audit events that were lost, by where they were to go.";
+        let help = "Audit events that were lost, by backend.";
         let mut family = Samples::counter(out, "apiserver_audit_error_total", help);
         for sink in &self.sinks {
             family.sample(&[("plugin", sink.name)], sink.lost.load(Ordering::Relaxed));
@@ -162,7 +163,7 @@ impl Inner {
         if self.is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete }
     }
 
-    /// The event as it stands, if this stage is wanted.
+    /// The encoded event, if the policy records this stage.
     fn at(&self, stage: Stage) -> Option<Bytes> {
         if !self.wanted.has(stage) {
             return None;
@@ -178,7 +179,7 @@ impl Inner {
         serde_json::to_vec(&*event).ok().map(Bytes::from)
     }
 
-    /// `tell` has one for each blocking backend, or none.
+    /// `tell` has one sender per blocking backend, or is empty.
     fn complete(&self, mut tell: Vec<oneshot::Sender<bool>>) {
         self.ended.store(true, Ordering::Release);
         if let Some(event) = self.at(self.last_stage()) {
@@ -203,12 +204,12 @@ impl Trail {
         self.0.event()
     }
 
-    /// Adds a note. The first of a name stays.
+    /// Adds an annotation. The first value for a key wins.
     pub fn annotate(&self, key: impl Into<String>, value: impl Into<String>) {
         self.event().annotations.entry(key.into()).or_insert_with(|| value.into());
     }
 
-    /// Whether events hold the objects of requests, so that notes may be as telling.
+    /// Whether events include request objects, so that annotations may reveal as much.
     pub fn has_objects(&self) -> bool {
         self.0.wanted.level >= Level::Request
     }
@@ -217,10 +218,10 @@ impl Trail {
         self.event().impersonated(taken);
     }
 
-    /// Records that the request is there, and sees to it that its body is recorded.
+    /// Records the arrival of the request, and starts capturing its body.
     ///
     /// # Errors
-    /// 500 if it cannot be recorded and must be.
+    /// 500 if the event cannot be recorded in strict mode.
     pub(crate) async fn received(
         &self,
         request: Request<Body>,
@@ -240,8 +241,8 @@ impl Trail {
         Ok(Request::from_parts(parts, body))
     }
 
-    /// The object that a handler has read out of the body, with its kind and defaults. It takes the place of what was
-    /// sent, which stays in the event of a request that does not get so far.
+    /// Records the object that a handler decoded, with its kind and defaults. It replaces the raw body, which
+    /// is recorded only for a request that fails earlier.
     pub(crate) fn decoded(&self, object: &Value) {
         let mut event = self.event();
         event.sent = None;
@@ -251,12 +252,12 @@ impl Trail {
         }
     }
 
-    /// Records the answer: its head now if the request stays open, the rest when the body has ended, or the stream that
-    /// follows a change of protocols.
+    /// Records the response: its headers now if the request is long-running, and the rest when the body or
+    /// the upgraded stream ends.
     pub(crate) async fn answered(&self, response: Response<Body>, info: &RequestInfo) -> Response<Body> {
         let (code, stays_open) = (response.status().as_u16(), info.is_long_running() && !self.0.is_unknown);
         let (parts, body) = response.into_parts();
-        // An extension server may change the protocol of any request.
+        // An extension server may upgrade any request.
         if stays_open || code == 101 {
             self.event().answered(code, None);
         }
@@ -267,16 +268,18 @@ impl Trail {
             return Response::from_parts(parts, body);
         }
         let is_short = http_body::Body::size_hint(&body).exact().is_some_and(|size| size <= HELD_BACK as u64);
-        // A failure's status is always told; one that may be another server's, if it is plainly short.
+        // A failure's status is always recorded. If it may come from another server, it must be known to be
+        // short.
         let is_told = match self.0.is_opaque {
             true => code >= 400 && is_short && !parts.headers.contains_key(http::header::CONTENT_ENCODING),
             false => code >= 400 || self.0.wanted.level == Level::RequestResponse,
         };
-        // A refusal is no stream. What comes through a proxy is a pod's or a node's, and none of the log's business.
+        // An error response is not a stream. A proxied body belongs to a pod or a node, and is not logged.
         let is_proxied = info.verb == "proxy" || info.subresource == "proxy";
         let is_whole = !stays_open || (code >= 400 && is_short && !is_proxied);
         let reads = is_told && is_whole;
-        // Who has a short answer finds its event in a blocking backend, as upstream, whose buffer holds it back.
+        // With a blocking backend, the event is written before a short response is sent. Upstream's response
+        // buffer has the same effect.
         let waits = !stays_open && is_short && self.0.wanted.has(self.0.last_stage());
         let awaited = self.0.auditor.sinks.iter().filter(|sink| waits && sink.blocks());
         let (tell, told): (Vec<_>, Vec<_>) = awaited.map(|_| oneshot::channel::<bool>()).unzip();
@@ -298,11 +301,12 @@ impl Trail {
         }
         match whole {
             Ok(bytes) => Response::from_parts(parts, crate::server::body(bytes)),
-            Err(_) => crate::response::text(502, "the answer broke off"),
+            Err(_) => crate::response::text(502, "the response was interrupted"),
         }
     }
 
-    /// The connection speaks another protocol now. The request is complete when the guard goes, or the server ends.
+    /// Records a connection upgrade. The request completes when the guard is dropped or the server shuts
+    /// down.
     pub(crate) fn switched(self) -> DropGuard {
         let auditor = self.0.auditor.clone();
         let over = auditor.ending.child_token();
@@ -316,7 +320,7 @@ impl Trail {
 
     async fn keep(&self, stage: Stage) -> bool {
         let Some(event) = self.0.at(stage) else { return true };
-        // All at once: a client may hang up while one backend blocks.
+        // Send concurrently: the client may disconnect while one backend blocks.
         let kept = join_all(self.0.auditor.sinks.iter().map(|sink| sink.keep(event.clone())));
         !kept.await.contains(&false)
     }

@@ -1,5 +1,5 @@
-//! `--audit-policy-file`: which requests are recorded, and how much of them. The first rule that fits decides
-//! (upstream `apiserver/pkg/audit/policy`).
+//! The audit policy (`--audit-policy-file`): which requests are recorded, and at what level. The first
+//! matching rule decides (upstream `apiserver/pkg/audit/policy`).
 
 use apimachinery::field::{Error as Fault, Path, aggregate};
 use apimachinery::names;
@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use crate::authentication::configuration::document;
 use crate::request::{RequestInfo, UserInfo};
 
-/// How much of a request is recorded; each level has what the one before has.
+/// How much of a request is recorded. Each level includes the previous one.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Level {
     /// Nothing.
     #[default]
     None,
-    /// Who, what, when, and the answer's status.
+    /// The user, verb, resource, time and response status.
     Metadata,
-    /// The object that was sent, too.
+    /// Also the request object.
     Request,
-    /// The object that was answered, too.
+    /// Also the response object.
     RequestResponse,
 }
 
@@ -27,10 +27,10 @@ pub enum Level {
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub enum Stage {
     RequestReceived,
-    /// Of requests that stay open: the answer's head is sent.
+    /// The response headers of a long-running request have been sent.
     ResponseStarted,
     ResponseComplete,
-    /// Named by policies; no request panics here.
+    /// Accepted in policies, but no request panics here.
     Panic,
 }
 
@@ -66,7 +66,7 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What the policy says about one request.
+/// The policy's decision for one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
     pub level: Level,
@@ -99,10 +99,10 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 }
 
 impl Policy {
-    /// Reads a policy and checks it.
+    /// Parses and validates a policy.
     ///
     /// # Errors
-    /// What is wrong with it: all of it.
+    /// All validation errors.
     pub fn parse(text: &str) -> Result<Self, String> {
         let value = document(text, "audit.k8s.io", "Policy", &["v1"])?;
         let policy: Self = tree::from_value(value).map_err(|e| format!("failed decoding: {e}"))?;
@@ -125,7 +125,7 @@ impl Policy {
         faults
     }
 
-    /// What is recorded of a request. `user` is who sent it.
+    /// Decides what is recorded of a request from `user`.
     pub fn wanted(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Wanted {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info));
         let more = rule.map_or(&[][..], |rule| &rule.omit_stages);

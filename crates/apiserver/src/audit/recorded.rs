@@ -1,4 +1,4 @@
-//! Bodies that are looked at when they have ended.
+//! A body wrapper that captures the bytes, and reports them when the body ends.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 
 use crate::server::{Body, BoxError};
 
-/// A longer body is not kept: what is recorded of it is nothing.
+/// A longer body is not recorded at all.
 const LARGEST: usize = 64 << 20;
 
 type Done = Box<dyn FnOnce(Vec<u8>) + Send>;
@@ -51,7 +51,7 @@ impl http_body::Body for Recorded {
                         copy.extend_from_slice(data);
                     }
                 }
-                // Nobody polls again for an end that is known already.
+                // A body that reports its end is not polled again.
                 if self.body.is_end_stream() {
                     self.finish();
                 }

@@ -1,4 +1,4 @@
-//! The way of an event out: a queue to a file's writer or to a webhook.
+//! The queue between requests and an audit backend, which is a log file or a webhook.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,35 +7,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// Bytes of events that may wait beside the full queue of a blocking backend. Many watches may end at once, but clients that
-/// hang up on a backend that is stuck could leave events without end.
+/// Bytes of events that may overflow the full queue of a blocking backend. Many watches may end at once, but
+/// clients that disconnect while a backend is stuck could leave an unbounded number of events.
 const OVERFLOW: usize = 128 << 20;
-/// About what such an event takes beside its text.
+/// The approximate memory overhead of an overflowing event.
 const WAITING: usize = 512;
-/// How long a backend is waited for: a webhook at each try, and any by a server that ends.
+/// The timeout of each webhook attempt, and of flushing any backend at shutdown.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// `--audit-log-mode`, `--audit-webhook-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Nobody waits; what does not fit into the queue is lost, and counted.
+    /// Requests do not wait. Events that do not fit into the queue are dropped and counted.
     Batch,
-    /// Requests wait until their events are kept.
+    /// Requests wait until their events are written.
     Blocking,
-    /// And a request whose arrival cannot be recorded is refused.
+    /// Also rejects a request whose arrival cannot be recorded.
     BlockingStrict,
 }
 
-/// One event on its way.
+/// A queued event.
 pub struct Entry {
-    /// JSON, without a line's end. Empty for a server that ends, and waits for what was sent before.
+    /// JSON, without a newline. An empty event is the flush marker at shutdown.
     pub event: Bytes,
-    /// Told whether it is kept, if somebody waits for that.
+    /// Receives whether the event was written, if a request waits for that.
     pub kept: Option<oneshot::Sender<bool>>,
     loss: Loss,
 }
 
-/// Counts an event that goes without having been kept, wherever that is: who waited for it may have hung up.
+/// Counts an event that is dropped unwritten at any point, because its waiting request may be gone.
 struct Loss(Option<Arc<AtomicU64>>);
 
 impl Drop for Loss {
@@ -47,17 +47,17 @@ impl Drop for Loss {
 }
 
 impl Entry {
-    /// One that nobody asks about.
+    /// An entry that no request waits for.
     pub fn new(event: Bytes) -> Entry {
         Entry { event, kept: None, loss: Loss(None) }
     }
 
-    /// It is out, or lost.
+    /// Marks the event as written or lost.
     pub fn done(mut self, is_kept: bool) {
         if is_kept {
             self.loss.0 = None;
         }
-        // Counted before anybody is told.
+        // Count the loss before notifying the waiting request.
         drop(self.loss);
         if let Some(kept) = self.kept {
             let _ = kept.send(is_kept);
@@ -78,7 +78,7 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// A sink and where its events come out. `room` is how many may wait.
+    /// Creates a sink and the receiver of its events. `room` is the queue capacity.
     pub fn new(name: &'static str, mode: Mode, room: usize) -> (Sink, mpsc::Receiver<Entry>) {
         let (queue, entries) = mpsc::channel(room.max(1));
         let overflow = Arc::new(Semaphore::new(OVERFLOW));
@@ -94,7 +94,7 @@ impl Sink {
         self.mode != Mode::Batch
     }
 
-    /// False if the request must not go on without this event.
+    /// Submits an event. Returns false if it was lost and the request must be rejected.
     pub(super) async fn keep(&self, event: Bytes) -> bool {
         if self.mode == Mode::Batch {
             self.send(event, None);
@@ -102,7 +102,8 @@ impl Sink {
         }
         let (told, kept) = oneshot::channel();
         let entry = self.entry(event, Some(told));
-        // Waiting here, it goes with a client that hangs up. But half of the room is for last events, which cannot wait.
+        // An event that waited here would be lost if the client disconnects. But half of the overflow is
+        // reserved for final events, which cannot wait.
         let left =
             if self.overflow.available_permits() > OVERFLOW / 2 { self.offer(entry) } else { Some(entry) };
         if let Some(entry) = left {
@@ -111,9 +112,9 @@ impl Sink {
         kept.await.unwrap_or(false) || self.mode == Mode::Blocking
     }
 
-    /// Waits until everything that was sent before is out, or lost. For the end only: it holds up what comes later.
+    /// Waits until all earlier events are written or lost. Only for shutdown, because it blocks later events.
     pub(super) async fn flush(&self) {
-        // What waits beside the queue must not be overtaken.
+        // Do not overtake overflowing events.
         drop(self.overflow.acquire_many(OVERFLOW as u32).await);
         let (told, done) = oneshot::channel();
         if self.queue.send(Entry { event: Bytes::new(), kept: Some(told), loss: Loss(None) }).await.is_ok() {
@@ -123,16 +124,17 @@ impl Sink {
 
     async fn finish(&self) {
         if tokio::time::timeout(PATIENCE, self.flush()).await.is_err() {
-            tracing::warn!(backend = self.name, "ending before all audit events are out");
+            tracing::warn!(backend = self.name, "shutting down before all audit events are written");
         }
     }
 
-    /// Without waiting, for ends of requests: they may come when nobody is there to wait.
+    /// Submits a request's final event without waiting, because no task may be left to wait.
     pub(super) fn send(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) {
         drop(self.offer(self.entry(event, kept)));
     }
 
-    /// Puts it into the queue or, for a blocking backend, lets it wait beside that. Gives it back if there is no room.
+    /// Queues an entry or, for a blocking backend, adds it to the overflow. Returns the entry if there is no
+    /// space.
     fn offer(&self, entry: Entry) -> Option<Entry> {
         let Err(mpsc::error::TrySendError::Full(entry)) = self.queue.try_send(entry) else { return None };
         let (true, Ok(runtime)) = (self.blocks(), tokio::runtime::Handle::try_current()) else {
@@ -149,7 +151,7 @@ impl Sink {
     }
 }
 
-/// At the server's end: waits until what was recorded is out, but not for ever. No backend waits for another.
+/// At shutdown, flushes all backends concurrently, with a timeout.
 pub(super) async fn finish(sinks: &[Sink]) {
     futures::future::join_all(sinks.iter().map(Sink::finish)).await;
 }
@@ -162,7 +164,8 @@ mod tests {
     async fn what_waits_for_a_backend_that_is_stuck_has_a_limit() {
         let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
         let event = Bytes::from(vec![b' '; OVERFLOW / 100 - WAITING]);
-        // One in the queue, a hundred beside it. The second time the room is there again.
+        // One event fits in the queue and a hundred in the overflow. In the second round the space is free
+        // again.
         for lost in [9, 18] {
             (0..110).for_each(|_| sink.send(event.clone(), None));
             assert_eq!(sink.lost.load(Ordering::Relaxed), lost);
@@ -198,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn an_event_outlives_its_client_and_its_loss_is_counted() {
         let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
-        // One is in the queue, the other beside it.
+        // One event is in the queue, the other in the overflow.
         for _ in 0..2 {
             assert!(futures::FutureExt::now_or_never(sink.keep(Bytes::from_static(b"{}"))).is_none());
         }

@@ -1,4 +1,4 @@
-//! `--audit-webhook-config-file`: events go to another program, as `EventList`s of `audit.k8s.io/v1`.
+//! The audit webhook backend (`--audit-webhook-config-file`), which posts `EventList`s of `audit.k8s.io/v1`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use tokio::time::{Instant, timeout_at};
 use super::sink::{Entry, PATIENCE};
 use crate::remote::{Endpoint, Error};
 
-/// Deliveries under way. Each holds its events, so a webhook that hangs must not get more and more.
+/// Maximum concurrent deliveries. Each holds its events, so this bounds memory when the webhook hangs.
 const AT_ONCE: usize = 16;
 
-/// How events are gathered. Upstream's defaults are [`Batches::default`].
+/// Batching settings. Upstream's defaults are [`Batches::default`].
 #[derive(Clone, Copy, Debug)]
 pub struct Batches {
     /// `--audit-webhook-batch-max-size`.
     pub size: usize,
-    /// `--audit-webhook-batch-max-wait`: the first of a batch waits no longer.
+    /// `--audit-webhook-batch-max-wait`: the longest that the first event of a batch waits.
     pub wait: Duration,
 }
 
@@ -28,8 +28,8 @@ impl Default for Batches {
     }
 }
 
-/// Delivers what comes until nobody sends any more, several batches at a time and so in no sure order. A batch that cannot
-/// be delivered is lost, after the tries that [`Endpoint::deliver`] makes.
+/// Delivers events until the channel closes. Batches are sent concurrently, so their order is not guaranteed.
+/// A batch is dropped if it still fails after the retries of [`Endpoint::deliver`].
 pub async fn deliver(endpoint: Endpoint, entries: mpsc::Receiver<Entry>, batches: Batches) {
     let endpoint = Arc::new(endpoint);
     let post = move |text: Bytes| {
@@ -45,7 +45,7 @@ where
 {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     while let Some(first) = entries.recv().await {
-        // Before gathering, so that what comes meanwhile goes along.
+        // Acquire a slot before batching, so that events that arrive meanwhile join the batch.
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let batch = gather(first, &mut entries, batches).await;
         let (flushes, events): (Vec<Entry>, Vec<Entry>) =
@@ -60,14 +60,14 @@ where
             drop(place);
         }
         for flush in flushes {
-            // With all places free, nothing is under way.
+            // Acquiring all slots waits for all deliveries.
             drop(places.acquire_many(AT_ONCE as u32).await);
             flush.done(true);
         }
     }
 }
 
-/// Tells events what has become of them.
+/// Reports the delivery result to each entry.
 async fn settle(mut events: Vec<Entry>, answer: impl Future<Output = Result<Bytes, Error>>) {
     // The list has a copy.
     for entry in &mut events {
@@ -75,15 +75,15 @@ async fn settle(mut events: Vec<Entry>, answer: impl Future<Output = Result<Byte
     }
     let answer = answer.await;
     if let Err(error) = &answer {
-        tracing::warn!(events = events.len(), "delivering audit events: {error}");
+        tracing::warn!(events = events.len(), "failed to deliver audit events: {error}");
     }
     for entry in events {
         entry.done(answer.is_ok());
     }
 }
 
-/// Who waits for an event waits for no batch, but what is there already goes along: else each would wait for the
-/// deliveries of all before it, one after the other.
+/// Collects a batch. An event that a request waits for is sent at once, together with those already queued.
+/// Otherwise each would wait for all earlier deliveries in turn.
 async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>, batches: Batches) -> Vec<Entry> {
     let until = Instant::now() + batches.wait;
     let mut is_awaited = first.kept.is_some();
@@ -100,7 +100,8 @@ async fn gather(first: Entry, entries: &mut mpsc::Receiver<Entry>, batches: Batc
     batch
 }
 
-/// `None` without events. They are not read again: one may be deeper than a reader goes, and its client has chosen that.
+/// Builds an `EventList`; `None` without events. Events are not parsed again, because a client can make one
+/// exceed the parser's depth limit.
 fn list(batch: &[Entry]) -> Option<Bytes> {
     let mut events = batch.iter().map(|entry| &entry.event).filter(|event| !event.is_empty());
     let mut text = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
@@ -149,7 +150,8 @@ mod tests {
         }
     }
 
-    /// A webhook that gets one event at a time and never answers to `"hang"`; and the lists that it has got.
+    /// A webhook that gets one event at a time and never responds to `"hang"`, and the lists that it
+    /// received.
     fn webhook(mode: Mode) -> (Sink, mpsc::UnboundedReceiver<Bytes>) {
         let (sink, entries) = Sink::new("webhook", mode, 100);
         let (note, got) = mpsc::unbounded_channel::<Bytes>();

@@ -1,5 +1,5 @@
-//! Bootstrap tokens (`abcdef.0123456789abcdef`): a Secret of `kube-system` is the record (upstream
-//! `plugin/pkg/auth/authenticator/token/bootstrap`).
+//! Authentication by bootstrap tokens (`abcdef.0123456789abcdef`), which are stored as Secrets in
+//! `kube-system` (upstream `plugin/pkg/auth/authenticator/token/bootstrap`).
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::{Lookup, UserInfo, authenticated, same};
 const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const GROUP: &str = "system:bootstrappers";
 
-/// `None` if this is no such token, or no usable one: that is never an error upstream, the caller says 401.
+/// `None` if this is not a usable bootstrap token. As upstream, that is not an error; the caller returns 401.
 pub fn authenticate(token: &str, lookup: &Lookup, now: Timestamp) -> Result<Option<Arc<UserInfo>>, String> {
     let Some((id, secret)) = parse(token) else { return Ok(None) };
     let name = format!("bootstrap-token-{id}");

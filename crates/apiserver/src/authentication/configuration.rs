@@ -1,6 +1,7 @@
-//! `--authentication-config`: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` says whose tokens are good
-//! and which paths are open to anybody. The `--oidc-*` flags are the same thing with less to say. Rules and words
-//! are upstream's (`apiserver/pkg/apis/apiserver/validation`); of all that is wrong, all is told.
+//! Structured authentication configuration (`--authentication-config`). An `AuthenticationConfiguration` of
+//! `apiserver.config.k8s.io` lists the JWT issuers, and the paths that allow anonymous access. The `--oidc-*`
+//! flags are a subset of it. Validation rules and messages are upstream's
+//! (`apiserver/pkg/apis/apiserver/validation`), and all errors are reported.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use tree::{List, Value};
 
 use super::oidc::claims::{Mapper, Rule, Source};
 
-/// What a configuration file says.
+/// The contents of a configuration file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Configuration {
@@ -21,12 +22,12 @@ pub struct Configuration {
     pub anonymous: Option<Anonymous>,
 }
 
-/// Who offers nothing.
+/// Settings for requests without credentials.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Anonymous {
     pub enabled: bool,
-    /// Only at these paths; none: everywhere.
+    /// The paths that allow anonymous access; all paths if empty.
     pub conditions: Vec<AnonymousCondition>,
 }
 
@@ -47,7 +48,7 @@ impl Anonymous {
     }
 }
 
-/// Whose tokens, and what they say about a user.
+/// A JWT issuer, and the mapping of its claims to a user.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct JwtAuthenticator {
@@ -63,7 +64,7 @@ pub struct Issuer {
     pub url: String,
     #[serde(rename = "discoveryURL")]
     pub discovery_url: String,
-    /// PEM; empty: those that the machine believes.
+    /// CA certificates in PEM; if empty, the system's roots are used.
     pub certificate_authority: String,
     pub audiences: Vec<String>,
     pub audience_match_policy: String,
@@ -117,7 +118,7 @@ pub struct UserValidationRule {
     pub message: String,
 }
 
-/// Why a configuration is not taken.
+/// Why a configuration is rejected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("{0}")]
@@ -129,11 +130,10 @@ pub enum Error {
 /// The group of configuration files.
 pub(crate) const GROUP: &str = "apiserver.config.k8s.io";
 
-/// A document of this group and kind, in YAML or JSON, without `apiVersion` and `kind`. What is null
-/// is absent.
+/// Parses a YAML or JSON document of this group and kind. Removes `apiVersion`, `kind` and null fields.
 ///
 /// # Errors
-/// When it is none, or of another kind.
+/// If the text is invalid or of another kind.
 pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -> Result<Value, String> {
     let mut value = crate::admission::configuration::parse(text)?;
     let object = value.as_object_mut().ok_or_else(|| format!("expected {kind}"))?;
@@ -154,21 +154,21 @@ pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -
 }
 
 impl Configuration {
-    /// Reads a file's text; nothing in it is checked yet.
+    /// Parses a file without validating it.
     ///
     /// # Errors
-    /// When it is no such configuration.
+    /// If it is not an `AuthenticationConfiguration`.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let value = document(text, GROUP, "AuthenticationConfiguration", &["v1", "v1beta1", "v1alpha1"]);
         let value = value.map_err(Error::Syntax)?;
         tree::from_value(value).map_err(|e| Error::Syntax(format!("strict decoding error: {e}")))
     }
 
-    /// Checks everything, and compiles what is to be evaluated. `own` are the issuers of service account tokens,
-    /// which nobody else may be.
+    /// Validates the configuration and compiles its expressions. `own` are the service account issuers, which
+    /// no JWT authenticator may use.
     ///
     /// # Errors
-    /// Every fault.
+    /// All validation errors.
     pub fn compile(&self, own: &[String]) -> Result<Vec<(Issuer, Mapper)>, Error> {
         let mut faults = Vec::new();
         let root = Path::new("jwt");
@@ -436,7 +436,7 @@ fn prefixed(
     }
 }
 
-/// `domain/path`, in lower case, and not of Kubernetes' own.
+/// A key must be a lower-case `domain/path` outside the Kubernetes domains.
 fn check_key(key: &str, path: &Path<'_>, faults: &mut Vec<Fault>) {
     let (domain, rest) = key.split_once('/').unwrap_or((key, ""));
     if key.is_empty() {
@@ -464,12 +464,12 @@ fn check_key(key: &str, path: &Path<'_>, faults: &mut Vec<Fault>) {
     }
 }
 
-/// What the `--oidc-*` flags say.
+/// The values of the `--oidc-*` flags.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     pub issuer_url: String,
     pub client_id: String,
-    /// PEM; empty: those that the machine believes.
+    /// CA certificates in PEM; if empty, the system's roots are used.
     pub authorities: String,
     pub username_claim: String,
     pub username_prefix: String,
@@ -482,7 +482,7 @@ impl From<Flags> for JwtAuthenticator {
     fn from(flags: Flags) -> Self {
         let prefix = match (flags.username_prefix.as_str(), flags.username_claim.as_str()) {
             ("-", _) | ("", "email") => String::new(),
-            // Claims of different issuers must not meet.
+            // The prefix keeps users of different issuers apart.
             ("", _) => format!("{}#", flags.issuer_url),
             (prefix, _) => prefix.to_owned(),
         };

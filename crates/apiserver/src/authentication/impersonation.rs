@@ -1,10 +1,9 @@
-//! `Impersonate-*` headers: one user acts as another (upstream `endpoints/filters/impersonation`).
+//! User impersonation through the `Impersonate-*` headers (upstream `endpoints/filters/impersonation`).
 //!
-//! There are several ways in which that may be allowed, tried in order (KEP-5284, constrained impersonation): as
-//! the node that a service account's own pod runs on, as any node, as a service account, as another user. Each
-//! asks whether the request may be made so (`impersonate-on:<mode>:<verb>`) and whether every part of that
-//! identity may be taken (`impersonate:<mode>`). The last is the way of old: `impersonate` on every part,
-//! whatever the request.
+//! The modes of constrained impersonation (KEP-5284) are tried in order: as the node that a service account's
+//! own pod runs on, as any node, as a service account, as another user. Each mode authorizes the request
+//! (`impersonate-on:<mode>:<verb>`) and every part of the identity (`impersonate:<mode>`). The legacy mode
+//! comes last: `impersonate` on every part, whatever the request.
 
 use apimachinery::status::Status;
 use apimachinery::{names, percent};
@@ -19,27 +18,27 @@ const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
 const NODES: &str = "system:nodes";
-/// In a service account's `extra`: where the pod of its token runs.
+/// The key in a service account's `extra` for the node of its token's pod.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
-/// From here on one question about all of them is asked first.
+/// With this many values or more, one wildcard check for all of them is tried first.
 const MANY: usize = 4;
 
-/// Says whether somebody may do something, or gives the denial.
+/// Authorizes an action for a user, or returns the denial.
 pub type May<'a> = dyn Fn(&UserInfo, &Attributes<'_>) -> Result<(), Box<Status>> + 'a;
 
-/// An identity that somebody has taken.
+/// An impersonated identity.
 #[derive(Debug)]
 pub struct Impersonation {
     pub user: UserInfo,
-    /// The verb that allowed it, `impersonate:user-info` and the like; none for plain `impersonate`.
+    /// The verb that allowed it, such as `impersonate:user-info`; `None` for plain `impersonate`.
     pub constraint: Option<String>,
 }
 
-/// Whom the headers of `user`'s request name, if anybody. `request` is what is to be done.
+/// The identity that the headers of `user`'s request ask for, if any. `request` has the request's attributes.
 ///
 /// # Errors
-/// 403 if that identity may not be taken, in no way: the denial of the first. 400 if the headers name parts of
-/// nobody.
+/// 403 with the first mode's denial if no mode allows it. 400 if the headers give parts of an identity
+/// without a user name.
 pub fn impersonate(
     user: &UserInfo,
     headers: &HeaderMap,
@@ -57,7 +56,7 @@ pub fn impersonate(
     Err(denial.unwrap_or_else(|| Status::internal("all impersonation modes failed")))
 }
 
-/// Whom the headers name, as they stand.
+/// The identity in the headers, not yet authorized.
 fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     // Most requests have none of them.
     if !headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
@@ -83,7 +82,8 @@ fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     }
 }
 
-/// A user as upstream shows one (`%#v`), but only the beginning of each list: in HTTP/2 one byte repeats a header of kilobytes.
+/// Formats a user as upstream does (`%#v`), but truncates each list: in HTTP/2, one byte can repeat a header
+/// of kilobytes.
 fn shown(user: &UserInfo) -> String {
     const SHOWN: usize = 4;
     let list = |values: &[String]| {
@@ -242,7 +242,7 @@ impl Mode {
     }
 }
 
-/// What is wrong with a part of `extra`, for the modes that are strict about it.
+/// Validates an entry of `extra`, for the modes that require it.
 fn fault(key: &str, values: &[String]) -> Option<String> {
     let (domain, path) = key.split_once('/').unwrap_or((key, ""));
     if key.is_empty() {
@@ -267,7 +267,7 @@ fn fault(key: &str, values: &[String]) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Who asks, with which headers, what is allowed, and who comes out of it.
+    /// The requesting user, the headers, the permissions, and the resulting user.
     type Case<'a> = (&'a UserInfo, &'a [(&'static str, &'a str)], &'a [&'a str], Result<&'a str, &'a str>);
 
     #[test]

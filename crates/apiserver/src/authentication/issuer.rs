@@ -1,5 +1,5 @@
-//! What relying parties need to verify service account tokens by themselves: `/.well-known/openid-configuration`
-//! and `/openid/v1/jwks`.
+//! Service account issuer discovery, which lets relying parties verify tokens:
+//! `/.well-known/openid-configuration` and `/openid/v1/jwks`.
 
 use tree::{List, Value, json};
 
@@ -10,7 +10,7 @@ pub const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 pub const JWKS_PATH: &str = "/openid/v1/jwks";
 pub const JWKS_MEDIA_TYPE: &str = "application/jwk-set+json";
 
-/// The discovery document of the first issuer. `jwks_uri` is where [`jwks`] is reached from outside.
+/// The discovery document of the first issuer. `jwks_uri` is the external URL of [`jwks`].
 pub fn configuration(verifier: &Verifier, jwks_uri: &str) -> Value {
     let mut algorithms: Vec<&str> = Vec::new();
     for key in &verifier.keys().published {

@@ -1,4 +1,4 @@
-//! Who makes service account tokens, with which key, and for how long.
+//! Issuing of service account tokens: the issuer, the signing key and the lifetime limits.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::signer::Signer;
 /// Issues tokens.
 pub struct Issuer {
     pub issuer: String,
-    /// `--service-account-max-token-expiration`, in seconds: longer lives are cut off.
+    /// `--service-account-max-token-expiration`, in seconds. Longer lifetimes are capped.
     pub longest_seconds: Option<i64>,
     /// `--service-account-extend-token-expiration`: tokens of old clients last [`Issuer::extended_seconds`].
     pub extend: bool,
@@ -28,10 +28,10 @@ impl Issuer {
         Self { issuer: issuer.into(), longest_seconds: None, extend: true, key: Key::Own(Box::new(key)) }
     }
 
-    /// Without `longest_seconds`, the signer's limit holds.
+    /// Creates an issuer with an external signer. Without `longest_seconds`, the signer's limit applies.
     ///
     /// # Errors
-    /// When that is shorter.
+    /// If the signer's limit is shorter than `longest_seconds`.
     pub fn of_signer(
         issuer: String,
         signer: Arc<Signer>,
@@ -42,13 +42,13 @@ impl Issuer {
             let [given, limit] = [longest, signer.longest_seconds]
                 .map(|seconds| format_duration(seconds.saturating_mul(1_000_000_000)));
             return Err(format!(
-                "--service-account-max-token-expiration is {given}, but the signer signs for {limit} at most"
+                "--service-account-max-token-expiration is {given}, but the signer's maximum is {limit}"
             ));
         }
         Ok(Self { issuer, longest_seconds: Some(longest), extend: true, key: Key::Signer(signer) })
     }
 
-    /// The life of a token that is extended.
+    /// The lifetime of an extended token.
     pub fn extended_seconds(&self) -> i64 {
         match &self.key {
             Key::Own(_) => EXTENDED_SECONDS,
@@ -57,7 +57,7 @@ impl Issuer {
     }
 
     /// # Errors
-    /// Why it was not signed.
+    /// If signing fails.
     pub async fn issue(&self, request: Request<'_>) -> Result<String, String> {
         let claims = claims(&self.issuer, request);
         match &self.key {

@@ -1,4 +1,5 @@
-//! The keys that verify service account tokens: those of files, or what a [`signer`](super::signer) has told last.
+//! The keys that verify service account tokens: from files, or the latest from an external
+//! [`signer`](super::signer).
 
 use std::sync::Arc;
 
@@ -6,16 +7,16 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::jwt::VerifyingKey;
 
-/// Seconds for which relying parties may keep the keys of files.
+/// How many seconds relying parties may cache keys that come from files.
 const KEPT: i64 = 3600;
 
 pub struct KeySet {
     pub(super) verifying: Vec<Arc<VerifyingKey>>,
-    /// Those that relying parties are shown.
+    /// The keys that are published to relying parties.
     pub published: Vec<Arc<VerifyingKey>>,
-    /// The ids of those that verify old tokens and must not sign new ones.
+    /// The IDs of keys that verify old tokens but must not sign new ones.
     pub(super) excluded: Vec<String>,
-    /// When a signer has told them, and for how many seconds they hold.
+    /// When the signer returned the keys, and for how many seconds they are valid.
     pub(super) told: Option<(Timestamp, i64)>,
 }
 
@@ -29,7 +30,7 @@ impl KeySet {
         self.verifying.iter().any(|key| key.id == id)
     }
 
-    /// For how many more seconds they hold.
+    /// The remaining validity, in seconds.
     pub fn seconds_left(&self, now: Timestamp) -> i64 {
         let Some((told, seconds)) = self.told else { return KEPT };
         let age = now.duration_since(told).max(SignedDuration::ZERO);

@@ -1,5 +1,6 @@
-//! Service account tokens of old: kept in a Secret of type `kubernetes.io/service-account-token`, without an end
-//! and, as a rule, without an audience (upstream `pkg/serviceaccount/legacy.go`). They die with the Secret.
+//! Legacy service account tokens (upstream `pkg/serviceaccount/legacy.go`). They are stored in a Secret of
+//! type `kubernetes.io/service-account-token`, never expire, and usually have no audience. Deleting the
+//! Secret revokes them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +14,7 @@ use super::remarks::{Remark, Uses};
 use super::{Authenticated, Lookup, UserInfo, authenticated, same, service_account};
 
 pub const ISSUER: &str = "kubernetes/serviceaccount";
-/// A Secret with this label is not taken any more.
+/// The token of a Secret with this label is rejected.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// The day of the last use, `2026-11-21`.
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
@@ -34,19 +35,19 @@ pub(super) struct Claims {
     uid: String,
 }
 
-/// Secrets whose tokens were used, by namespace and name, until somebody notes that on them.
+/// Secrets whose tokens were used, by namespace and name, until the use is recorded on them.
 #[derive(Default)]
 pub struct Used(Mutex<BTreeSet<(String, String)>>);
 
 impl Used {
-    /// What was used since the last call.
+    /// Returns the Secrets used since the last call.
     pub fn take(&self) -> BTreeSet<(String, String)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Checks a token of this issuer whose signature is good. `shared`: which of the audiences that it names count, or why none does.
-/// `lookup`: whether the objects behind it must exist, and where they are.
+/// Validates a legacy token whose signature is verified. `shared` returns its accepted audiences, or why
+/// there are none. If `lookup` is given, the token's Secret and service account must exist in it.
 pub(super) fn authenticate(
     token: &str,
     claims: Claims,
@@ -75,7 +76,8 @@ pub(super) fn authenticate(
     if let Some(lookup) = lookup {
         let Claims { namespace, secret: secret_name, account: name, .. } = &claims;
         let (secret, account) = objects(token, &claims, lookup)?;
-        // Also if it is refused below: the cleaner deletes a marked Secret only if nobody tries it any more.
+        // Record the use even if the token is rejected below: the cleaner deletes an invalidated Secret only
+        // if it is no longer tried.
         used.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -1,10 +1,11 @@
-//! Who is asking? [`Authenticator::identify`] tries a proxy's headers, the client certificate, the bearer token, then
-//! one among a WebSocket's protocols, and only where none was offered the anonymous user. If some were offered and none
-//! is good, that is 401, never anonymous.
+//! Authentication. [`Authenticator::identify`] tries a front proxy's headers, the client certificate, the
+//! bearer token, and a token in the WebSocket subprotocols. A request is anonymous only if it has no
+//! credential at all. If it has credentials and none is valid, the result is 401.
 //!
-//! One file per kind of credential: [`request_header`], [`x509`], [`service_account`] (over [`jwt`]),
-//! [`legacy_token`], [`token_file`], [`bootstrap_token`], [`oidc`] (set by [`configuration`]), [`token_webhook`].
-//! [`impersonation`] lets one user act as another, [`issuer`] publishes the keys, which a [`signer`] may hold.
+//! There is one file per kind of credential: [`request_header`], [`x509`], [`service_account`] (over
+//! [`jwt`]), [`legacy_token`], [`token_file`], [`bootstrap_token`], [`oidc`] (set by [`configuration`]),
+//! [`token_webhook`]. [`impersonation`] lets one user act as another, and [`issuer`] publishes the keys,
+//! which an external [`signer`] may hold.
 
 pub mod bootstrap_token;
 pub mod configuration;
@@ -50,11 +51,11 @@ pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// Reads the newest stored object: `(resource, namespace, name)`, all of the core group.
 pub type Lookup = dyn Fn(&str, &str, &str) -> Option<Value> + Send + Sync;
 
-/// A proven identity.
+/// An authenticated identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authenticated {
     pub user: Arc<UserInfo>,
-    /// The audiences that the credential and the server share. Empty where credentials have none.
+    /// The audiences that the credential and the server share. Empty for credentials without audiences.
     pub audiences: Vec<String>,
     pub remarks: Vec<Remark>,
 }
@@ -65,14 +66,15 @@ impl From<Arc<UserInfo>> for Authenticated {
     }
 }
 
-/// Why a token is not good here.
+/// Why a token was rejected locally.
 #[derive(Debug)]
 pub struct Fault {
     why: String,
-    /// It is a new token of the cluster, and what it names may be on its way from another server. Old ones and those for
-    /// others are in strangers' hands, who must not fill the store's queue, where writes wait too.
+    /// The token is recent and meant for this cluster, so its objects may not have been replicated here yet.
+    /// Old tokens and those for other audiences may be held by untrusted clients, which must not fill the
+    /// store's queue and delay writes.
     may_be_early: bool,
-    /// It names a key that the signer may have by now.
+    /// The token names an unknown key, which the signer may have by now.
     lacks_key: bool,
 }
 
@@ -82,12 +84,12 @@ impl From<String> for Fault {
     }
 }
 
-/// Who has sent a request.
+/// The result of authenticating a request.
 pub struct Sender {
-    /// 401 with upstream's body if what they offer is not good, or if they offer nothing and anonymous requests are off
-    /// there. Why a credential failed is logged and not told.
+    /// 401 with upstream's body if the credentials are invalid, or if there are none and the path does not
+    /// allow anonymous requests. The reason for a failure is logged, and not returned to the client.
     pub user: Result<Arc<UserInfo>, Status>,
-    /// Neither a good credential nor a bad one.
+    /// The request had no credential, valid or invalid.
     pub offers_nothing: bool,
     pub remarks: Vec<Remark>,
 }
@@ -98,22 +100,22 @@ impl From<Status> for Sender {
     }
 }
 
-/// How users prove who they are. Absent parts are off.
+/// The configured authenticators. An absent one is disabled.
 #[derive(Default)]
 pub struct Config {
     pub anonymous: bool,
-    /// With [`Config::anonymous`]: only there, if there are any.
+    /// If not empty, limits [`Config::anonymous`] to these paths.
     pub anonymous_paths: Vec<configuration::AnonymousCondition>,
-    /// A proxy that is believed; its headers come before any other credential.
+    /// The trusted front proxy. Its headers take precedence over any other credential.
     pub request_header: Option<request_header::Verifier>,
     pub x509: Option<Arc<x509::Verifier>>,
     pub service_accounts: Option<Arc<service_account::Verifier>>,
     pub token_file: Option<token_file::Tokens>,
     /// `--enable-bootstrap-token-auth`.
     pub bootstrap_tokens: bool,
-    /// Whose tokens are good besides the server's own.
+    /// External JWT issuers.
     pub issuers: Vec<Arc<oidc::Issuer>>,
-    /// Asked last.
+    /// Tried last.
     pub webhook: Option<token_webhook::Webhook>,
 }
 
@@ -125,7 +127,7 @@ pub struct Authenticator {
     cache: Cache<Authenticated>,
 }
 
-/// How long a token that was found good is taken for good, as upstream.
+/// How long a valid token is cached, as upstream.
 const TOKEN_CACHE: SignedDuration = SignedDuration::from_secs(10);
 const TOKEN_CACHE_ENTRIES: usize = 4096;
 
@@ -138,16 +140,16 @@ impl Authenticator {
         Self { config, anonymous, issuers, cache: Cache::default() }
     }
 
-    /// Believes other issuers from now on, and lets others in without a credential.
+    /// Replaces the JWT issuers and the anonymous access settings.
     pub fn reconfigure(&self, issuers: Vec<Arc<oidc::Issuer>>, anonymous: configuration::Anonymous) {
         self.issuers.store(Arc::new(issuers));
         self.anonymous.store(Arc::new(anonymous));
         self.cache.clear();
     }
 
-    /// Finds out who sent these headers over a connection with this peer certificate, for this path.
+    /// Authenticates a request from its headers, peer certificate and path.
     ///
-    /// `catch_up` waits for what other servers have written, and says whether `lookup` may find more than it has.
+    /// `catch_up` waits for the writes of other servers, and returns whether `lookup` may now find more.
     pub async fn identify<F: Future<Output = bool>>(
         &self,
         peer: &Peer,
@@ -158,7 +160,7 @@ impl Authenticator {
         now: Timestamp,
     ) -> Sender {
         let mut found = self.by_peer(peer, headers, now).map(|user| user.map(Authenticated::from));
-        // The first that is good counts, whatever was bad before it.
+        // The first valid credential wins, even after invalid ones.
         if !matches!(found, Ok(Some(_)))
             && let Some(token) = http_plumbing::server::bearer_token(headers)
         {
@@ -190,7 +192,7 @@ impl Authenticator {
         }
     }
 
-    /// Whom the connection proves, or the proxy at its other end names. `None`: it offers nothing.
+    /// The user of the client certificate, or the one that a front proxy names. `None` if there is neither.
     fn by_peer(
         &self,
         peer: &Peer,
@@ -217,7 +219,7 @@ impl Authenticator {
         failure.map_or(Ok(None), Err)
     }
 
-    /// Whom the token of a request proves. Others are asked only about one that is not good here.
+    /// The user of a request's token. Remote authenticators are called only if it is not valid locally.
     async fn by_token<F: Future<Output = bool>>(
         &self,
         token: &str,
@@ -242,8 +244,8 @@ impl Authenticator {
         }
     }
 
-    /// Checks a bearer token, for `audiences` if given and else for the server's own. `None`: nobody knows this
-    /// kind of token. `Err`: why it is not good, as all say who know it.
+    /// Authenticates a bearer token for `audiences`, or for the server's own by default. `None` if no
+    /// authenticator recognizes the token. `Err` has the errors of all that recognize it.
     pub fn authenticate_token<'a>(
         &'a self,
         token: &'a str,
@@ -263,7 +265,7 @@ impl Authenticator {
         }
     }
 
-    /// Whether a signer has told its keys anew.
+    /// Fetches the external signer's keys, and returns whether that succeeded.
     async fn fetch_keys(&self) -> bool {
         let Some(signer) = self.signer() else { return false };
         let _waiting = Waiting::begin(Wait::Authentication);
@@ -274,7 +276,8 @@ impl Authenticator {
         self.config.service_accounts.as_ref()?.signer.as_deref()
     }
 
-    /// What is known here of a token, or what is wrong with it so far, if anybody here knows its kind.
+    /// Tries the cache and the local authenticators. A failure carries their errors, if any recognized the
+    /// token.
     fn known(
         &self,
         token: &str,
@@ -299,7 +302,7 @@ impl Authenticator {
         }
     }
 
-    /// Those whom others know: first the issuers, then the webhook.
+    /// Tries the remote authenticators: first the JWT issuers, then the webhook.
     async fn ask(
         &self,
         token: &str,
@@ -339,7 +342,7 @@ impl Authenticator {
         }
     }
 
-    /// Who asks nobody outside. With a user whose token is worth remembering, until when.
+    /// Tries the authenticators that need no network call. A cacheable result comes with its expiry.
     fn local(
         &self,
         token: &str,
@@ -366,29 +369,29 @@ impl Authenticator {
         fault.map_or(Ok(None), Err)
     }
 
-    /// Believes clients' certificates of other authorities (PEM) from now on.
+    /// Replaces the client CA bundle (PEM).
     ///
     /// # Errors
-    /// When there is no certificate in it.
+    /// If it contains no certificate.
     pub fn trust_clients_of(&self, authorities: &[u8]) -> Result<(), x509::Error> {
         self.config.x509.as_ref().map_or(Ok(()), |verifier| verifier.rotate(authorities))
     }
 
-    /// The same of proxies.
+    /// Replaces the front proxy CA bundle (PEM).
     ///
     /// # Errors
-    /// When there is no certificate in it.
+    /// If it contains no certificate.
     pub fn trust_proxies_of(&self, authorities: &[u8]) -> Result<(), x509::Error> {
         self.config.request_header.as_ref().map_or(Ok(()), |verifier| verifier.rotate(authorities))
     }
 
-    /// The subjects, in DER, of the authorities whose certificates count now: of clients, and of proxies.
+    /// The DER subjects of the currently trusted client CAs and front proxy CAs.
     pub fn authorities(&self) -> Vec<Vec<u8>> {
         let clients = self.config.x509.iter().flat_map(|verifier| verifier.subjects());
         clients.chain(self.config.request_header.iter().flat_map(|verifier| verifier.subjects())).collect()
     }
 
-    /// In Prometheus' text form. `server`: the name of the server's Lease.
+    /// Writes metrics in the Prometheus text format. `server` is the name of the server's Lease.
     pub fn write_metrics(&self, server: &str, out: &mut String) {
         let issuers = self.issuers.load_full();
         let fetches: Vec<_> = issuers.iter().map(|issuer| issuer.fetches()).collect();
@@ -404,17 +407,17 @@ impl Authenticator {
         }
     }
 
-    /// What verifies service account tokens, if they are on.
+    /// The verifier of service account tokens, if they are enabled.
     pub fn service_accounts(&self) -> Option<&Arc<service_account::Verifier>> {
         self.config.service_accounts.as_ref()
     }
 
-    /// The proxy that is believed, if there is one.
+    /// The front proxy verifier, if one is configured.
     pub fn request_header(&self) -> Option<&request_header::Verifier> {
         self.config.request_header.as_ref()
     }
 
-    /// The certificates that clients' certificates must come from, in PEM.
+    /// The client CA bundle, in PEM.
     pub fn client_ca(&self) -> Option<String> {
         self.config.x509.as_ref().map(|v| v.ca_pem())
     }
@@ -429,7 +432,7 @@ fn lacks_key(known: &Result<Authenticated, Option<Fault>>) -> bool {
     matches!(known, Err(Some(Fault { lacks_key: true, .. })))
 }
 
-/// Makes a user one of `system:authenticated`, as every authenticator but the anonymous one does.
+/// Adds the group `system:authenticated`, as every authenticator but the anonymous one does.
 fn authenticated(mut user: UserInfo) -> Arc<UserInfo> {
     if user.name != ANONYMOUS && !user.groups.iter().any(|g| g == AUTHENTICATED || g == UNAUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());
@@ -437,21 +440,21 @@ fn authenticated(mut user: UserInfo) -> Arc<UserInfo> {
     Arc::new(user)
 }
 
-/// Equal, compared without a short cut, so that time tells nothing about a secret but its length.
+/// Constant-time comparison, so that timing reveals only the length of a secret.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (a, b)| d | (a ^ b)) == 0
 }
 
-/// Whether a token may have been meant, and [`http_plumbing::server::bearer_token`] has found none because of a blank too many.
+/// Whether [`http_plumbing::server::bearer_token`] found no token only because of an extra space.
 fn has_blank(headers: &HeaderMap) -> bool {
     let value = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
     value.and_then(|value| value.get(..8)).is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  "))
 }
 
-/// What was found out about tokens, or other texts, a moment ago, by their hash. Full, it forgets all.
+/// A short-lived cache of results, keyed by the hash of a token or another string. It is cleared when full.
 pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], Cached<T>>>);
 
-/// When it holds, and what.
+/// The validity period and the value.
 type Cached<T> = (Range<Timestamp>, T);
 
 impl<T> Default for Cache<T> {
@@ -464,7 +467,7 @@ impl<T: Clone> Cache<T> {
     pub(crate) fn get(&self, token: &str, now: Timestamp) -> Option<T> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (holds, found) = entries.get(&hash(token))?;
-        // Not before it was found either, or it would last for as long as the clock is set back.
+        // Check the start too, or setting the clock back would extend the entry's life.
         holds.contains(&now).then(|| found.clone())
     }
 

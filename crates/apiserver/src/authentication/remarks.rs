@@ -1,27 +1,29 @@
-//! What is told of a credential besides whose it is: how an operator finds the clients that still use tokens of old, or never
-//! read a new one (KEP-1205, KEP-2799; page "Audit Annotations").
+//! Audit annotations and warnings about credentials. They let an operator find clients that still use legacy
+//! tokens or never reload their token (KEP-1205, KEP-2799; upstream's page "Audit Annotations").
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use exposition::Samples;
 
-/// Something about a request's credential for its audit event, or for its sender.
+/// A note on a request's credential, for the audit event or the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remark {
-    /// The token of this subject names no audience.
+    /// This subject's token has no audience.
     Legacy(String),
-    /// It lies in this Secret, which its service account lists: one that Kubernetes made before v1.24.
+    /// The token is stored in this Secret, which its service account lists: Kubernetes generated it before
+    /// v1.24.
     Generated(String),
-    /// It lies in this Secret, which somebody has made.
+    /// The token is stored in this manually created Secret.
     Manual(String),
-    /// It was to be replaced so many seconds ago, and is good only because its life was extended.
+    /// The token should have been replaced `seconds` ago, and is valid only because its lifetime was
+    /// extended.
     Stale { subject: String, seconds: i64 },
-    /// Two blanks follow `Bearer`, so that there is no token.
+    /// Two spaces follow `Bearer`, so no token was found.
     Blank,
 }
 
 impl Remark {
-    /// Key and value in an audit event.
+    /// The key and value of the audit annotation.
     pub fn annotation(&self) -> Option<(String, String)> {
         let (key, value) = match self {
             Self::Legacy(subject) => ("legacy-token", subject.clone()),
@@ -35,7 +37,7 @@ impl Remark {
         Some((format!("authentication.k8s.io/{key}"), value))
     }
 
-    /// What the sender is warned of.
+    /// The warning for the client.
     pub fn warning(&self) -> Option<&'static str> {
         match self {
             Self::Generated(_) => Some(
@@ -50,7 +52,8 @@ impl Remark {
     }
 }
 
-/// How often such tokens were verified. As upstream, a use within ten seconds of that is not counted.
+/// Counts verifications of such tokens. As upstream, further uses within ten seconds of a verification are
+/// not counted.
 #[derive(Default)]
 pub struct Uses {
     legacy: AtomicU64,
@@ -75,24 +78,28 @@ impl Uses {
         }
     }
 
-    /// A token with an extended life did not need it yet.
+    /// Counts an extended token that was used within its original lifetime.
     pub(super) fn fresh(&self) {
         self.fresh.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A token was refused since its Secret is marked as invalid.
+    /// Counts a token that was rejected because its Secret is marked as invalid.
     pub(super) fn invalidated(&self) {
         self.invalidated.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn write_metrics(&self, out: &mut String) {
         for (name, help, counter) in [
-            ("legacy_tokens", "Tokens without an audience.", &self.legacy),
-            ("legacy_auto_token_uses", "Tokens in Secrets that Kubernetes has made.", &self.generated),
-            ("legacy_manual_token_uses", "Tokens in other Secrets.", &self.manual),
-            ("invalid_legacy_auto_token_uses", "Tokens in Secrets that are marked.", &self.invalidated),
-            ("stale_tokens", "Tokens that should have been replaced.", &self.stale),
-            ("valid_tokens", "Tokens with an extended life that did not need it.", &self.fresh),
+            ("legacy_tokens", "Uses of tokens without an audience.", &self.legacy),
+            ("legacy_auto_token_uses", "Uses of auto-generated Secret-based tokens.", &self.generated),
+            ("legacy_manual_token_uses", "Uses of manually created Secret-based tokens.", &self.manual),
+            (
+                "invalid_legacy_auto_token_uses",
+                "Uses of Secret-based tokens that are marked as invalid.",
+                &self.invalidated,
+            ),
+            ("stale_tokens", "Uses of extended tokens after their original lifetime.", &self.stale),
+            ("valid_tokens", "Uses of extended tokens within their original lifetime.", &self.fresh),
         ] {
             Samples::counter(out, &format!("serviceaccount_{name}_total"), help)
                 .sample(&[], counter.load(Ordering::Relaxed));

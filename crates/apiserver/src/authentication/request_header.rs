@@ -1,6 +1,6 @@
-//! A proxy in front of the API server says who asks, in headers (upstream's
-//! `authentication/request/headerrequest`). It is believed if it shows a certificate of its own CA, under one of
-//! the allowed names. Without that the headers are nothing but headers.
+//! Front proxy authentication: a proxy names the user in headers (upstream's
+//! `authentication/request/headerrequest`). The headers are trusted only if the proxy presents a certificate
+//! from the front proxy CA with an allowed name.
 
 use std::sync::Arc;
 
@@ -10,25 +10,25 @@ use kinds::certificates::pem;
 
 use super::{UserInfo, authenticated, x509};
 
-/// Which headers say what. `--requestheader-*-headers`, `--requestheader-extra-headers-prefix`; in lower case.
+/// The header names, in lower case: `--requestheader-*-headers` and `--requestheader-extra-headers-prefix`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// The first that is there and not empty counts.
+    /// The first non-empty header wins.
     pub username: Vec<String>,
     pub uid: Vec<String>,
     pub group: Vec<String>,
     pub extra_prefix: Vec<String>,
 }
 
-/// Believes a proxy.
+/// Verifies a front proxy and reads its headers.
 pub struct Verifier {
     names: Names,
-    /// Common names that a proxy's certificate may have; empty: any.
+    /// The common names allowed in a proxy's certificate; any if empty.
     allowed: Vec<String>,
     ca: x509::Verifier,
 }
 
-/// `--requestheader-*` that cannot be used.
+/// Invalid `--requestheader-*` flags.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("empty header {0:?}")]
@@ -38,10 +38,10 @@ pub enum Error {
 }
 
 impl Verifier {
-    /// `ca_pem`: who signs the proxies' certificates (`--requestheader-client-ca-file`).
+    /// `ca_pem` is the front proxy CA (`--requestheader-client-ca-file`).
     ///
     /// # Errors
-    /// A header without a name, or a bundle without a certificate.
+    /// If a header name is empty, or the bundle has no certificate.
     pub fn new(names: Names, allowed: Vec<String>, ca_pem: &[u8]) -> Result<Self, Error> {
         let tidy = |list: Vec<String>| -> Result<Vec<String>, Error> {
             let one = |name: String| match name.trim() {
@@ -67,15 +67,15 @@ impl Verifier {
         &self.allowed
     }
 
-    /// Believes proxies of other authorities from now on.
+    /// Replaces the front proxy CA bundle.
     ///
     /// # Errors
-    /// When there is no certificate in it.
+    /// If it contains no certificate.
     pub fn rotate(&self, ca_pem: &[u8]) -> Result<(), x509::Error> {
         self.ca.rotate(ca_pem)
     }
 
-    /// Of the proxies' authorities, in DER.
+    /// The DER subjects of the front proxy CAs.
     pub fn subjects(&self) -> Vec<Vec<u8>> {
         self.ca.subjects()
     }
@@ -84,15 +84,15 @@ impl Verifier {
         self.ca.ca_pem()
     }
 
-    /// The user that a proxy names. `None`: no header names one. `Err`: one does, and who sent it is not to be
-    /// believed.
+    /// The user that a proxy names. `None` if no header names a user. `Err` if one does and the sender is not
+    /// a trusted proxy.
     pub fn authenticate(
         &self,
         chain: &Arc<[Vec<u8>]>,
         headers: &HeaderMap,
         now: Timestamp,
     ) -> Result<Option<Arc<UserInfo>>, String> {
-        // Looked at first, since most requests have none and a chain costs much to check.
+        // Check the headers first: most requests have none, and verifying a chain is expensive.
         let Some(user) = self.read(headers) else { return Ok(None) };
         let proxy = self.ca.authenticate(chain, now)?;
         let name = proxy.as_ref().map_or("", |proxy| &proxy.name);
@@ -102,14 +102,14 @@ impl Verifier {
         Ok(Some(authenticated(user)))
     }
 
-    /// Whether who has a certificate of these authorities of clients (PEM) would be believed as a proxy, too.
+    /// Whether a certificate from this client CA bundle (PEM) would also be trusted as a front proxy.
     pub fn takes_for_proxies(&self, clients: &[u8]) -> bool {
         let own = pem::blocks(self.ca_pem().as_bytes());
         let is_own = |block: &pem::Block| own.iter().any(|own| own.content == block.content);
         self.allowed.is_empty() && pem::blocks(clients).iter().any(is_own)
     }
 
-    /// Takes away all that a proxy could have said. Extension servers believe these headers of a request that we pass on.
+    /// Removes all front proxy headers, because extension servers trust them on forwarded requests.
     pub fn strip(&self, headers: &mut HeaderMap) {
         let Names { username, uid, group, extra_prefix } = &self.names;
         let prefixes: Vec<String> = extra_prefix.iter().map(|prefix| prefix.to_ascii_lowercase()).collect();
@@ -211,7 +211,7 @@ mod tests {
             check(&verifier, &good, &[("x-user", "joe"), ("x-remote-user", "")]),
             Ok(Some("joe  system:authenticated ".into()))
         );
-        assert_eq!(check(&verifier, &good, &jane[1..]), Ok(None), "nobody is named");
+        assert_eq!(check(&verifier, &good, &jane[1..]), Ok(None), "no user is named");
         assert_eq!(check(&any, &front.chain("x"), &jane), Ok(Some(whole.into())));
         let refused = check(&verifier, &front.chain("x"), &jane);
         assert_eq!(refused, Err("x509: subject with cn=x is not in the allowed list".into()));

@@ -1,5 +1,5 @@
-//! Service account tokens: their claims, and when they are good (upstream
-//! `pkg/serviceaccount/claims.go`, `jwt.go`).
+//! Service account tokens: their claims and their validation (upstream `pkg/serviceaccount/claims.go`,
+//! `jwt.go`).
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ use super::remarks::{Remark, Uses};
 use super::signer::Signer;
 use super::{Authenticated, CREDENTIAL_ID, Fault, Lookup, UserInfo, authenticated, jwt, legacy_token};
 
-/// A requested life of exactly this many seconds, bound to a pod, comes from an old client's projected volume;
-/// such a token gets [`EXTENDED_SECONDS`] and is only complained about in between.
+/// A pod-bound token with exactly this requested lifetime is for a projected volume, whose client may never
+/// reload it. It gets [`EXTENDED_SECONDS`], and later use is only reported.
 pub const WARN_ONLY_SECONDS: i64 = 60 * 60 + 7;
-/// No shorter life may be asked for.
+/// The minimum lifetime that may be requested.
 pub const LEAST_SECONDS: i64 = 600;
 /// A year.
 pub const EXTENDED_SECONDS: i64 = 365 * 24 * 60 * 60;
-/// How far clocks may be apart.
+/// Allowed clock skew.
 const LEEWAY: SignedDuration = SignedDuration::from_secs(60);
-/// For so long after a token is issued, what it names may still be on its way from another server.
+/// For this long after a token is issued, its objects may not have been replicated to this server yet.
 const RECENT: SignedDuration = SignedDuration::from_mins(5);
 
 /// Every claim of a token, with upstream's names.
@@ -48,7 +48,7 @@ pub struct Claims {
     pub sub: String,
 }
 
-/// Seconds since 1970. Other issuers write fractions, which do not count.
+/// Unix time in seconds. Fractions, which other issuers write, are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(transparent)]
 pub struct Seconds(pub i64);
@@ -66,7 +66,7 @@ impl Seconds {
     }
 }
 
-/// What Kubernetes adds to the standard claims.
+/// The claims that Kubernetes adds to the standard ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Kubernetes {
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -83,7 +83,7 @@ pub struct Kubernetes {
     pub warnafter: Option<Seconds>,
 }
 
-/// An object, by name and identity.
+/// An object reference by name and UID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ref {
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -112,7 +112,7 @@ pub(super) fn one_or_many<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<String>
     })
 }
 
-/// What a token is tied to: with the object it dies.
+/// The object that a token is bound to. Deleting it revokes the token.
 #[derive(Clone, Debug, Default)]
 pub enum Bound {
     #[default]
@@ -123,14 +123,14 @@ pub enum Bound {
     Node(Ref),
 }
 
-/// What a token shall say.
+/// The contents of a token to issue.
 #[derive(Clone, Debug)]
 pub struct Request<'a> {
     pub namespace: &'a str,
     pub service_account: Ref,
     pub bound: Bound,
     pub audiences: Vec<String>,
-    /// Life in seconds, and after how many of them its use is complained about.
+    /// The lifetime in seconds, and the age after which its use is reported.
     pub seconds: i64,
     pub warn_after: Option<i64>,
     pub now: Timestamp,
@@ -148,7 +148,7 @@ pub fn groups(namespace: &str) -> [String; 2] {
     ["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")]
 }
 
-/// A good token, and until when it is one.
+/// A valid token and its expiry.
 pub struct Verified {
     pub authenticated: Authenticated,
     pub expires: Timestamp,
@@ -159,9 +159,10 @@ pub struct Verifier {
     issuers: Vec<String>,
     audiences: Vec<String>,
     keys: Arc<ArcSwap<KeySet>>,
-    /// Who tells the keys, if files do not.
+    /// The external signer, if the keys do not come from files.
     pub(super) signer: Option<Arc<Signer>>,
-    /// `--service-account-lookup`: whether the objects behind a token of old must still exist. Those of a bound one always must.
+    /// `--service-account-lookup`: whether the objects of a legacy token must still exist. Those of a bound
+    /// token always must.
     lookup: bool,
     /// Secrets whose tokens were used.
     pub legacy_used: legacy_token::Used,
@@ -186,7 +187,7 @@ impl Verifier {
         }
     }
 
-    /// With the keys that a signer tells.
+    /// Creates a verifier with the keys of an external signer.
     pub fn of_signer(
         issuers: Vec<String>,
         audiences: Vec<String>,
@@ -200,7 +201,7 @@ impl Verifier {
         }
     }
 
-    /// Verifies with other keys from now on.
+    /// Replaces the verification keys.
     pub fn rotate(&self, keys: Vec<jwt::VerifyingKey>) {
         self.keys.store(Arc::new(KeySet::of_files(keys)));
     }
@@ -266,7 +267,7 @@ impl Verifier {
         })
     }
 
-    /// Those of a token's audiences that are wanted. One that names none is for the API server.
+    /// The token's audiences that are in `wanted`. A token without audiences is for the API server.
     fn shared(&self, named: &[String], wanted: &[String]) -> Result<Vec<String>, String> {
         let own = if named.is_empty() { self.audiences() } else { named };
         let shared: Vec<String> = own.iter().filter(|a| wanted.contains(a)).cloned().collect();
@@ -276,7 +277,7 @@ impl Verifier {
         Ok(shared)
     }
 
-    /// What is to be told of a good token, which is counted.
+    /// The remarks on a valid token. Also updates the metrics.
     fn remarks(&self, claims: &Claims, now: Timestamp) -> Vec<Remark> {
         let mut remarks = Vec::from_iter(claims.aud.is_empty().then(|| Remark::Legacy(claims.sub.clone())));
         match claims.kubernetes.warnafter.map(Seconds::time) {
@@ -305,8 +306,8 @@ fn check_times(claims: &Claims, now: Timestamp) -> Result<(), String> {
     Ok(())
 }
 
-/// The service account and what the token is bound to must exist, be the same ones as then, and not have been
-/// deleted a while ago.
+/// The service account and the bound object must exist, have the same UIDs, and not be past their deletion
+/// time by more than the leeway.
 fn check_objects(k: &Kubernetes, lookup: &Lookup, now: Timestamp) -> Result<(), String> {
     let account = &k.serviceaccount;
     let Some(object) = lookup("serviceaccounts", &k.namespace, &account.name) else {
@@ -319,7 +320,7 @@ fn check_objects(k: &Kubernetes, lookup: &Lookup, now: Timestamp) -> Result<(), 
     if is_deleted(&object, now) {
         return Err(format!("service account {}/{} has been deleted", k.namespace, account.name));
     }
-    // The node of a pod's token is a note, not a tie.
+    // The node in a pod's token is informational, not a binding.
     let node = k.node.as_ref().filter(|_| k.pod.is_none());
     let ties = [
         ("secrets", "secret", "secret", k.namespace.as_str(), k.secret.as_ref()),

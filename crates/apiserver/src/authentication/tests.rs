@@ -1,4 +1,4 @@
-//! Credentials, good and bad: whatever is offered and not good is 401, never anonymous.
+//! Tests of valid and invalid credentials. An invalid credential gives 401, never the anonymous user.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +55,7 @@ fn objects(resource: &str, namespace: &str, name: &str) -> Option<Value> {
     Some(json!({"metadata": {"uid": uid}}))
 }
 
-/// With a key of its own it has nothing to wait for.
+/// An issuer with a local key, which never has to wait.
 struct Issuer(service_account::Issuer);
 
 impl Issuer {
@@ -85,7 +85,7 @@ fn bound(name: &str, uid: &str) -> Ref {
     Ref { name: name.into(), uid: uid.into() }
 }
 
-/// [`Authenticator::identify`], where nobody outside is asked and no other server writes.
+/// [`Authenticator::identify`] without remote authenticators or other servers.
 fn identify(
     a: &Authenticator,
     peer: &Peer,
@@ -213,7 +213,7 @@ async fn only_a_new_token_for_this_server_waits_for_the_store() {
     ] {
         let waited = Arc::new(AtomicBool::new(false));
         let has_come = waited.clone();
-        // The account is here once the store has been waited for.
+        // The service account appears after catching up with the store.
         let lookup = move |resource: &str, namespace: &str, name: &str| match name {
             "new" => has_come.load(Ordering::Relaxed).then(|| json!({"metadata": {"uid": "x"}})),
             _ => objects(resource, namespace, name),
@@ -273,7 +273,7 @@ fn a_cached_token_still_expires() {
     let gone = |_: &str, _: &str, _: &str| None;
     let at = |seconds| now() + SignedDuration::from_secs(seconds);
     let ask = |at| identify(&a, &Peer::Plain, &bearer(&token), &gone, at).map(|_| ());
-    // Kept for the five seconds that it has, not for ten.
+    // It is cached for its remaining five seconds, not for ten.
     assert!(ask(at(4)).is_ok());
     assert!(ask(at(6)).is_err());
 }
@@ -424,7 +424,7 @@ fn tokens_among_protocols() {
 #[test]
 fn a_token_among_protocols_is_tried_after_a_bad_one_in_the_header() {
     let a = authenticator(Vec::new(), true);
-    // `c2VjcmV0` is Jane's, `YmFk` nobody's.
+    // `c2VjcmV0` is Jane's token, and `YmFk` is invalid.
     for (first, protocols, expect) in [
         ("nonsense", "v5, @c2VjcmV0", Ok("jane")),
         ("nonsense", "v5, @YmFk", Err(401)),
@@ -565,7 +565,7 @@ fn client_certificates() {
     let user = identify(&a, &good, &none, &objects, now()).unwrap();
     assert_eq!(user.groups, ["system:masters", AUTHENTICATED]);
     assert!(user.extra[CREDENTIAL_ID][0].starts_with("X509SHA256="));
-    // Known or not, a certificate of a CA that is trusted no more is worth nothing.
+    // Even a cached certificate is rejected once its CA is no longer trusted.
     verifier.rotate(other.pem.as_bytes()).unwrap();
     assert_eq!(ask(&good, &none), Err(401));
 }

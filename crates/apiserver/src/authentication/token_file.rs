@@ -1,4 +1,4 @@
-//! `--token-auth-file`: lines of `token,user,uid,"group1,group2"`.
+//! Static token authentication (`--token-auth-file`), with lines of `token,user,uid,"group1,group2"`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl Tokens {
                 continue;
             }
             let groups: Vec<&str> = match rest.first() {
-                // An empty column is one group without a name, to upstream too.
+                // As upstream, an empty column is one group with an empty name.
                 Some(groups) => groups.split(',').collect(),
                 None => Vec::new(),
             };
@@ -47,7 +47,7 @@ impl Tokens {
     }
 }
 
-/// A line of comma-separated values; a column in double quotes may hold commas, and quotes doubled. Spaces count.
+/// Splits a CSV line. A quoted column may contain commas and doubled quotes. Spaces are significant.
 fn columns(line: &str) -> Vec<String> {
     let mut out = vec![String::new()];
     let mut quoted = false;

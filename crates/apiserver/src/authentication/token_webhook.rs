@@ -1,5 +1,5 @@
-//! `--authentication-token-webhook-config-file`: another program is asked about tokens that nobody here knows, with a
-//! TokenReview (upstream `plugin/pkg/authenticator/token/webhook`).
+//! Webhook token authentication (`--authentication-token-webhook-config-file`): tokens that no local
+//! authenticator accepts are sent in a TokenReview (upstream `plugin/pkg/authenticator/token/webhook`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use super::{Authenticated, Cache, UserInfo, authenticated, hash};
 use crate::flights::Flights;
 use crate::remote::{self, Endpoint};
 
-/// How long one question may take, with all its tries.
+/// Timeout of one review, including retries.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The program that knows, and what it is being asked.
+/// The webhook client and its in-flight reviews.
 pub struct Webhook {
     program: Arc<Program>,
     flights: Flights<[u8; 32], Answer>,
@@ -25,16 +25,16 @@ pub struct Webhook {
 
 struct Program {
     endpoint: Endpoint,
-    /// Of `authentication.k8s.io`: `v1` or `v1beta1`.
+    /// The version of `authentication.k8s.io`: `v1` or `v1beta1`.
     version: String,
-    /// For how long an answer holds, good or bad.
+    /// The cache TTL of positive and negative results.
     holds: SignedDuration,
-    /// The server's own audiences: what a user is for whose review names none.
+    /// The server's own audiences, which apply if a review returns none.
     own: Vec<String>,
     answers: Answers,
 }
 
-/// The status of its review, in which anything may be `null`.
+/// The status of a TokenReview. Any field may be `null`.
 #[derive(Default, Deserialize)]
 struct Said {
     authenticated: Option<bool>,
@@ -55,7 +55,8 @@ type Texts = Vec<Option<String>>;
 
 type Answer = Result<Option<Authenticated>, String>;
 
-/// What the program has said. Refusals are apart: anybody can make up tokens until a cache is full and forgets all.
+/// Cached results. Rejections have their own cache, because any client can forge tokens until a cache is full
+/// and gets cleared.
 #[derive(Default)]
 struct Answers {
     users: Cache<Answer>,
@@ -64,7 +65,7 @@ struct Answers {
 
 impl Answers {
     fn get(&self, key: &str, now: Timestamp) -> Option<Answer> {
-        // Where a token has had both answers, the safe one counts.
+        // If a token is in both caches, the rejection wins.
         self.refusals.get(key, now).or_else(|| self.users.get(key, now))
     }
 
@@ -76,7 +77,7 @@ impl Answers {
 
 impl Webhook {
     /// # Errors
-    /// When there is no such version.
+    /// If the version is unknown.
     pub fn new(
         endpoint: Endpoint,
         version: &str,
@@ -93,7 +94,7 @@ impl Webhook {
     }
 
     /// # Errors
-    /// What the program says against it, or that it could not be asked.
+    /// The webhook's error message, or the failure of the call.
     pub async fn authenticate(
         &self,
         token: &str,
@@ -101,9 +102,9 @@ impl Webhook {
         now: Timestamp,
     ) -> Result<Option<Authenticated>, String> {
         let own = self.program.own.as_slice();
-        // A token for somebody else is no credential here.
+        // A token for another audience is not valid here.
         let audiences = audiences.or((!own.is_empty()).then_some(own));
-        // Quoted, since a token may have any character: no part of it can pass for an audience.
+        // The audiences are quoted, so that no part of a token can be mistaken for one.
         let key = format!("{audiences:?}{token}");
         if let Some(known) = self.program.answers.get(&key, now) {
             return known;
@@ -127,7 +128,7 @@ impl Webhook {
 }
 
 impl Program {
-    /// Remembers the answer under `key`, if there is one.
+    /// Sends a review, and caches its result, if any, under `key`.
     async fn ask(&self, review: &Value, audiences: Option<&[String]>, key: &str, now: Timestamp) -> Answer {
         let late = || remote::Error::Transport("context deadline exceeded".into());
         let said = timeout(PATIENCE, self.endpoint.review::<Said>(review, PATIENCE)).await;

@@ -1,7 +1,7 @@
-//! Client certificates: common name is the user, organisations are the groups.
+//! Client certificate authentication: the common name is the user, and the organizations are the groups.
 //!
-//! The TLS handshake only proves that the client has the key; here the chain is checked against the client CA,
-//! with validity and the client-auth usage.
+//! The TLS handshake only proves that the client has the key. This module verifies the chain against the
+//! client CA, including validity and the client-auth usage.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -24,7 +24,8 @@ use crate::metrics::Tally;
 #[error("reading the client CA: {0}")]
 pub struct Error(String);
 
-/// Certificates in DER, as a key. All bytes are compared, but only the end of the client's own is hashed: that is its signature.
+/// A DER chain as a cache key. All bytes are compared, but only the end of the leaf, its signature, is
+/// hashed.
 #[derive(PartialEq, Eq)]
 struct Chain(Arc<[Vec<u8>]>);
 
@@ -34,7 +35,7 @@ impl Hash for Chain {
     }
 }
 
-/// A chain that was found good, and who that is.
+/// A verified chain and its user.
 struct Known {
     until: Timestamp,
     user: Arc<UserInfo>,
@@ -43,7 +44,7 @@ struct Known {
 const KNOWN_FOR: SignedDuration = SignedDuration::from_secs(60);
 const KNOWN_ENTRIES: usize = 1024;
 
-/// Upstream's buckets of how long a certificate has left, in seconds: half an hour to a year.
+/// Upstream's buckets for a certificate's remaining lifetime, in seconds: half an hour to a year.
 const LEFT: [f64; 15] = [
     0.0,
     1.8e3,
@@ -62,8 +63,8 @@ const LEFT: [f64; 15] = [
     f64::INFINITY,
 ];
 
-/// A client CA, and the chains known to be good under it: they are checked at most once a minute, and another
-/// CA knows none.
+/// A client CA and its cache of verified chains. A chain is verified at most once a minute, and a new CA
+/// starts with an empty cache.
 struct Trust {
     pem: String,
     authorities: Vec<CertificateDer<'static>>,
@@ -71,15 +72,15 @@ struct Trust {
     known: RwLock<HashMap<Chain, Known>>,
 }
 
-/// Knows the client CA.
+/// Verifies client certificates against the client CA.
 pub struct Verifier {
     trust: ArcSwap<Trust>,
-    /// Of each good certificate whenever it is checked.
+    /// The remaining lifetime of each valid certificate, recorded when it is verified.
     left: Mutex<Tally<{ LEFT.len() }>>,
 }
 
 impl Verifier {
-    /// With the certificates of a PEM bundle as roots.
+    /// Creates a verifier with the certificates of a PEM bundle as roots.
     pub fn new(ca_pem: &[u8]) -> Result<Self, Error> {
         Ok(Self { trust: ArcSwap::from_pointee(trust(ca_pem)?), left: Mutex::default() })
     }
@@ -100,7 +101,7 @@ impl Verifier {
         self.trust.load().verifier.root_hint_subjects().iter().map(|name| name.as_ref().to_vec()).collect()
     }
 
-    /// Who sent this chain (DER, the client's own certificate first). `None` if it is good and names nobody.
+    /// The user of a chain (DER, leaf first). `None` if the chain is valid but names no user.
     pub fn authenticate(
         &self,
         chain: &Arc<[Vec<u8>]>,
@@ -119,7 +120,7 @@ impl Verifier {
         let end_of = |der: &[u8]| end(&X509Certificate::from_der(der).ok()?.1, now);
         let ends: Vec<_> = trust.authorities.iter().filter_map(|der| end_of(der.as_ref())).collect();
         if ends.is_empty() {
-            return Err("every authority of clients has expired or is not yet valid".into());
+            return Err("every client CA has expired or is not yet valid".into());
         }
         let verified = trust.verifier.verify_client_cert(&leaf.as_slice().into(), &intermediates, time);
         verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
@@ -129,7 +130,7 @@ impl Verifier {
         let not_after = end(&cert, now).unwrap_or(now);
         let left = not_after.duration_since(now).as_secs_f64();
         self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LEFT, left);
-        // Which of them vouch for it is not told, so the next end of any counts.
+        // The verifier does not report which path it used, so take the earliest expiry of all.
         let ends = intermediates.iter().filter_map(|der| end_of(der.as_ref())).chain(ends);
         let until = ends.fold(not_after.min(now + KNOWN_FOR), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
@@ -140,20 +141,21 @@ impl Verifier {
         Ok(Some(user))
     }
 
-    /// What the usual alert of certificates that end soon goes by.
+    /// Writes the metric that the usual certificate expiry alert uses.
     pub fn write_metrics(&self, out: &mut String) {
         let name = "apiserver_client_certificate_expiration_seconds";
-        let help = "How long the certificates in use have left; each counts about once a minute.";
+        let help =
+            "Remaining lifetime of the client certificates in use; each is observed about once a minute.";
         let mut family = exposition::Samples::histogram(out, name, help);
         self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, &[], &mut family);
     }
 }
 
-/// The last second of a certificate, if it holds now.
+/// A certificate's `notAfter`, if it is valid now.
 fn end(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Timestamp> {
     let times = certificate.validity();
     let (first, last) = (times.not_before.timestamp(), times.not_after.timestamp());
-    // One without an end names the last day of 9999, which is beyond a `Timestamp`.
+    // A certificate without expiry uses the last day of 9999, which overflows a `Timestamp`.
     (first..=last).contains(&now.as_second()).then(|| Timestamp::from_second(last).unwrap_or(Timestamp::MAX))
 }
 
@@ -180,7 +182,7 @@ fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInf
     Some(authenticated(user))
 }
 
-/// The user's uid, for which Kubernetes has an attribute of its own in the subject; empty without it.
+/// The user's UID, from the Kubernetes-specific subject attribute; empty if absent.
 fn uid<'a>(cert: &'a X509Certificate<'_>) -> Result<&'a str, String> {
     let mut all = cert
         .subject()
@@ -189,6 +191,6 @@ fn uid<'a>(cert: &'a X509Certificate<'_>) -> Result<&'a str, String> {
     match (all.next().map(|one| one.as_str()), all.next()) {
         (None, _) => Ok(""),
         (Some(Ok(uid)), None) if !uid.is_empty() => Ok(uid),
-        _ => Err("a client certificate may have one uid, a text that is not empty".into()),
+        _ => Err("a client certificate may have only one UID, which must be a non-empty string".into()),
     }
 }

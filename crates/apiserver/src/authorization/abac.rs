@@ -1,4 +1,5 @@
-//! `--authorization-mode=ABAC`: a file says who may do what, a policy a line (upstream's `auth/authorizer/abac`).
+//! The ABAC authorizer (`--authorization-mode=ABAC`), which reads one policy per line from a file (upstream's
+//! `auth/authorizer/abac`).
 
 use apimachinery::field::quote;
 use serde::Deserialize;
@@ -33,10 +34,10 @@ fn fits(pattern: &str, value: &str) -> bool {
 }
 
 impl Policies {
-    /// Reads the text of a file; blank lines and those that begin with `#` say nothing.
+    /// Parses a policy file. Blank lines and lines that begin with `#` are ignored.
     ///
     /// # Errors
-    /// The first line that is no policy.
+    /// The first invalid line.
     pub fn read(text: &str) -> Result<Self, String> {
         let lines = text.lines().enumerate().filter(|(_, line)| {
             let line = line.trim();
@@ -48,7 +49,7 @@ impl Policies {
         policies.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Allows what one of them allows.
+    /// Allows a request if any policy does.
     pub fn authorize(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         match self.0.iter().any(|policy| policy.is_for(user) && policy.allows(a)) {
             true => Decision::Allow(Reason::None),
@@ -56,7 +57,7 @@ impl Policies {
         }
     }
 
-    /// What they let the user do in a namespace.
+    /// The user's rules in a namespace.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> Vec<Rule> {
         let mut rules = Vec::new();
         for policy in self.0.iter().filter(|it| it.is_for(user) && fits(&it.namespace, namespace)) {
@@ -93,7 +94,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// The oldest form, in which what is not said matches everything.
+    /// Converts the unversioned format, in which an absent field matches everything.
     fn unversioned(self) -> Self {
         let or_all = |text: &str| if text.is_empty() { "*".to_owned() } else { text.to_owned() };
         let everybody =
@@ -110,7 +111,7 @@ impl Policy {
         }
     }
 
-    /// Both user and group must fit, as far as they are said; one of them must be.
+    /// User and group must both match if set, and at least one must be set.
     fn is_for(&self, user: &UserInfo) -> bool {
         let by_name = self.user.is_empty() || fits(&self.user, &user.name);
         let by_group = self.group.is_empty() || user.groups.iter().any(|group| fits(&self.group, group));

@@ -1,6 +1,7 @@
-//! `--authorization-config`: an `AuthorizationConfiguration` of `apiserver.config.k8s.io` lists who is asked, in order,
-//! webhooks among them. Rules and words are upstream's (`apiserver/pkg/apis/apiserver/validation`,
-//! `pkg/kubeapiserver/authorizer`); of all that is wrong, all is told.
+//! Structured authorization configuration (`--authorization-config`). An `AuthorizationConfiguration` of
+//! `apiserver.config.k8s.io` lists the authorizers in order, including webhooks. Validation rules and
+//! messages are upstream's (`apiserver/pkg/apis/apiserver/validation`, `pkg/kubeapiserver/authorizer`), and
+//! all errors are reported.
 
 use std::collections::BTreeSet;
 use std::path::Path as File;
@@ -14,7 +15,7 @@ use super::Mode;
 use super::webhook::Condition;
 use crate::authentication::configuration::{GROUP, document};
 
-/// What a configuration file says.
+/// The contents of a configuration file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Configuration {
@@ -40,7 +41,7 @@ pub struct WebhookSettings {
     #[serde(rename = "unauthorizedTTL", deserialize_with = "duration")]
     pub unauthorized_ttl: i64,
     pub cache_unauthorized_requests: bool,
-    /// Nanoseconds, as the others.
+    /// In nanoseconds, like the other durations.
     #[serde(deserialize_with = "duration")]
     pub timeout: i64,
     pub subject_access_review_version: String,
@@ -91,7 +92,7 @@ fn duration<'de, D: Deserializer<'de>>(d: D) -> Result<i64, D::Error> {
         .map_err(|_| serde::de::Error::custom(format!("time: invalid duration {text:?}")))
 }
 
-/// Why a configuration is not taken: all of it.
+/// Why a configuration is rejected, with all its errors.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("failed to load AuthorizationConfiguration from file: {0}")]
@@ -100,7 +101,7 @@ pub enum Error {
     Invalid(String),
 }
 
-/// One of those who are asked, ready to be built.
+/// A validated authorizer entry, ready to be built.
 #[derive(Debug)]
 pub enum Planned {
     Mode(Mode),
@@ -108,10 +109,10 @@ pub enum Planned {
 }
 
 impl Configuration {
-    /// Reads a file's text; nothing in it is checked yet.
+    /// Parses a file without validating it.
     ///
     /// # Errors
-    /// When it is no such configuration.
+    /// If it is not an `AuthorizationConfiguration`.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let versions = ["v1", "v1beta1", "v1alpha1"];
         let value = document(text, GROUP, "AuthorizationConfiguration", &versions).map_err(Error::Syntax)?;
@@ -128,11 +129,11 @@ impl Configuration {
         Ok(read)
     }
 
-    /// Checks everything, and compiles what is to be evaluated. `required` are modes that must be among those that are
-    /// listed; `is_file` says whether there is a regular file of this name, or why not.
+    /// Validates the configuration and compiles its expressions. `required` are modes that must be listed.
+    /// `is_file` checks that a path is a regular file.
     ///
     /// # Errors
-    /// Every fault.
+    /// All validation errors.
     pub fn compile(
         &self,
         required: &[Mode],
@@ -198,7 +199,7 @@ impl Configuration {
         }
     }
 
-    /// Built-in authorizers have their own names, and those of the start stay.
+    /// Built-in authorizers must have their fixed names, and those present at startup must remain.
     fn disagreements(&self, required: &[Mode], planned: &[Planned]) -> Vec<String> {
         let built_in = self.authorizers.iter().filter(|authorizer| authorizer.kind != "Webhook");
         let misnamed = built_in.filter(|authorizer| authorizer.kind.to_lowercase() != authorizer.name);
@@ -220,7 +221,7 @@ impl Configuration {
 }
 
 impl WebhookSettings {
-    /// What the `--authorization-webhook-*` flags say.
+    /// The settings from the `--authorization-webhook-*` flags.
     pub fn of_flags(file: &str, version: &str, authorized: Duration, unauthorized: Duration) -> Self {
         let nanoseconds = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         Self {
@@ -237,7 +238,7 @@ impl WebhookSettings {
         }
     }
 
-    /// For how long an answer holds.
+    /// The cache TTL of a decision.
     pub fn holds(&self, allowed: bool) -> Duration {
         let (cached, time) = match allowed {
             true => (self.cache_authorized_requests, self.authorized_ttl),
@@ -320,7 +321,7 @@ impl ConnectionInfo {
                     let why = "can only be set when type=KubeConfigFile";
                     faults.push(Fault::invalid(&file, given.as_str(), why));
                 }
-                let why = "InClusterConfig is not built: an API server has no service account";
+                let why = "InClusterConfig is not supported: an API server has no service account";
                 faults.push(Fault::invalid(&path.child("type"), self.kind.as_str(), why));
             }
             "KubeConfigFile" if given.is_empty() => faults.push(Fault::required(&file, "")),

@@ -1,5 +1,5 @@
-//! Keeps what authorizers know level with the store, by watch. Nothing runs on its own: a decision first takes
-//! in what has been written since the last one.
+//! Keeps the authorizers' caches in sync with the store, by watch. There is no background task: each decision
+//! first applies the writes since the previous one.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
@@ -20,7 +20,7 @@ const NODE: [(&str, &str, &str); 5] = [
     ("certificates.k8s.io", "v1beta1", "podcertificaterequests"),
 ];
 
-/// The sets of resources that are followed: roles for everybody, the rest only when a kubelet asks.
+/// The watched resource sets: RBAC objects for all users, and the rest only for kubelet requests.
 pub struct Followed {
     store: Store,
     rbac: Set,
@@ -39,7 +39,7 @@ impl Followed {
         }
     }
 
-    /// Takes in everything that has been answered, roles always, the rest if `node`.
+    /// Applies all acknowledged writes: always to the RBAC index, and to the node graph if `node`.
     pub fn catch_up(&self, node: bool, authorizer: &Authorizer) {
         self.rbac.catch_up(&self.store, |r, ns, name, object| {
             authorizer.rbac.observe(&r.plural, ns, name, object);
@@ -52,10 +52,11 @@ impl Followed {
     }
 }
 
-/// Resources that are kept level with the store together.
+/// Resources that are synced with the store together.
 ///
-/// Whoever has found it level goes on without a lock, while the next one may read all anew. So what is known is never
-/// emptied: an object is replaced or said to be gone, and a request always finds those that stay.
+/// A caller that finds the set in sync continues without a lock, while the next one may reload everything.
+/// The cache is therefore never emptied: an object is replaced or reported as deleted, so a request always
+/// finds the objects that still exist.
 pub(crate) struct Set {
     resources: Vec<&'static Resource>,
     seen: Seen,
@@ -65,9 +66,9 @@ pub(crate) struct Set {
 
 #[derive(Default)]
 struct Source {
-    /// None before the first load and after it broke.
+    /// `None` before the first load and after the watch broke.
     stream: Option<WatchStream>,
-    /// Of the objects that were told of and are not gone.
+    /// The keys of objects that were reported and not deleted since.
     keys: HashSet<Box<[u8]>>,
 }
 
@@ -83,7 +84,7 @@ impl Set {
         let by_events = self.seen.leads_to(now);
         for (resource, source) in self.resources.iter().zip(sources.iter_mut()) {
             let level = by_events && source.drain(resource, &observe);
-            // The first time, or the stream fell behind the compaction: from the beginning.
+            // Reload everything on the first call, or if the watch fell behind compaction.
             if !level && source.load(store, resource, &observe).is_none() {
                 return;
             }
@@ -93,7 +94,7 @@ impl Set {
 }
 
 impl Source {
-    /// Takes in what has come; false when there is no stream or it has broken.
+    /// Applies pending events. Returns false if the watch is missing or broken.
     fn drain(
         &mut self,
         resource: &Resource,
@@ -116,7 +117,7 @@ impl Source {
         true
     }
 
-    /// Tells of every object, then of those that are gone, and watches from there.
+    /// Reports every object, then the deleted ones, and watches from that revision.
     fn load(
         &mut self,
         store: &Store,
@@ -158,7 +159,7 @@ fn tell(
         None => None,
         Some(Ok(object)) => Some(object),
         Some(Err(error)) => {
-            tracing::error!(%key, %error, "an object for authorization is unreadable and counts as absent");
+            tracing::error!(%key, %error, "authorization ignores an unreadable object");
             None
         }
     };
@@ -214,7 +215,8 @@ mod tests {
         assert_eq!(set.sources.lock().unwrap()[0].keys.len(), 2);
     }
 
-    /// Between a state that can be read and its events there is a moment, and here somebody always looks in it.
+    /// A revision is readable shortly before its events are delivered. This test always has a reader in that
+    /// window.
     #[test]
     fn nothing_is_missed() {
         let resource = api::resource("", "v1", "configmaps").unwrap();

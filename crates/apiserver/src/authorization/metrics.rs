@@ -1,4 +1,4 @@
-//! What `/metrics` tells of webhooks of authorization, under upstream's names. The figures outlast a new configuration.
+//! Metrics of authorization webhooks, under upstream's names. The values survive a configuration reload.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -49,29 +49,29 @@ impl Counts {
         }
     }
 
-    /// A webhook is asked.
+    /// Starts timing a webhook call.
     pub(super) fn call<'a>(&'a self, name: &'a str) -> Call<'a> {
         Call { counts: self, name, began: Instant::now(), result: "canceled", fails_open: false }
     }
 
-    /// In Prometheus' text form.
+    /// Writes the metrics in the Prometheus text format.
     pub fn write(&self, out: &mut String) {
         let (state, name) = (self.state(), |end: &str| format!("apiserver_authorization_{end}"));
         for (end, help, counts) in [
-            ("webhook_evaluations_total", "Questions to a webhook, by how they ended.", &state.calls),
+            ("webhook_evaluations_total", "Authorization webhook calls, by result.", &state.calls),
             (
                 "webhook_evaluations_fail_open_total",
-                "Those that failed and were left to the next.",
+                "Authorization webhook calls that failed open.",
                 &state.failed_open,
             ),
             (
                 "match_condition_exclusions_total",
-                "Requests that conditions kept from a webhook.",
+                "Requests that match conditions excluded from a webhook.",
                 &state.excluded,
             ),
             (
                 "match_condition_evaluation_errors_total",
-                "Requests for which a condition failed.",
+                "Requests for which a match condition failed to evaluate.",
                 &state.faulty,
             ),
         ] {
@@ -82,12 +82,12 @@ impl Counts {
             }
         }
         let family = name("webhook_duration_seconds");
-        spread(&state.call_times, &CALL, Samples::histogram(out, &family, "How long a webhook took."));
+        spread(&state.call_times, &CALL, Samples::histogram(out, &family, "Authorization webhook latency."));
         let family = name("match_condition_evaluation_seconds");
         spread(
             &state.condition_times,
             &CONDITIONS,
-            Samples::histogram(out, &family, "How long its conditions took."),
+            Samples::histogram(out, &family, "Evaluation time of a webhook's match conditions."),
         );
     }
 }
@@ -98,7 +98,7 @@ fn spread<const N: usize>(times: &BTreeMap<Of, Tally<N>>, bounds: &[f64; N], mut
     }
 }
 
-/// A question under way. It is counted when dropped, so also if its request ends first.
+/// A call in flight. It is counted on drop, so also if its request is cancelled.
 pub(super) struct Call<'a> {
     counts: &'a Counts,
     name: &'a str,
@@ -108,7 +108,7 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// `denies`: a failure does.
+    /// Records the outcome. `denies` is whether a failure denies the request.
     pub(super) fn end(&mut self, failure: Option<&Error>, denies: bool) {
         self.result = failure.map_or("success", |error| if error.is_late() { "timeout" } else { "error" });
         self.fails_open = failure.is_some() && !denies;

@@ -1,9 +1,9 @@
-//! May this user do this? [`Authorizer::decide`] asks the configured modes in order (upstream's union:
-//! `Node,RBAC`), after the short-cut for `system:masters`; the first that allows or denies decides.
+//! Authorization. [`Authorizer::decide`] allows `system:masters` at once, and otherwise runs the configured
+//! authorizers in order (upstream's union: `Node,RBAC`). The first that allows or denies decides.
 //!
-//! [`rbac`] holds the roles and bindings, compiled, and follows the store; [`node`] knows what belongs to a
-//! kubelet's node; a [`webhook`] is another program; [`abac`] has its rules from a file. [`configuration`] is the file
-//! that lists them. Texts of denials are upstream's (`endpoints/handlers/responsewriters/errors.go`).
+//! [`rbac`] has the compiled roles and bindings, [`node`] the node authorizer, [`webhook`] the webhook
+//! authorizer and [`abac`] the file-based one. [`configuration`] reads the file that lists them. Denial
+//! messages are upstream's (`endpoints/handlers/responsewriters/errors.go`).
 
 pub mod abac;
 pub mod configuration;
@@ -27,7 +27,7 @@ use crate::request::{RequestInfo, UserInfo};
 /// The group whose members may do everything, whatever the stored roles say.
 pub const PRIVILEGED_GROUP: &str = "system:masters";
 
-/// What a request wants to do, borrowed from wherever it stands: a request or an access review.
+/// The attributes to authorize, borrowed from a request or an access review.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Attributes<'a> {
     pub is_resource: bool,
@@ -38,11 +38,11 @@ pub struct Attributes<'a> {
     pub subresource: &'a str,
     pub namespace: &'a str,
     pub name: &'a str,
-    /// Of a non-resource request.
+    /// The path of a non-resource request.
     pub path: &'a str,
-    /// Raw, of list, watch and deletecollection; the node authorizer reads it.
+    /// The unparsed selector of a list, watch or deletecollection. The node authorizer reads it.
     pub field_selector: &'a str,
-    /// Likewise; webhooks hear of it.
+    /// Also unparsed; it is sent to webhooks.
     pub label_selector: &'a str,
 }
 
@@ -74,7 +74,7 @@ impl Attributes<'_> {
     }
 }
 
-/// Why somebody decided. Cheap to make on the hot path, text only when printed.
+/// The reason for a decision. Cheap to create on the hot path, and formatted only when printed.
 #[derive(Clone, Debug, Default)]
 pub enum Reason {
     #[default]
@@ -82,8 +82,8 @@ pub enum Reason {
     /// The binding that allows, and which of its subjects is the user.
     Binding(Arc<rbac::Binding>, usize),
     Text(String),
-    /// What was said, and why somebody could say nothing proper: to the client, if nobody allows it, the server's own
-    /// fault.
+    /// The reason, and the error of an authorizer that failed. If no authorizer allows the request, the
+    /// client gets an internal error.
     Failed(String, String),
 }
 
@@ -102,7 +102,7 @@ impl Reason {
         }
     }
 
-    /// Why there was no proper answer.
+    /// The authorizer's error, if one failed.
     pub fn failure(&self) -> Option<&str> {
         match self {
             Self::Failed(_, why) => Some(why),
@@ -124,7 +124,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// One authorizer's answer. `NoOpinion` of the last one means no.
+/// One authorizer's decision. `NoOpinion` from the last one denies the request.
 #[derive(Clone, Debug)]
 pub enum Decision {
     Allow(Reason),
@@ -154,7 +154,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// As in a configuration.
+    /// The name used in a configuration.
     pub fn name(self) -> &'static str {
         match self {
             Self::AlwaysAllow => "AlwaysAllow",
@@ -165,7 +165,7 @@ impl Mode {
     }
 }
 
-/// One of those who are asked.
+/// One authorizer in the chain.
 #[derive(Clone)]
 pub enum Asked {
     Mode(Mode),
@@ -193,7 +193,7 @@ impl std::str::FromStr for Mode {
     }
 }
 
-/// The union of those who are configured.
+/// The union of the configured authorizers.
 pub struct Authorizer {
     asked: ArcSwap<Vec<Asked>>,
     pub rbac: Arc<rbac::Rbac>,
@@ -213,12 +213,12 @@ impl Authorizer {
         }
     }
 
-    /// Asks others from now on. What the store must be followed for stays what it was at first.
+    /// Replaces the chain. The set of watched resources stays as it was at startup.
     pub fn reconfigure(&self, asked: Vec<Asked>) {
         self.asked.store(Arc::new(asked));
     }
 
-    /// The built-in ones among those who are asked.
+    /// The built-in modes in the chain.
     pub fn modes(&self) -> Vec<Mode> {
         let mode = |asked: &Asked| match asked {
             Asked::Mode(mode) => Some(*mode),
@@ -227,8 +227,8 @@ impl Authorizer {
         self.asked.load().iter().filter_map(mode).collect()
     }
 
-    /// Loads roles, bindings and what nodes need from the store, and follows it from then on: every decision
-    /// counts in what was written before it. Once; decisions before that know no roles.
+    /// Loads roles, bindings and the node graph from the store, and watches it from then on, so every
+    /// decision reflects all earlier writes. Call it once; decisions before that see no roles.
     pub fn follow(&self, store: &etcd::Store) {
         let _ = self.followed.set(follow::Followed::new(store, &self.modes()));
         self.catch_up(false);
@@ -240,7 +240,8 @@ impl Authorizer {
         }
     }
 
-    /// Every right that the user has in a namespace as far as rules can tell, and what could not be found out.
+    /// The user's rules in a namespace, as far as rules can express the permissions, and any resolution
+    /// error.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<rbac::Rule>, Option<String>) {
         self.catch_up(false);
         let (mut rules, mut error) = (Vec::new(), None);
@@ -282,7 +283,7 @@ impl Authorizer {
         (rules, error)
     }
 
-    /// Whether the user may have rights that no rule tells. A binding to a role that is missing gives none.
+    /// Whether the user may have permissions that no rule expresses. A binding to a missing role grants none.
     pub fn has_untold_rights(&self, user: &UserInfo) -> bool {
         self.asked.load().iter().any(|asked| match asked {
             Asked::Webhook(_) => true,
@@ -291,8 +292,8 @@ impl Authorizer {
         })
     }
 
-    /// Decides, and says why. About a microsecond: no allocation unless the answer is no. Where a webhook must be asked,
-    /// the thread waits for it: [`Authorizer::ask`] does not.
+    /// Returns the decision and its reason. It takes about a microsecond, and allocates only for a denial. If
+    /// a webhook must be called, this blocks the thread; [`Authorizer::ask`] does not.
     pub fn decide(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         match self.decide_alone(user, a) {
             Ok(decision) => decision,
@@ -300,7 +301,7 @@ impl Authorizer {
         }
     }
 
-    /// As [`Authorizer::decide`], and webhooks are waited for.
+    /// Like [`Authorizer::decide`], but awaits webhooks.
     pub async fn ask(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         match self.decide_alone(user, a) {
             Ok(decision) => decision,
@@ -308,7 +309,7 @@ impl Authorizer {
         }
     }
 
-    /// The decision, unless a webhook has a say in it.
+    /// The decision, unless it needs a webhook call.
     fn decide_alone(&self, user: &UserInfo, a: &Attributes<'_>) -> Result<Decision, Asking> {
         if user.groups.iter().any(|g| g == PRIVILEGED_GROUP) {
             return Ok(Decision::Allow(Reason::None));
@@ -339,7 +340,7 @@ impl Authorizer {
     }
 }
 
-/// What those said who had no opinion.
+/// The reasons and errors of authorizers that had no opinion.
 #[derive(Default)]
 struct Said {
     reasons: String,
@@ -347,7 +348,7 @@ struct Said {
 }
 
 impl Said {
-    /// The decision, if this is one.
+    /// Returns the decision if it allows or denies.
     fn take(&mut self, decision: Decision) -> Option<Decision> {
         let Decision::NoOpinion(reason) = decision else { return Some(decision) };
         self.failures.extend(reason.failure().map(str::to_owned));
@@ -368,7 +369,7 @@ impl Said {
     }
 }
 
-/// A decision on the way, which a webhook has the next say in.
+/// A pending decision whose next authorizer is a webhook.
 struct Asking {
     asked: Arc<Vec<Asked>>,
     at: usize,
@@ -392,15 +393,15 @@ impl Asking {
     }
 }
 
-/// Waits on this thread, while others take over its tasks. On a runtime of one thread nobody could: then there is no
-/// opinion.
+/// Blocks this thread, while other workers take over its tasks. That is impossible on a single-threaded
+/// runtime, where the result is no opinion.
 fn wait(decision: impl Future<Output = Decision>) -> Decision {
     match Handle::try_current() {
         Ok(handle) if handle.runtime_flavor() == RuntimeFlavor::MultiThread => {
             tokio::task::block_in_place(|| handle.block_on(decision))
         }
         _ => {
-            let why = "a webhook cannot be waited for on a runtime of one thread";
+            let why = "cannot wait for a webhook on a single-threaded runtime";
             Decision::NoOpinion(Reason::Failed(String::new(), why.into()))
         }
     }
@@ -412,7 +413,7 @@ pub fn forbidden(user: &UserInfo, a: &Attributes<'_>, reason: &Reason) -> Status
     Status::forbidden(group, resource, a.name, forbidden_message(user, a, reason))
 }
 
-/// What stands in the denial: upstream's `forbiddenMessage`, cleaned of what looks like HTML, and the reason.
+/// The denial message: upstream's `forbiddenMessage` with HTML characters sanitized, and the reason.
 pub fn forbidden_message(user: &UserInfo, a: &Attributes<'_>, reason: &Reason) -> String {
     let user = &user.name;
     let what = if !a.is_resource {

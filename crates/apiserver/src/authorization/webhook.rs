@@ -1,5 +1,5 @@
-//! Another program is asked whether somebody may do something, with a SubjectAccessReview (upstream
-//! `plugin/pkg/authorizer/webhook`). Match conditions in CEL say which requests it is asked about at all.
+//! The webhook authorizer, which sends a SubjectAccessReview (upstream `plugin/pkg/authorizer/webhook`). CEL
+//! match conditions select the requests that it is called for.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,12 +19,12 @@ use crate::metrics::{Wait, Waiting};
 use crate::remote::{Endpoint, Error};
 use crate::request::UserInfo;
 
-/// Answers kept.
+/// Maximum number of cached decisions.
 const CACHED: usize = 8192;
-/// Questions as long as this are not kept: somebody may want to fill memory.
+/// Requests with attributes this long are not cached, so that a client cannot exhaust memory.
 const LONGEST: usize = 10_000;
 
-/// The hash of a question.
+/// The hash of a review's spec.
 type Key = [u8; 32];
 
 /// An expression over a SubjectAccessReview's spec, `request`, that must be true.
@@ -35,7 +35,7 @@ pub struct Condition {
     uses: Uses,
 }
 
-/// Whether selectors are looked at.
+/// Whether expressions read the selectors.
 #[derive(Clone, Copy, Debug, Default)]
 struct Uses {
     field_selector: bool,
@@ -82,7 +82,7 @@ fn declared() -> DeclType {
 
 impl Condition {
     /// # Errors
-    /// What is wrong with it, in upstream's words.
+    /// The compile error, in upstream's wording.
     pub fn compile(source: &str) -> Result<Self, String> {
         let declared = Arc::new(declared());
         let environment = Environment::new().with_variable("request", declared.clone());
@@ -108,11 +108,11 @@ impl Condition {
         let variables = [Some(value)];
         let outcome = self.program.evaluate(&variables, cel::cost::PER_CALL_LIMIT);
         let value = outcome.value.map_err(|e| wrong(&e))?;
-        value.as_bool().ok_or_else(|| wrong(&"it gave no bool"))
+        value.as_bool().ok_or_else(|| wrong(&"the result is not a bool"))
     }
 }
 
-/// The status of its review, in which anything may be `null`.
+/// The status of a SubjectAccessReview. Any field may be `null`.
 #[derive(Default, Deserialize)]
 struct Said {
     allowed: Option<bool>,
@@ -120,7 +120,7 @@ struct Said {
     reason: Option<String>,
 }
 
-/// What the program said of a question.
+/// The webhook's decision on a review.
 #[derive(Clone, Debug, Default)]
 struct Answer {
     allowed: bool,
@@ -143,7 +143,7 @@ impl Answer {
     }
 }
 
-/// A program that is asked.
+/// An authorization webhook.
 pub struct Webhook {
     name: String,
     endpoint: Endpoint,
@@ -192,7 +192,7 @@ impl Webhook {
         }
     }
 
-    /// Whether it is to be asked: all conditions hold. One that does not settles it, whatever is wrong with others.
+    /// Whether all match conditions are true. A false condition wins over errors in others.
     fn matches(&self, user: &UserInfo, a: &Attributes<'_>, counts: &Counts) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
@@ -267,7 +267,7 @@ impl Webhook {
     }
 }
 
-/// Bytes of what the client chose.
+/// The size in bytes of the client-controlled attributes.
 fn length(a: &Attributes<'_>) -> usize {
     [a.namespace, a.verb, a.group, a.version, a.resource, a.subresource, a.name, a.path]
         .iter()
@@ -321,7 +321,8 @@ fn spec(user: &UserInfo, a: &Attributes<'_>, version: &str) -> Value {
     spec.into()
 }
 
-/// The same with every text there, empty or not; selectors only where an expression looks at them.
+/// The spec as CEL input: every string is present even if empty, and selectors only if an expression reads
+/// them.
 fn as_conditions_see(user: &UserInfo, a: &Attributes<'_>, uses: Uses) -> Value {
     let mut spec = json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
     if !a.is_resource {
@@ -344,7 +345,7 @@ fn as_conditions_see(user: &UserInfo, a: &Attributes<'_>, uses: Uses) -> Value {
     spec
 }
 
-/// What does not parse only narrows less.
+/// A selector that does not parse is omitted, which only broadens the request.
 fn field_requirements(a: &Attributes<'_>) -> List {
     let Ok(selector) = fields::Selector::parse(a.field_selector) else { return List::new() };
     let requirement = |term: &fields::Term| {

@@ -1,5 +1,5 @@
-//! The default priority levels and flow schemas (upstream `apis/flowcontrol/bootstrap`), as objects, and what the
-//! server says of schemas.
+//! The default PriorityLevelConfigurations and FlowSchemas (upstream `apis/flowcontrol/bootstrap`), and the
+//! `Dangling` condition of schemas.
 
 use tree::{Value, json};
 
@@ -7,14 +7,15 @@ use crate::server::features::boolean;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
-/// Says whether an object is the server's to keep (KEP-1040).
+/// The annotation that says whether the server maintains an object's spec (KEP-1040).
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 /// The field manager of the default objects.
 pub const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
-/// That of the condition `Dangling`.
+/// The field manager of the `Dangling` condition.
 pub const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
-/// Name, shares, lendable percentage, and queues (number, hand size), or none: refuse.
+/// Name, shares, lendable percentage, and queues (number, hand size). A level without queues rejects excess
+/// requests.
 type Level = (&'static str, i64, i64, Option<(i64, i64)>);
 
 const LEVELS: [Level; 7] = [
@@ -65,7 +66,7 @@ fn resources(verbs: &[&str], groups: &[&str], resources: &[&str], cluster: bool)
     rule
 }
 
-/// A rule about everything, for these subjects.
+/// A rule that matches all requests of these subjects.
 fn everything(subjects: Value) -> Value {
     json!({"subjects": subjects, "resourceRules": [resources(&["*"], &["*"], &["*"], true)],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}]})
@@ -79,7 +80,7 @@ fn schema(name: &str, level: &str, precedence: i64, by: &str, rule: Value) -> Va
     json!({"apiVersion": API_VERSION, "kind": "FlowSchema", "metadata": metadata(name), "spec": spec})
 }
 
-/// Levels before the schemas that name them.
+/// The default objects. Levels come before the schemas that name them.
 pub fn objects() -> tree::List {
     let mut out = vec![json!({"apiVersion": API_VERSION, "kind": "PriorityLevelConfiguration",
         "metadata": metadata("exempt"),
@@ -130,22 +131,23 @@ pub fn objects() -> tree::List {
     out.into()
 }
 
-/// What [`AUTO_UPDATE`] says, if it is there and can be read.
+/// The value of [`AUTO_UPDATE`], if it is present and valid.
 pub fn auto_update(object: &Value) -> Option<bool> {
     object["metadata"]["annotations"][AUTO_UPDATE].as_str().and_then(boolean)
 }
 
-/// Whether an object of this kind is the server's but none of the `defaults`: another release has made it.
+/// Whether an object of this kind is maintained by the server but not in `defaults`, so another release
+/// created it.
 pub fn is_obsolete(object: &Value, kind: &str, defaults: &[Value]) -> bool {
     let name = &object["metadata"]["name"];
     auto_update(object) == Some(true)
         && !defaults.iter().any(|default| default["kind"] == kind && default["metadata"]["name"] == *name)
 }
 
-/// The condition that says whether the priority level is there that a schema names, unless the schema has it already.
+/// The condition that reports whether a schema's priority level exists; `None` if the schema already has it.
 ///
 /// # Parameters
-/// - `now`: in RFC 3339, for conditions that change
+/// - `now`: the transition time, in RFC 3339
 pub fn judged(schema: &Value, levels: &[Value], now: &str) -> Option<Value> {
     const KIND: &str = "Dangling";
     let name = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();

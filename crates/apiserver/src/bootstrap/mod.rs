@@ -1,9 +1,13 @@
-//! What every cluster has from the start, and has again if somebody takes it away: the system namespaces, the
-//! RBAC policy, the `kubernetes` Service and its endpoints, priority classes, flow schemas.
+//! Bootstrap: the objects that every cluster starts with, and that are recreated if deleted. These are the
+//! system namespaces, the RBAC policy, the `kubernetes` Service and its endpoints, priority classes and flow
+//! schemas.
 //!
-//! [`run`] brings all of it about through the same way as any request. Afterwards a task that ends with the
-//! server follows the few objects that must not go. Aggregated cluster roles are summed up once, so that `admin` means
-//! something from the first request on; then that is the controllers' work.
+//! [`run`] creates them through the normal request path. A background task then watches the few objects that
+//! must always exist, until shutdown. ClusterRoles are aggregated once, so that `admin` works from the first
+//! request; after that the controller does it.
+//!
+//! **Invariant.** No webhook can keep the server of an existing cluster from starting: rejected writes are
+//! retried.
 
 mod elections;
 pub(crate) mod flow_control;
@@ -35,17 +39,17 @@ use crate::aggregator::peers;
 use crate::registry::core::service::{addresses, repair};
 use crate::server::{ApiServer, features::Gates};
 
-/// What to do about an object that is there: `(existing, expected)`.
+/// Decides what to do with an existing object: `(existing, expected)`.
 pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
 
-/// How long to wait before trying again what did not work: at first, and at last. Jitter adds up to as much again.
+/// Initial and maximum retry delay. Jitter can double it.
 const RETRY: Duration = Duration::from_secs(1);
-/// Before the server of a new cluster gives up.
+/// Retries before the server of a new cluster gives up.
 const FIRST_RETRIES: u32 = 3;
 const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
-/// Upstream's post-start hooks in its order, each with the duty that ends it (`None`: it ends with the start) and the
-/// feature without which it is not there.
+/// Upstream's post-start hooks in order. Each has the duty that completes it (`None` if startup does) and the
+/// feature gate that it requires.
 const HOOKS: [(&str, Option<Duty>, Option<&str>); 31] = [
     ("start-apiserver-admission-initializer", Some(Duty::Catalog), None),
     ("generic-apiserver-start-informers", Some(Duty::Catalog), None),
@@ -80,7 +84,7 @@ const HOOKS: [(&str, Option<Duty>, Option<&str>); 31] = [
     ("apiservice-openapiv3-controller", Some(Duty::ApiServices), None),
 ];
 
-/// What a start does, in order.
+/// The startup duties, in order.
 const START: [Duty; 11] = [
     Duty::Catalog,
     Duty::Namespaces,
@@ -95,24 +99,25 @@ const START: [Duty; 11] = [
     Duty::Allocations,
 ];
 
-/// The steps of [`run`], by the names that their health checks have.
+/// The steps of [`run`], by the names of their health checks.
 pub fn hooks(gates: &Gates) -> impl Iterator<Item = &'static str> {
     HOOKS.iter().filter(move |(.., gate)| gate.is_none_or(|gate| gates.enabled(gate))).map(|(name, ..)| *name)
 }
 
-/// Brings everything about, then marks the server ready and leaves tasks behind that keep it so.
+/// Creates the bootstrap objects, marks the server ready, and spawns the tasks that maintain them.
 ///
-/// In a cluster that has run before, a refused write is no reason not to start: a webhook that is down may refuse them all,
-/// and can only be brought up or taken away through this server. What was refused is tried again while it runs.
+/// In an existing cluster, a rejected write does not prevent startup: a webhook that is down may reject all
+/// writes, and can only be restored or removed through this server. Rejected writes are retried in the
+/// background.
 ///
 /// # Errors
-/// The first write that was refused, of a new cluster or by a store that does not answer.
+/// The first failed write, if the cluster is new or the store does not respond.
 pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let done =
         |duty| server.finish_hooks(HOOKS.iter().filter(|(_, by, _)| *by == duty).map(|(name, ..)| *name));
     let namespaces = api::resource("", "v1", "namespaces");
     let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
-    // From before the first look, so that nothing is missed.
+    // Start watching before the first read, so that no change is missed.
     let watches = watches(server);
     let aggregator = crate::aggregator::follow::prepare(server);
     let mut due = BTreeSet::new();
@@ -122,7 +127,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
             presence::introduce(server).await;
         }
         if duty == Duty::Objects {
-            // Before the endpoints lead here, or another server would take this one out of them.
+            // Register before writing the endpoints, or another server would remove this one from them.
             presence.appear(server).await?;
         }
         if let Err(status) =
@@ -131,7 +136,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
             if !has_run || crate::health::etcd(server).await.is_err() {
                 return Err(status);
             }
-            tracing::warn!(error = %status, ?duty, "laying the cluster's own objects; this is tried again");
+            tracing::warn!(error = %status, ?duty, "failed to create the bootstrap objects; retrying");
             due.insert(duty);
         }
         done(Some(duty));
@@ -151,7 +156,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// After faults that may pass: a store that was slow, or other servers that lay the same objects.
+/// Retries transient errors: a slow store, or other servers that create the same objects.
 async fn with_retries<F: Future<Output = Result<(), Status>>>(
     retries: u32,
     work: impl Fn() -> F,
@@ -165,16 +170,17 @@ async fn with_retries<F: Future<Output = Result<(), Status>>>(
     work().await
 }
 
-/// Before the server ends: nobody finds it any more through the `kubernetes` Service, nor as a peer.
+/// Before shutdown, removes this server from the `kubernetes` Service and from the peers.
 ///
 /// # Errors
-/// What the store or the chain refused.
+/// If the store or admission rejects a write.
 pub async fn leave(server: &Arc<ApiServer>) -> Result<(), Status> {
     server.begin_shutdown();
     presence::disappear(server).await
 }
 
-/// What must not go or change while the server runs. A part that is refused hinders no other.
+/// Reconciles the objects that must not be deleted or changed. A failure in one part does not block the
+/// others.
 async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
     let namespaces = ensure_all(server, system::namespaces(), reconcile::leave).await;
     namespaces
@@ -194,29 +200,31 @@ async fn keep_service_cidr(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Extension servers believe whom this one does.
+/// Publishes this server's trusted CAs for extension servers.
 async fn keep_trust(server: &Arc<ApiServer>) -> Result<(), Status> {
     ensure_all(server, system::authentication(server), reconcile::contain).await
 }
 
-/// The `kubernetes` Service leads to every server that lives.
+/// Points the `kubernetes` Service at every live server.
 async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
-    // A server may have got another port since its last start. But two that differ must not take turns for ever.
+    // A restarted server may have a new port. But two servers with different ports must not overwrite each
+    // other forever.
     let starts =
         !server.has_told_its_port.load(Ordering::Acquire) && !server.terminating.load(Ordering::Acquire);
     let reconcile = if starts { reconcile::ports } else { reconcile::leave };
     match ensure_all(server, system::kubernetes_service(server), reconcile).await {
-        // The range of addresses is being changed: the Service keeps its own until somebody deletes it.
+        // The Service CIDR is being changed. The Service keeps its IP until it is deleted.
         Err(status) if status.code == 422 => {
-            tracing::warn!(error = %status, "the kubernetes Service stays as it is")
+            tracing::warn!(error = %status, "cannot update the kubernetes Service; leaving it unchanged")
         }
         other => other?,
     }
     let reconcile = if starts { reconcile::endpoints } else { reconcile::addresses };
     match ensure_all(server, system::endpoints(server, starts), reconcile).await {
-        // Told to be found where nobody else can find it (on a loopback address): as upstream, it serves all the same.
+        // The advertised address is not valid for an endpoint (loopback). As upstream, the server runs
+        // anyway.
         Err(status) if status.code == 422 => {
-            tracing::warn!(error = %status, "the kubernetes Service does not lead here")
+            tracing::warn!(error = %status, "cannot add this server to the endpoints of the kubernetes Service")
         }
         other => other?,
     }
@@ -224,13 +232,13 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// What a start sees to; some of it again, whenever an event may have put it wrong.
+/// A startup task. Some run again whenever an event may have undone their work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
-    /// First, since admission finds custom kinds there, too.
+    /// Runs first, because admission also looks up custom resources in the catalog.
     Catalog,
     Namespaces,
-    /// Before other writes, which wait for it.
+    /// Runs before other writes, which wait for it.
     StorageVersions,
     Roles,
     PriorityClasses,
@@ -299,7 +307,7 @@ fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
     ranges.into_iter().map(watch).collect()
 }
 
-/// Puts right what changes, until the server ends. What failed stays `due`.
+/// Reconciles on changes until shutdown. A failed duty stays in `due`.
 async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
     let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
     let mut retry = None;
@@ -308,7 +316,7 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
             backoff.reset();
             retry = None;
         } else if retry.is_none_or(|at| at <= Instant::now()) {
-            // A try that an event brings about neither puts the next one off nor makes the wait grow.
+            // An attempt triggered by an event neither postpones the next retry nor increases the backoff.
             retry = Some(Instant::now() + backoff.next(&*server.entropy));
         }
         let next = select_all(watches.iter_mut().map(|(duty, watch)| {
@@ -325,12 +333,12 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
             () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => false,
         };
         if broken {
-            // Far behind, or the store stops; the shutdown follows then.
+            // The watch fell far behind, or the store is stopping and shutdown follows.
             tokio::time::sleep(RETRY).await;
             watches = self::watches(&server);
             due.extend(watches.iter().map(|(duty, _)| *duty));
         }
-        // What else has come by now is done with the same.
+        // Drain pending events, so that one pass handles them all.
         for (duty, watch) in &mut watches {
             while let Some(Some(Ok(_))) = watch.next().now_or_never() {
                 due.insert(*duty);
@@ -341,26 +349,26 @@ async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, m
                 if server.shutdown.is_cancelled() {
                     return;
                 }
-                tracing::warn!(error = %status, "keeping the cluster's own objects");
+                tracing::warn!(error = %status, "failed to reconcile the bootstrap objects");
                 due.insert(duty);
             }
         }
     }
 }
 
-/// Writes the rules of aggregated cluster roles where they are not what their parts say.
+/// Updates the rules of aggregated ClusterRoles that are out of date.
 async fn sum_up_roles(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource(policy::GROUP, "v1", "clusterroles") else { return Ok(()) };
     let roles = server.storage.read_all(resource, "");
     for role in reconcile::aggregate(&roles) {
-        // As the controller does it, which finds nothing left to do.
+        // Write as the controller does, so that it finds nothing left to do.
         let rules = json!({"rules": role["rules"]});
         apply(server, resource, "", "clusterrole-aggregation-controller", &role, rules).await?;
     }
     Ok(())
 }
 
-/// The default flow schemas and priority levels are those of this release, and no others.
+/// Ensures this release's default flow schemas and priority levels, and deletes obsolete ones.
 async fn keep_flow_control(server: &Arc<ApiServer>) -> Result<(), Status> {
     let defaults = flow_control::objects();
     let produce = |object| ensure(server, Some(flow_control::PRODUCER), object, reconcile::automatic);
@@ -372,7 +380,7 @@ async fn keep_flow_control(server: &Arc<ApiServer>) -> Result<(), Status> {
                 continue;
             }
             match write(server, resource, Method::DELETE, &object).await {
-                // Somebody else was quicker: what is left is looked at the next time.
+                // A concurrent write won. The next pass checks again.
                 Err(status) if status.is_conflict() || status.is_not_found() => {}
                 other => other?,
             }
@@ -381,7 +389,7 @@ async fn keep_flow_control(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Writes on flow schemas whether the priority level that they name is there.
+/// Updates the `Dangling` condition of flow schemas.
 async fn judge_flow_schemas(server: &Arc<ApiServer>) -> Result<(), Status> {
     let resource = |plural| api::resource(flow_control::GROUP, "v1", plural);
     let (Some(schemas), Some(levels)) = (resource("flowschemas"), resource("prioritylevelconfigurations"))
@@ -400,7 +408,8 @@ async fn judge_flow_schemas(server: &Arc<ApiServer>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Makes each object, or changes it as `reconcile` says. All at once, so that the store writes them together.
+/// Creates each object, or updates it as `reconcile` says. The writes are concurrent, so that the store
+/// batches them.
 pub(crate) async fn ensure_all(
     server: &Arc<ApiServer>,
     objects: List,
@@ -425,7 +434,7 @@ async fn ensure(
     let namespace = text(&expected["metadata"]["namespace"]);
     let name = text(&expected["metadata"]["name"]);
     let create = || write_to(server, resource, "", manager, Method::POST, expected);
-    // Others may write at the same time; a lost race is looked at again.
+    // Retry on conflicts with concurrent writers.
     for _ in 0..5 {
         let result = match server.storage.read(resource, &namespace, &name)? {
             None => create().await,
@@ -443,7 +452,7 @@ async fn ensure(
             other => return other,
         }
     }
-    Err(Status::internal(format_args!("writing {kind} {name}: too many writers")))
+    Err(Status::internal(format_args!("writing {kind} {name}: too many conflicts")))
 }
 
 #[cfg(test)]

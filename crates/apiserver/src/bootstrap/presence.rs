@@ -1,8 +1,10 @@
-//! This server among others on the same store: under `/registry/masterleases` each keeps its address alive
-//! (upstream's lease endpoint reconciler), and the endpoints of the `kubernetes` Service are the addresses there.
-//! In `kube-system` each keeps a Lease that names it, and under `/registry/peerserverleases` where the others reach it (KEP-4020).
+//! Registration of this API server among the others that share its store.
 //!
-//! The address goes with its lease in the store, 15 seconds after its server ended without a word.
+//! Each server keeps its address under `/registry/masterleases` (upstream's lease endpoint reconciler), and
+//! these addresses are the endpoints of the `kubernetes` Service. Each also has an identity Lease in
+//! `kube-system`, and its peer address under `/registry/peerserverleases` (KEP-4020).
+//!
+//! The addresses are attached to a store lease, so they expire 15 seconds after a server crashes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,52 +26,53 @@ use crate::registry::meta;
 use crate::server::ApiServer;
 use crate::storage;
 
-/// Keys are this and the address.
+/// Key prefix; the address follows.
 const ADDRESSES: &str = "/registry/masterleases/";
-/// Keys are this and the name of a server's Lease.
+/// Key prefix; the name of a server's Lease follows.
 const PEERS: &str = "/registry/peerserverleases/";
-/// Seconds after which an address is gone that nobody keeps.
+/// Seconds after which an address expires unless it is renewed.
 const TTL: i64 = 15;
 const BEAT: Duration = Duration::from_secs(10);
-/// The Lease is renewed every so many beats; it counts for an hour. (Upstream renews it ten times as often.)
+/// The Lease's renewal interval in heartbeats. It is valid for an hour. Upstream renews it ten times as
+/// often.
 const RENEW: u64 = 6;
 const IDENTITY_SECONDS: i64 = 3600;
-/// Storage versions that somebody has changed are put right every so many beats: ten minutes.
+/// The interval in heartbeats at which modified StorageVersions are repaired: ten minutes.
 const PUBLISH: u64 = 60;
-/// Leases of servers that are gone are taken away every so many beats: once an hour.
+/// The interval in heartbeats at which expired server Leases are deleted: one hour.
 const COLLECT: u64 = 360;
-/// How long the end of a server waits for its Lease to go, if the store or a webhook does not answer.
+/// Timeout for deleting the Lease at shutdown, in case the store or a webhook does not respond.
 const RESIGN: Duration = Duration::from_secs(3);
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
-/// How the name of a server's Lease begins.
+/// The name prefix of a server's Lease.
 const NAME: &str = "apiserver-";
 
-/// Where other servers' addresses come and go.
+/// The key range of the servers' addresses.
 pub fn range() -> KeyRange {
     KeyRange::prefix(ADDRESSES)
 }
 
-/// The addresses of all servers that live, as they sort. This one's too only if the store has it: servers that count
-/// otherwise undo each other's writes as fast as they can.
+/// The sorted addresses of all live servers. This server's is included only if the store has it: servers with
+/// different views would overwrite each other's endpoints in a tight loop.
 pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     let found = server.storage.store().range(&Range::prefix(ADDRESSES));
     let kvs = found.map(|found| found.kvs).unwrap_or_default();
     let name = |key: &[u8]| std::str::from_utf8(key).ok()?.strip_prefix(ADDRESSES)?.parse::<IpAddr>().ok();
     let mut out: Vec<IpAddr> = kvs.iter().filter_map(|kv| name(&kv.key)).collect();
-    // As text, as upstream sorts them.
+    // Sort as strings, as upstream does.
     out.sort_by_key(IpAddr::to_string);
     out.dedup();
     out
 }
 
-/// Where the servers' Leases are, without those of others, which are renewed far more often.
+/// The key range of the servers' Leases. It excludes other Leases, which are renewed far more often.
 pub fn leases() -> Option<KeyRange> {
     let all = storage::prefix(api::resource("coordination.k8s.io", "v1", "leases")?, "kube-system").ok()?;
     Some(KeyRange::prefix([&all[..], NAME.as_bytes()].concat()))
 }
 
-/// The other servers that have a Lease: its name, and the process that holds it.
+/// The other servers that have a Lease: the holder identity by Lease name.
 pub fn others(server: &ApiServer) -> BTreeMap<String, String> {
     let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return BTreeMap::new() };
     let own = identity(&server.settings.hostname);
@@ -81,8 +84,8 @@ pub fn others(server: &ApiServer) -> BTreeMap<String, String> {
     server.storage.read_all(resource, "kube-system").into_iter().filter_map(other).collect()
 }
 
-/// Where the server with a Lease of this name is, if it lives. Not by the Lease's annotation: who may write a Lease must not get
-/// others' requests.
+/// The address of the live server with this Lease name. The Lease's annotation is not used, or permission to
+/// write a Lease would allow intercepting other users' requests.
 pub fn peer(server: &ApiServer, name: &str) -> Option<Address> {
     let kv = server.storage.store().get(format!("{PEERS}{name}").as_bytes())?;
     let object = storage::decode(api::resource("", "v1", "endpoints")?, &kv.value).ok()?;
@@ -91,28 +94,29 @@ pub fn peer(server: &ApiServer, name: &str) -> Option<Address> {
     Some(Address { host: subset["addresses"][0]["ip"].as_str()?.to_owned(), port })
 }
 
-/// What keeps a server among those that live.
+/// Keeps this server registered as live.
 #[derive(Default)]
 pub struct Presence {
-    /// Of the store; 0: none yet.
+    /// The ID of the store lease; 0 if there is none yet.
     lease: i64,
 }
 
 impl Presence {
-    /// Writes this server's address and Lease. What is refused is tried again with its next renewal: a store that is full
-    /// refuses both, and it is through a server that objects are deleted.
+    /// Writes this server's address and Lease. A rejected write is retried at the next renewal: a full store
+    /// rejects both, and a running server is needed to delete objects.
     pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
         if let Err(status) = self.keep_address(server).await {
             if crate::health::etcd(server).await.is_err() {
                 return Err(status);
             }
-            tracing::warn!(error = %status, "writing this server's address");
+            tracing::warn!(error = %status, "failed to write this server's address");
         }
         introduce(server).await;
         Ok(())
     }
 
-    /// Until the server ends. The address does not wait for the rest, which a webhook may hold up for longer than it lasts.
+    /// Renews the registration until shutdown. The address is renewed independently, because a webhook may
+    /// delay the other writes for longer than its TTL.
     pub async fn keep(mut self, server: Arc<ApiServer>) {
         let address = async {
             while next_beat(&server).await {
@@ -126,9 +130,10 @@ impl Presence {
                 note_legacy_tokens(&server).await;
                 if beat.is_multiple_of(RENEW) {
                     warn(renew(&server).await);
-                    // An authority may have been read again, or have expired.
+                    // A CA may have been reloaded or have expired.
                     warn(super::keep_trust(&server).await);
-                    // Not at each change: servers of two versions would never end.
+                    // Periodically rather than on each change, or servers of two versions would fight
+                    // forever.
                     warn(super::Duty::FlowControl.carry_out(&server).await);
                 }
                 if beat.is_multiple_of(PUBLISH) {
@@ -167,7 +172,7 @@ impl Presence {
     }
 }
 
-/// The keys that say where this server is, with their Endpoints. They share one lease, which is all that is renewed.
+/// This server's address keys, with their Endpoints. They share one store lease, and only that is renewed.
 fn entries(server: &ApiServer) -> Vec<(String, Value)> {
     let settings = &server.settings;
     let endpoints = |metadata: Value, subset: Value| json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": [subset]});
@@ -188,7 +193,7 @@ fn entries(server: &ApiServer) -> Vec<(String, Value)> {
     entries
 }
 
-/// False when the server ends.
+/// Waits for the next heartbeat. Returns false at shutdown.
 async fn next_beat(server: &ApiServer) -> bool {
     let slept = server.shutdown.run_until_cancelled(tokio::time::sleep(BEAT)).await;
     slept.is_some() && !server.terminating.load(Ordering::Acquire)
@@ -196,14 +201,14 @@ async fn next_beat(server: &ApiServer) -> bool {
 
 fn warn(done: Result<(), Status>) {
     if let Err(status) = done {
-        tracing::warn!(error = %status, "keeping this server among those that live");
+        tracing::warn!(error = %status, "failed to renew this server's registration");
     }
 }
 
-/// Writes the Lease alone.
+/// Writes only the Lease.
 pub async fn introduce(server: &Arc<ApiServer>) {
     if let Err(status) = renew(server).await {
-        tracing::warn!(error = %status, "writing this server's Lease");
+        tracing::warn!(error = %status, "failed to write this server's Lease");
     }
 }
 
@@ -223,7 +228,7 @@ async fn renew(server: &Arc<ApiServer>) -> Result<(), Status> {
     ensure(server, None, &lease, reconcile::contain).await
 }
 
-/// `apiserver-` and the hash of the host's name and of what the server is, each after its length, as upstream makes it.
+/// `apiserver-` and a hash of the length-prefixed hostname and component name, as upstream computes it.
 pub(crate) fn identity(hostname: &str) -> String {
     const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let mut hash = Sha256::new();
@@ -242,7 +247,7 @@ pub(crate) fn identity(hostname: &str) -> String {
             out.push(LETTERS[(bits >> count & 31) as usize] as char);
         }
     }
-    // What is left, filled up with zeros.
+    // Pad the remaining bits with zeros.
     out.push(LETTERS[(bits << (5 - count) & 31) as usize] as char);
     out
 }
@@ -258,14 +263,14 @@ fn lease(hostname: &str, holder: &str, now: Timestamp) -> Value {
     })
 }
 
-/// Takes away the Leases of servers that have not renewed theirs for as long as they count.
+/// Deletes expired server Leases.
 async fn collect(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return Ok(()) };
     let now = server.clock.now();
     for lease in server.storage.read_all(resource, "kube-system") {
         if is_expired(&lease, now) {
             match write(server, resource, Method::DELETE, &lease).await {
-                // Somebody else was quicker, or its server is back.
+                // Another server deleted it first, or its owner renewed it.
                 Err(status) if status.is_not_found() || status.is_conflict() => {}
                 other => other?,
             }
@@ -284,8 +289,8 @@ fn is_expired(lease: &Value, now: Timestamp) -> bool {
     renewed.as_second().saturating_add(seconds) < now.as_second()
 }
 
-/// Writes on the Secrets of old tokens when they were last used: the day. One that is refused keeps no other from it: the
-/// cleaner would take those for unused.
+/// Records the date of last use on the Secrets of legacy tokens. One failed write does not block the others,
+/// which the cleaner would otherwise consider unused.
 async fn note_legacy_tokens(server: &Arc<ApiServer>) {
     let Some(verifier) = server.authenticator.service_accounts() else { return };
     for (namespace, name) in verifier.legacy_used.take() {
@@ -304,13 +309,13 @@ async fn note_legacy_token(server: &Arc<ApiServer>, namespace: &str, name: &str)
     let labels = metadata.entry("labels").or_insert_with(|| json!({}));
     labels[legacy_token::LAST_USED] = today.as_str().into();
     match write(server, resource, Method::PUT, &secret).await {
-        // Its next use comes by again.
+        // The token's next use records it again.
         Err(status) if status.is_conflict() || status.is_not_found() => Ok(()),
         other => other,
     }
 }
 
-/// Takes this server's addresses and its Lease away, before it stops to answer.
+/// Deletes this server's addresses and Lease, before it stops serving.
 pub async fn disappear(server: &Arc<ApiServer>) -> Result<(), Status> {
     let (for_clients, for_peers) =
         tokio::join!(withdraw(server), tokio::time::timeout(RESIGN, resign(server)));
@@ -325,12 +330,13 @@ async fn withdraw(server: &Arc<ApiServer>) -> Result<(), Status> {
     super::keep_endpoints(server).await
 }
 
-/// As long as its Lease is there, peers take this server for one that comes back, and answer 503 for what only it served.
+/// Deletes the Lease. While it exists, peers expect this server back, and return 503 for resources that only
+/// it served.
 async fn resign(server: &Arc<ApiServer>) -> Result<(), Status> {
     let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return Ok(()) };
     let (name, holder) = (identity(&server.settings.hostname), server.lease_holder.lock().await);
     let lease = server.storage.read(resource, "kube-system", &name)?;
-    // The next server on this host may have begun already.
+    // A new server on this host may already hold the Lease.
     let Some(own) = lease.filter(|lease| lease["spec"]["holderIdentity"] == holder.as_str()) else {
         return Ok(());
     };

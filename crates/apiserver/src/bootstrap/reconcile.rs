@@ -1,6 +1,6 @@
-//! What to do about an object of the bootstrap data that is there already. Pure; the rules for roles are
-//! upstream's `component-helpers/auth/rbac/reconciliation`, those for aggregation its
-//! `clusterroleaggregation` controller.
+//! Reconciliation of bootstrap objects that already exist. Pure. The rules for roles are those of upstream's
+//! `component-helpers/auth/rbac/reconciliation`, and aggregation follows its `clusterroleaggregation`
+//! controller.
 
 use apimachinery::labels::Selector;
 use tree::{Map, Value};
@@ -13,18 +13,18 @@ use crate::authorization::rbac::{Rule, escalation};
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     Nothing,
-    /// Writes this in its place.
+    /// Replace the object with this one.
     Update(Value),
-    /// What differs cannot be changed: deletes it and makes it anew.
+    /// An immutable field differs: delete the object and create it again.
     Recreate,
 }
 
-/// What is there is good, whatever it says.
+/// Accepts the existing object as it is.
 pub fn leave(_: &Value, _: &Value) -> Change {
     Change::Nothing
 }
 
-/// What is there must say all that is expected, and may say more.
+/// The existing object must contain all expected fields, and may have more.
 pub fn contain(existing: &Value, expected: &Value) -> Change {
     if contains(existing, expected) {
         return Change::Nothing;
@@ -34,12 +34,12 @@ pub fn contain(existing: &Value, expected: &Value) -> Change {
     Change::Update(new)
 }
 
-/// Of a Service only the ports are put right.
+/// Reconciles only the ports of a Service.
 pub fn ports(existing: &Value, expected: &Value) -> Change {
     contain(existing, &tree::json!({"spec": {"ports": expected["spec"]["ports"]}}))
 }
 
-/// Any day is good as `data.since`.
+/// Accepts any date in `data.since`.
 pub fn since(existing: &Value, expected: &Value) -> Change {
     match existing["data"]["since"].as_str().map(|day| jiff::civil::Date::strptime("%Y-%m-%d", day)) {
         Some(Ok(_)) => Change::Nothing,
@@ -47,7 +47,7 @@ pub fn since(existing: &Value, expected: &Value) -> Change {
     }
 }
 
-/// A ServiceCIDR of one family may get a second one; all else is somebody's decision.
+/// A single-stack ServiceCIDR may gain a second family. Any other change is left to the administrator.
 pub fn service_cidr(existing: &Value, expected: &Value) -> Change {
     let list = |object: &Value| object["spec"]["cidrs"].as_array().cloned().unwrap_or_default();
     let (own, wanted) = (list(existing), list(expected));
@@ -67,8 +67,8 @@ pub fn endpoints(existing: &Value, expected: &Value) -> Change {
     }
 }
 
-/// As [`endpoints`], but Endpoints keep their port: a server that starts may have written its own since `expected` was made.
-/// The slice follows at the next look, which that write brings about.
+/// Like [`endpoints`], but Endpoints keep their port, which a starting server may have written since
+/// `expected` was computed. That write triggers another pass, which updates the slice.
 pub fn addresses(existing: &Value, expected: &Value) -> Change {
     const PORT: &str = "/subsets/0/ports/0/port";
     let mut expected = expected.clone();
@@ -78,8 +78,8 @@ pub fn addresses(existing: &Value, expected: &Value) -> Change {
     endpoints(existing, &expected)
 }
 
-/// The spec is the expected one, as long as nobody has turned updates off by annotation (KEP-1040). Where that says
-/// nothing, a spec that somebody has changed is theirs, and the annotation is made to say which it is.
+/// Resets the spec to the expected one, unless the annotation disables updates (KEP-1040). Without the
+/// annotation, a spec that a user has modified is kept, and the annotation is set accordingly.
 pub fn automatic(existing: &Value, expected: &Value) -> Change {
     let mandatory = matches!(expected["metadata"]["name"].as_str(), Some("exempt" | "catch-all"));
     let said = flow_control::auto_update(existing);
@@ -91,7 +91,7 @@ pub fn automatic(existing: &Value, expected: &Value) -> Change {
     }
     if is_updated {
         new["spec"] = expected["spec"].clone();
-        // The shares of the exempt level are the administrator's.
+        // The administrator controls the shares of the exempt level.
         if let (Some(own), Some(wanted)) = (existing["spec"].get("exempt"), new["spec"].get_mut("exempt")) {
             *wanted = own.clone();
         }
@@ -125,12 +125,12 @@ fn merge(own: &mut Value, wanted: &Value) {
     }
 }
 
-/// Whether somebody has said that this object is theirs now.
+/// Whether the object has been opted out of reconciliation.
 fn is_protected(existing: &Value) -> bool {
     existing["metadata"]["annotations"][AUTO_UPDATE] == "false"
 }
 
-/// Labels and annotations that are missing are added; what is there stays as it is.
+/// Adds missing labels and annotations, and keeps existing ones.
 fn add_metadata(new: &mut Value, expected: &Value) -> bool {
     let mut changed = false;
     for field in ["labels", "annotations"] {
@@ -147,7 +147,7 @@ fn add_metadata(new: &mut Value, expected: &Value) -> bool {
     changed
 }
 
-/// Rules that are missing are added, none is taken away. A role that is not meant to be a sum ceases to be one.
+/// Adds missing rules and removes none. An unexpected aggregation rule is removed.
 pub fn role(existing: &Value, expected: &Value) -> Change {
     if is_protected(existing) {
         return Change::Nothing;
@@ -162,7 +162,7 @@ pub fn role(existing: &Value, expected: &Value) -> Change {
         changed = true;
     }
     let wanted = expected["aggregationRule"]["clusterRoleSelectors"].as_array();
-    // Else the sum would take the place of the rules that were just put back.
+    // Otherwise aggregation would overwrite the rules that were just restored.
     if wanted.is_none()
         && let Some(fields) = new.as_object_mut()
     {
@@ -180,7 +180,7 @@ pub fn role(existing: &Value, expected: &Value) -> Change {
     if changed { Change::Update(new) } else { Change::Nothing }
 }
 
-/// Subjects that are missing are added; another role means another binding.
+/// Adds missing subjects. A different role requires recreating the binding.
 pub fn binding(existing: &Value, expected: &Value) -> Change {
     if is_protected(existing) {
         return Change::Nothing;
@@ -206,12 +206,11 @@ pub fn binding(existing: &Value, expected: &Value) -> Change {
     Change::Update(new)
 }
 
-/// The aggregated cluster roles whose rules are not the sum of the roles that they select, with the rules that
-/// they should have. A sum may be a part of another sum.
+/// The aggregated ClusterRoles whose rules are out of date, with their new rules. Aggregation may be nested.
 pub fn aggregate(roles: &[Value]) -> tree::List {
     let mut now: tree::List = roles.to_vec().into();
     now.sort_by(|a, b| a["metadata"]["name"].as_str().cmp(&b["metadata"]["name"].as_str()));
-    // Sums of sums settle in as many rounds as they are deep.
+    // Nested aggregation needs one round per level.
     for _ in 0..now.len() {
         let mut changed = false;
         for at in 0..now.len() {
@@ -234,7 +233,7 @@ pub fn aggregate(roles: &[Value]) -> tree::List {
         .collect()
 }
 
-/// The rules that a role should have; `None` for one that is no sum.
+/// The aggregated rules of a role; `None` if it is not aggregated.
 fn sum(roles: &[Value], at: usize) -> Option<tree::List> {
     let role = roles.get(at)?;
     let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
@@ -320,7 +319,7 @@ mod tests {
         assert_eq!(changed.len(), 2);
         assert_eq!(*rules("edit"), json!([rule(&["update"]), rule(&["get"])]));
         assert_eq!(*rules("admin"), json!([rule(&["update"]), rule(&["get"]), rule(&["delete"])]));
-        // What is right is left alone.
+        // Roles that are up to date are left alone.
         let mut again: tree::List = roles[2..].to_vec().into();
         again.extend(changed);
         assert_eq!(aggregate(&again), Vec::<Value>::new());

@@ -1,6 +1,6 @@
-//! The feature StorageVersionAPI (KEP-2339): before a server writes a resource, it says in a StorageVersion in which
-//! version it does, so that who migrates objects knows whether all servers agree. The controller manager takes out
-//! those that are gone.
+//! The StorageVersionAPI feature (KEP-2339). Before a server writes a resource, it publishes its encoding
+//! version in a StorageVersion, so that a migrator can tell whether all servers agree. The controller manager
+//! removes the entries of servers that are gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::server::{ApiServer, Served};
 pub const GATE: &str = "StorageVersionAPI";
 const GROUP: &str = "internal.apiserver.k8s.io";
 
-/// What a server says of each resource that it serves and stores, by the name of the StorageVersion.
+/// This server's entry for each resource that it serves and stores, by StorageVersion name.
 fn entries(served: &Served, id: &str) -> BTreeMap<String, ServerStorageVersion> {
     let mut out = BTreeMap::new();
     for resource in served.iter() {
@@ -33,7 +33,7 @@ fn entries(served: &Served, id: &str) -> BTreeMap<String, ServerStorageVersion> 
             .iter()
             .filter(|other| other.storage.as_ref().is_some_and(|other| other.prefix == at.prefix))
             .collect();
-        // Events are in two groups and stored once: the first group speaks for both.
+        // Events are in two groups but stored once, so only the first group gets an entry.
         if alike.iter().any(|other| served.has(other) && other.group < resource.group) {
             continue;
         }
@@ -50,7 +50,7 @@ fn entries(served: &Served, id: &str) -> BTreeMap<String, ServerStorageVersion> 
     out
 }
 
-/// The StorageVersion with this entry in it; `None`: it has it.
+/// The StorageVersion with this entry added; `None` if it already has it.
 fn plan(object: &Value, own: &ServerStorageVersion, now: Timestamp) -> Result<Option<Value>, tree::Error> {
     let before: Option<StorageVersionStatus> = tree::from_value(&object["status"])?;
     let before = before.unwrap_or_default();
@@ -66,7 +66,7 @@ fn plan(object: &Value, own: &ServerStorageVersion, now: Timestamp) -> Result<Op
     Ok(Some(new))
 }
 
-/// Puts this server into every StorageVersion, and then lets writes pass.
+/// Adds this server to every StorageVersion, and then unblocks writes.
 pub(super) async fn publish(server: &Arc<ApiServer>) -> Result<(), Status> {
     let versions = api::resource(GROUP, "v1alpha1", "storageversions").filter(|_| server.gates.enabled(GATE));
     let (Some(versions), Some(leases)) = (versions, api::resource("coordination.k8s.io", "v1", "leases"))
@@ -75,7 +75,9 @@ pub(super) async fn publish(server: &Arc<ApiServer>) -> Result<(), Status> {
     };
     let id = presence::identity(&server.settings.hostname);
     if server.storage.get(leases, "kube-system", &id)?.is_none() {
-        return Err(Status::internal("this server has no Lease: its storage versions would be collected"));
+        return Err(Status::internal(
+            "this server has no Lease, so its storage versions would be garbage collected",
+        ));
     }
     let entries = entries(&server.served, &id);
     let all = entries.iter().map(|(name, own)| publish_one(server, versions, name, own));
@@ -92,7 +94,7 @@ async fn publish_one(
 ) -> Result<(), Status> {
     let empty =
         json!({"apiVersion": versions.api_version(), "kind": "StorageVersion", "metadata": {"name": name}});
-    // Other servers and the collector may write at the same time; a lost race is looked at again.
+    // Retry on conflicts with other servers and the garbage collector.
     for _ in 0..10 {
         ensure(server, None, &empty, reconcile::leave).await?;
         let Some(object) = server.storage.read(versions, "", name)? else { continue };
@@ -104,11 +106,11 @@ async fn publish_one(
             other => return other,
         }
     }
-    Err(Status::internal(format_args!("writing StorageVersion {name}: too many writers")))
+    Err(Status::internal(format_args!("writing StorageVersion {name}: too many conflicts")))
 }
 
-/// Until [`publish`] is through: refuses what would store a built-in object, but for what that needs itself. Deletions
-/// pass, since it may be a webhook or a full store that keeps it from getting through.
+/// Rejects writes of built-in objects until [`publish`] finishes, except those that it needs itself. Deletes
+/// are allowed, because a webhook or a full store may be what blocks it.
 pub fn hold_back(resource: &Resource, info: &RequestInfo, user: &UserInfo) -> Result<(), Status> {
     let stores = matches!(&*info.verb, "create" | "update" | "patch")
         && resource.storage.is_some()
@@ -132,7 +134,7 @@ pub fn hold_back(resource: &Resource, info: &RequestInfo, user: &UserInfo) -> Re
 mod tests {
     use super::*;
 
-    /// As upstream's server says them.
+    /// The expected values are those of upstream's server.
     #[test]
     fn what_a_server_says() {
         let all = entries(&Served::default(), "a");

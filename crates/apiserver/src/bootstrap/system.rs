@@ -1,4 +1,4 @@
-//! The objects that are there for the server itself.
+//! The system objects that the server creates for itself.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,7 @@ pub fn priority_classes() -> tree::List {
     .into()
 }
 
-/// The ServiceCIDR that stands for the ranges in the settings.
+/// The default ServiceCIDR, from the configured CIDRs.
 pub fn service_cidr(server: &ApiServer) -> tree::List {
     let cidrs: Vec<String> = server.settings.service_cidrs.iter().map(Cidr::to_string).collect();
     if cidrs.is_empty() {
@@ -56,8 +56,9 @@ pub fn service_cidr(server: &ApiServer) -> tree::List {
     .into()
 }
 
-/// The default ServiceCIDR and its Ready condition, if that is ours to set: nobody has yet, it says what the
-/// settings say, and it is not going (upstream's `controlplane/controller/defaultservicecidr`).
+/// The default ServiceCIDR and its Ready condition, if this server should set it: the condition is unset, the
+/// CIDRs match the configuration, and it is not being deleted (upstream's
+/// `controlplane/controller/defaultservicecidr`).
 pub fn ready_service_cidr(server: &ApiServer) -> Option<(Value, Value)> {
     let (_, resource) = resources()?;
     let object = server.storage.read(resource, "", DEFAULT).ok().flatten()?;
@@ -72,7 +73,7 @@ pub fn ready_service_cidr(server: &ApiServer) -> Option<(Value, Value)> {
     Some((object, ready))
 }
 
-/// The Service by which pods find the API servers. Nothing if we do not know where we are.
+/// The Service through which pods reach the API servers. Empty if this server has no advertised address.
 pub fn kubernetes_service(server: &ApiServer) -> tree::List {
     let settings = &server.settings;
     let (Some(cidr), Some((_, port))) = (settings.service_cidrs.first(), settings.advertise) else {
@@ -97,12 +98,13 @@ fn service(cluster_ip: IpAddr, port: u16) -> Value {
     })
 }
 
-/// Where that Service leads: to every server that lives. Unless this one `starts`, the port stays what it is.
+/// That Service's endpoints: every live server. The port changes only if this server `starts`.
 pub fn endpoints(server: &ApiServer, starts: bool) -> tree::List {
     match server.settings.advertise {
         Some((own, port)) if server.settings.publish_endpoints => {
             let addresses = super::presence::addresses(server);
-            // Not even this one, which stays: the leases have run out, and the next beats bring them back.
+            // Even this running server is missing, so the leases have expired. The next heartbeats restore
+            // them.
             if addresses.is_empty() && !server.terminating.load(Ordering::Acquire) {
                 return tree::List::new();
             }
@@ -152,7 +154,7 @@ fn leads_to(addresses: &[IpAddr], ipv4: bool, port: u16) -> [Value; 2] {
 
 pub const LEGACY_TOKENS: &str = "kube-apiserver-legacy-service-account-token-tracking";
 
-/// Since when the use of service account tokens in Secrets is noted on them.
+/// The ConfigMap that records since when the use of legacy tokens is tracked.
 pub fn legacy_tokens(server: &ApiServer) -> tree::List {
     vec![json!({
         "apiVersion": "v1",
@@ -163,7 +165,7 @@ pub fn legacy_tokens(server: &ApiServer) -> tree::List {
     .into()
 }
 
-/// Which client CA the server trusts, and which proxy, for extension servers that trust the same.
+/// The ConfigMap with the client CA and the front proxy settings, for extension servers.
 pub fn authentication(server: &ApiServer) -> tree::List {
     let stored = server.read_core("configmaps", "kube-system", trust::NAME).unwrap_or_default();
     let data = trust::data(&server.authenticator, &stored["data"], server.clock.now());

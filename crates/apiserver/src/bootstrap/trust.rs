@@ -1,5 +1,6 @@
-//! Whom extension servers are to believe: the ConfigMap `extension-apiserver-authentication`. It has what any API server of the
-//! cluster has ever said, or two that differ, as while an authority is replaced, would erase each other. Authorities go when they expire.
+//! The `extension-apiserver-authentication` ConfigMap, which tells extension servers which CAs and proxies to
+//! trust. It is the union of what all API servers have published. Otherwise two that differ, as during a CA
+//! rotation, would overwrite each other. Expired CAs are removed.
 
 use jiff::Timestamp;
 use kinds::certificates::pem;
@@ -10,7 +11,7 @@ use crate::authentication::Authenticator;
 
 pub const NAME: &str = "extension-apiserver-authentication";
 
-/// The map's `data` as it should be, after what is `stored`.
+/// The desired `data` of the ConfigMap, merged with `stored`.
 pub fn data(own: &Authenticator, stored: &Value, now: Timestamp) -> Map {
     let before = |key: &str| stored[key].as_str().unwrap_or_default();
     let mut data = Map::new();
@@ -41,7 +42,7 @@ pub fn data(own: &Authenticator, stored: &Value, now: Timestamp) -> Map {
     data
 }
 
-/// The certificates of a text of PEM that have not expired.
+/// The unexpired certificates of a PEM bundle.
 fn authorities(text: &str, now: Timestamp) -> String {
     let lasts = |der: &Vec<u8>| {
         X509Certificate::from_der(der)

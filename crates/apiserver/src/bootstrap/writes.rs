@@ -1,4 +1,4 @@
-//! The server's own requests, under upstream's field managers: tools tell by those names whose a field is.
+//! The server's own writes. They use upstream's field manager names, which tools rely on.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use tree::{Value, json};
 
 use crate::{request::UserInfo, server::ApiServer};
 
-/// Forces `fields` on an object as it was `read`. If somebody else was quicker, nothing is written and that is no error.
+/// Force-applies `fields` to the object as it was `read`. After a concurrent change nothing is written, which
+/// is not an error.
 pub(super) async fn apply(
     server: &Arc<ApiServer>,
     resource: &Resource,
@@ -22,7 +23,7 @@ pub(super) async fn apply(
     let meta = &read["metadata"];
     fields["apiVersion"] = resource.api_version().into();
     fields["kind"] = resource.kind.to_string().into();
-    // With the uid, what has just gone is not made again.
+    // The UID prevents recreating an object that was just deleted.
     fields["metadata"] =
         json!({"name": meta["name"], "uid": meta["uid"], "resourceVersion": meta["resourceVersion"]});
     let media_type = "application/apply-patch+yaml";
@@ -41,7 +42,7 @@ pub(super) async fn write(
     write_to(server, resource, "", None, method, object).await
 }
 
-/// Without a `manager` the fields are those of the server's own name.
+/// Without a `manager`, the server's own name is the field manager.
 pub(super) async fn write_to(
     server: &Arc<ApiServer>,
     resource: &Resource,
@@ -54,14 +55,15 @@ pub(super) async fn write_to(
     if let Some(manager) = manager {
         path.push_str(&format!("?fieldManager={manager}"));
     }
-    // What has changed since it was read is not meant, nor is another of its name.
+    // Preconditions protect an object that was changed or replaced since it was read.
     let options = (method == Method::DELETE)
         .then(|| json!({"preconditions": {"resourceVersion": object["metadata"]["resourceVersion"]}}));
     let body = options.as_ref().unwrap_or(object);
     server.call(UserInfo::loopback(), method, &path, Some(body)).await.map(|_| ())
 }
 
-/// Where a write of this object goes. Escaped: a role's name may have blanks and question marks in it.
+/// The request path for an object. It is escaped, because a role's name may contain spaces and question
+/// marks.
 fn path_of(resource: &Resource, subresource: &str, method: &Method, object: &Value) -> String {
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
     let mut path = match &*resource.group {

@@ -1,9 +1,9 @@
-//! The three ciphers, and how upstream lays out what they make (`apiserver/pkg/storage/value/encrypt`).
+//! The three local ciphers, with upstream's storage layouts (`apiserver/pkg/storage/value/encrypt`).
 //!
 //! | cipher | stored | bound to |
 //! | --- | --- | --- |
 //! | AES-GCM | 12 bytes of nonce, ciphertext, tag | the object's key in etcd |
-//! | AES-CBC | 16 bytes of initialization vector, ciphertext padded by PKCS #7 | nothing, not even against change |
+//! | AES-CBC | 16 bytes of initialization vector, ciphertext padded by PKCS #7 | nothing; it is not authenticated |
 //! | secretbox | 24 bytes of nonce, tag, ciphertext | nothing |
 
 use aes::cipher::block_padding::Pkcs7;
@@ -29,7 +29,7 @@ enum Direction {
 }
 
 impl Cipher {
-    /// As the configuration and stored values call it.
+    /// The name used in the configuration and in stored values.
     pub fn name(self) -> &'static str {
         match self {
             Self::AesGcm => "aesgcm",
@@ -38,7 +38,7 @@ impl Cipher {
         }
     }
 
-    /// In bytes.
+    /// The valid key sizes, in bytes.
     pub fn key_sizes(self) -> &'static [usize] {
         if self == Self::Secretbox { &[32] } else { &[16, 24, 32] }
     }
@@ -51,7 +51,7 @@ impl Cipher {
         }
     }
 
-    /// `None` for a key of another size than [`Cipher::key_sizes`].
+    /// `None` if the key size is not in [`Cipher::key_sizes`].
     pub fn encrypt(self, key: &[u8], plain: &[u8], place: &[u8], entropy: &dyn Entropy) -> Option<Vec<u8>> {
         let mut stored = vec![0; self.nonce_size()];
         entropy.fill(&mut stored);
@@ -59,7 +59,8 @@ impl Cipher {
         Some(stored)
     }
 
-    /// `None` for what was not encrypted with this key and for this place, as far as the cipher can tell.
+    /// `None` if the value was not encrypted with this key for this storage key, as far as the cipher can
+    /// tell.
     pub fn decrypt(self, key: &[u8], stored: &[u8], place: &[u8]) -> Option<Vec<u8>> {
         let (nonce, msg) = stored.split_at_checked(self.nonce_size())?;
         self.apply(Direction::Decrypt, key, nonce, Payload { msg, aad: place })

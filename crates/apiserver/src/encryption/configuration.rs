@@ -1,5 +1,6 @@
-//! `--encryption-provider-config`: an `EncryptionConfiguration` says by which providers which resources are stored. The rules
-//! are upstream's (`apiserver/pkg/apis/apiserver/validation`). Of all that is wrong, all is told, and never a secret.
+//! The `EncryptionConfiguration` of `--encryption-provider-config`, which assigns providers to resources.
+//! Validation rules are upstream's (`apiserver/pkg/apis/apiserver/validation`). All errors are reported, and
+//! no message contains a secret.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,10 +16,10 @@ use super::kms::Plugin;
 use crate::authentication::configuration::{GROUP, document};
 use crate::connection::abstract_socket;
 
-/// Some resources, and how they are stored.
+/// A set of resources and their providers.
 pub struct Rule {
     pub resources: Vec<Pattern>,
-    /// The first writes, all read. There is one for each key.
+    /// One provider per key. The first encrypts, and all decrypt.
     pub providers: Vec<Provider>,
 }
 
@@ -105,13 +106,13 @@ struct KmsText {
     timeout: Option<String>,
 }
 
-/// The rules of a file, in its order.
+/// Parses a file into its rules, in order.
 ///
 /// # Errors
-/// Everything that is wrong with it.
+/// All validation errors.
 pub fn read(text: &str) -> Result<Vec<Rule>, String> {
     let value = match document(text, GROUP, "EncryptionConfiguration", &["v1"]) {
-        // What the file was called before v1.13; upstream still takes it.
+        // Try the kind used before v1.13, which upstream still accepts.
         Err(why) => older(text).ok_or(why)?,
         Ok(value) => value,
     };
@@ -131,7 +132,7 @@ fn older(text: &str) -> Option<Value> {
     (fields.remove("apiVersion")? == "v1" && fields.remove("kind")? == "EncryptionConfig").then_some(value)
 }
 
-/// A complaint of `serde` quotes what stands in the wrong place, and that may be a secret.
+/// Removes values from a `serde` error, which may quote a misplaced secret.
 fn without_values(complaint: &str) -> String {
     let sort =
         if complaint.contains("unknown field") { "an unknown field" } else { "a value of the wrong type" };
@@ -144,7 +145,7 @@ fn without_values(complaint: &str) -> String {
 #[derive(Default)]
 struct Reading {
     faults: Vec<Fault>,
-    /// Of all rules so far.
+    /// The patterns of all rules so far.
     patterns: Vec<Pattern>,
     plugins: BTreeSet<String>,
 }
@@ -214,7 +215,7 @@ impl Reading {
 
     fn key(&mut self, cipher: Cipher, key: KeyText, path: &Path<'_>) -> Provider {
         self.needs(&path.child("name"), !key.name.is_empty());
-        // Go passes over the ends of lines, which a secret in a block of YAML has.
+        // Go ignores line breaks, which a secret in a YAML block scalar contains.
         let secret = base64::engine::general_purpose::STANDARD.decode(key.secret.replace(['\r', '\n'], ""));
         let (path, sizes) = (path.child("secret"), cipher.key_sizes());
         match &secret {
@@ -229,14 +230,14 @@ impl Reading {
 
     fn plugin(&mut self, kms: KmsText, path: &Path<'_>) -> Plugin {
         if kms.api_version != "v2" {
-            let why = "must be v2; v1, which is meant where none is named, is deprecated and not built";
+            let why = "must be v2; v1, the default, is deprecated and not supported";
             self.refuse(&path.child("apiVersion"), &kms.api_version, why);
         } else if kms.cachesize.is_some() {
             self.faults.push(Fault::forbidden(&path.child("cachesize"), "is only for v1"));
         }
         self.needs(&path.child("name"), !kms.name.is_empty());
         if kms.name.contains(':') {
-            self.refuse(&path.child("name"), &kms.name, "may not have a colon");
+            self.refuse(&path.child("name"), &kms.name, "must not contain a colon");
         }
         if !self.plugins.insert(kms.name.clone()) {
             self.faults.push(Fault::duplicate(&path.child("name"), &*kms.name));
@@ -254,18 +255,18 @@ impl Reading {
     }
 }
 
-/// What is wrong with the name of a resource.
+/// The validation error of a resource name, if any.
 fn against(text: &str) -> Option<&'static str> {
     let Pattern { plural, group } = Pattern::new(text);
     Some(match (&*plural, &*group) {
         _ if text.to_lowercase() != text => "must be in lower case",
         _ if text == "*" => "write *. for the core group, or *.* for everything",
         ("apiserveripinfo" | "serviceipallocations" | "servicenodeportallocations", "") => {
-            "is no resource of the API"
+            "is not an API resource"
         }
-        (_, "events.k8s.io") => "these are stored as the core group's: write events",
-        (_, "extensions") => "this group is gone",
-        (plural, "*") if plural != "*" => "one resource is of one group",
+        (_, "events.k8s.io") => "these are stored in the core group: use events",
+        (_, "extensions") => "this group has been removed",
+        (plural, "*") if plural != "*" => "a named resource cannot have a wildcard group",
         _ => return None,
     })
 }

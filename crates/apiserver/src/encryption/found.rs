@@ -1,6 +1,6 @@
-//! What one configuration cannot decrypt of the newest versions in the store.
+//! The current objects in the store that one configuration cannot decrypt.
 //!
-//! What it has read once it reads for good, so a second look is only for the rest and for what is new.
+//! An object that was readable once stays readable, so a later scan covers only unreadable and new objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use crate::registry::hooks;
 
 #[derive(Clone)]
 pub(super) struct Found {
-    /// Everything through it was looked at.
+    /// Everything up to this revision has been scanned.
     revision: i64,
-    /// Keys, and why.
+    /// The unreadable keys, with the reason.
     unreadable: BTreeMap<Bytes, Arc<str>>,
 }
 
-/// Upstream's server gets ready when it has listed these. A server that is given wrong keys does not, which ends a rollout.
+/// Upstream's server becomes ready only after listing these. So a server with wrong keys stays unready, which
+/// stops a rollout.
 pub(super) fn is_needed_to_start(key: &[u8]) -> bool {
     resource_at(key)
         .and_then(|(group, plural)| api::resource(group, "v1", plural))
@@ -32,10 +33,10 @@ impl Found {
         Self { revision, unreadable: BTreeMap::new() }
     }
 
-    /// What is left of kinds that are gone bothers nobody, and is passed over.
+    /// Records an unreadable key. Leftovers of removed kinds are harmless and are skipped.
     pub(super) fn add(&mut self, key: &Bytes, why: &str) {
         if resource_at(key).is_some() {
-            // One lost key is the reason for thousands.
+            // Share the string: one lost key makes thousands of objects unreadable.
             let same = self.unreadable.values().next_back().filter(|last| ***last == *why).cloned();
             self.unreadable.insert(key.clone(), same.unwrap_or_else(|| why.into()));
         }
@@ -49,12 +50,12 @@ impl Found {
         self.unreadable.len()
     }
 
-    /// The complaint about the first key of a sort.
+    /// The error for the first key that matches the predicate.
     pub(super) fn first(&self, is_of_sort: fn(&[u8]) -> bool) -> Option<String> {
         self.unreadable.iter().find(|(key, _)| is_of_sort(key)).map(|(key, why)| complaint(key, why))
     }
 
-    /// One that [`is_needed_to_start`], if there is one.
+    /// An example error, preferably for a key that [`is_needed_to_start`].
     pub(super) fn example(&self) -> Option<String> {
         self.first(is_needed_to_start).or_else(|| self.first(|_| true))
     }

@@ -1,7 +1,7 @@
-//! KMS v2 (KEP-3299): a plugin at a socket has the key, and encrypts only a seed with it. Each value is encrypted with a key of its
-//! own that is derived from that seed, and carries the encrypted seed along.
+//! KMS v2 (KEP-3299). A plugin on a Unix socket holds the key, and encrypts only a seed with it. Each value
+//! is encrypted with its own key derived from that seed, and is stored with the encrypted seed.
 //!
-//! So the plugin is asked once for each seed, and never while a value is read or written.
+//! The plugin is therefore called once per seed, and never while a value is read or written.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,28 +17,30 @@ use ring::hkdf;
 use super::cipher::Cipher;
 use crate::{connection, registry::meta};
 
-/// How long a plugin's good answer to `Status` holds, and how long after the last one its seed is still written with.
+/// How long a healthy `Status` response is cached, and how long after the last one the seed may still
+/// encrypt.
 const HEALTHY: SignedDuration = SignedDuration::from_secs(20);
 const SEED_HOLDS: SignedDuration = SignedDuration::from_mins(3);
-/// Bytes of a seed, of a derived key, and of what tells one derived key from the others.
+/// The size in bytes of a seed, a derived key, and the derivation info.
 const SIZE: usize = 32;
-/// Bytes of a key's id and of an encrypted seed, and of all annotations. Upstream reads nothing larger.
+/// Maximum sizes in bytes of a key ID or an encrypted seed, and of all annotations. Upstream rejects larger
+/// ones.
 const LONGEST: usize = 1 << 10;
 const LONGEST_ANNOTATIONS: usize = 32 << 10;
-/// [`Envelope::sort`]: one key for all values, as v1.27 and v1.28 wrote; a seed.
+/// Values of [`Envelope::sort`]: one key for all values, as v1.27 and v1.28 wrote, or a seed.
 const KEY: i32 = 0;
 const SEED: i32 = 1;
 
-/// Where a plugin is.
+/// The endpoint of a plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plugin {
     pub name: String,
     pub socket: PathBuf,
-    /// Of one call.
+    /// The timeout of one call.
     pub timeout: Duration,
 }
 
-/// A stored value, upstream's `EncryptedObject`. Without its data it names a seed.
+/// A stored value, upstream's `EncryptedObject`. Without its data it identifies a seed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Envelope {
     #[prost(bytes = "bytes", tag = "1")]
@@ -54,9 +56,9 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// The name of the seed, and the data.
+    /// Splits a stored value into its seed identifier and its data.
     pub fn open(stored: Bytes) -> Result<(Self, Bytes), String> {
-        let mut envelope = Self::decode(stored).map_err(|_| "its envelope is damaged")?;
+        let mut envelope = Self::decode(stored).map_err(|_| "its envelope is corrupt")?;
         envelope.check()?;
         let data = std::mem::take(&mut envelope.data);
         Ok((envelope, data))
@@ -69,11 +71,14 @@ impl Envelope {
         };
         let annotations: usize = self.annotations.iter().map(|(name, value)| name.len() + value.len()).sum();
         let rules = [
-            (matches!(self.sort, KEY | SEED), "the sort of the key is unknown"),
-            ((1..=LONGEST).contains(&self.key_id.len()), "the id of the key is empty or longer than 1 KiB"),
+            (matches!(self.sort, KEY | SEED), "the key source type is unknown"),
+            ((1..=LONGEST).contains(&self.key_id.len()), "the key ID is empty or longer than 1 KiB"),
             ((1..=LONGEST).contains(&self.seed.len()), "the encrypted seed is empty or longer than 1 KiB"),
             (annotations <= LONGEST_ANNOTATIONS, "the annotations are longer than 32 KiB"),
-            (self.annotations.keys().all(is_domain), "the name of an annotation is no full domain name"),
+            (
+                self.annotations.keys().all(is_domain),
+                "an annotation name is not a fully qualified domain name",
+            ),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, why)| Err(why))
     }
@@ -89,7 +94,7 @@ struct StatusResponse {
     key_id: String,
 }
 
-/// `EncryptRequest` and `DecryptRequest`, which has two fields more.
+/// `EncryptRequest`, and `DecryptRequest`, which has two more fields.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(bytes = "vec", tag = "1")]
@@ -113,7 +118,7 @@ struct Response {
     annotations: BTreeMap<String, Vec<u8>>,
 }
 
-/// A plugin, and what it has said.
+/// A plugin client and its cached state.
 pub struct Kms {
     pub plugin: Plugin,
     entropy: Arc<dyn Entropy>,
@@ -121,17 +126,17 @@ pub struct Kms {
 }
 
 struct Known {
-    /// In the clear, or why not.
+    /// The decrypted seeds, or the errors.
     seeds: BTreeMap<Envelope, Result<Arc<[u8]>, String>>,
-    /// The seed that is written with, and until when.
+    /// The seed used for encryption, and its expiry.
     current: Option<(Envelope, Timestamp)>,
-    /// Until when it need not be asked again, or what is wrong with it.
+    /// The expiry of the last healthy status, or the error.
     health: Result<Timestamp, String>,
 }
 
 impl Kms {
     pub fn new(plugin: Plugin, entropy: Arc<dyn Entropy>) -> Self {
-        let known = Known { seeds: BTreeMap::new(), current: None, health: Err("not asked yet".into()) };
+        let known = Known { seeds: BTreeMap::new(), current: None, health: Err("not probed yet".into()) };
         Self { plugin, entropy, known: Mutex::new(known) }
     }
 
@@ -143,12 +148,12 @@ impl Kms {
         format!("KMS plugin {}: {why}", self.plugin.name)
     }
 
-    /// As [`Kms::probe`] has found it last.
+    /// The last result of [`Kms::probe`].
     pub fn health(&self) -> Result<(), String> {
         self.known().health.as_ref().map(drop).map_err(|why| self.blame(why))
     }
 
-    /// Asks how the plugin is, unless it was well a moment ago, and makes a new seed if it has another key.
+    /// Calls `Status` unless a healthy result is cached, and generates a new seed if the key ID has changed.
     pub async fn probe(&self, now: Timestamp) {
         if self.known().health.as_ref().is_ok_and(|until| now < *until && *until <= now + HEALTHY) {
             return;
@@ -164,7 +169,7 @@ impl Kms {
     async fn status(&self, now: Timestamp) -> Result<(), String> {
         let status: StatusResponse = self.call("/v2.KeyManagementService/Status", ()).await?;
         if !matches!(&*status.version, "v2" | "v2beta1") {
-            return Err(format!("it speaks version {:?}, not v2", status.version));
+            return Err(format!("its version is {:?}, not v2", status.version));
         }
         let current = self.known().current.clone().filter(|(seed, _)| seed.key_id == status.key_id);
         let seed = match current {
@@ -172,7 +177,11 @@ impl Kms {
             None => self.new_seed(&status.key_id).await?,
         };
         self.known().current = Some((seed, now + SEED_HOLDS));
-        if status.healthz == "ok" { Ok(()) } else { Err(format!("it says {:?}", status.healthz)) }
+        if status.healthz == "ok" {
+            Ok(())
+        } else {
+            Err(format!("its health status is {:?}", status.healthz))
+        }
     }
 
     async fn new_seed(&self, expected_key: &str) -> Result<Envelope, String> {
@@ -184,25 +193,25 @@ impl Kms {
         let seed = Envelope { data: Bytes::new(), key_id, seed: text, annotations, sort: SEED };
         seed.check()?;
         if seed.key_id != expected_key {
-            return Err("it encrypts with another key than its status names".into());
+            return Err("it encrypted with a different key than its status reports".into());
         }
         self.known().seeds.insert(seed.clone(), Ok(plain.into()));
         Ok(seed)
     }
 
-    /// Whether the plugin has decrypted a seed; `None` if it was not asked to.
+    /// Whether the plugin has decrypted a seed; `None` if that was not tried.
     pub fn has(&self, seed: &Envelope) -> Option<bool> {
         self.known().seeds.get(seed).map(Result::is_ok)
     }
 
-    /// Has the plugin decrypt a seed. Whether it did.
+    /// Asks the plugin to decrypt a seed, and returns whether it succeeded.
     pub async fn fetch(&self, seed: Envelope) -> bool {
         let Envelope { seed: text, key_id, annotations, .. } = seed.clone();
         let request = Request { text, uid: meta::uid(&*self.entropy), key_id, annotations };
         let answer: Result<Response, _> = self.call("/v2.KeyManagementService/Decrypt", request).await;
         let mut known = self.known();
         let entry = known.seeds.entry(seed).or_insert_with(|| Err(String::new()));
-        // Another may have had more luck meanwhile.
+        // A concurrent call may have succeeded.
         if entry.is_err() {
             *entry = answer.map(|answer| answer.text.into());
         }
@@ -219,16 +228,16 @@ impl Kms {
             let answer = connection::unary::<T>(plugin, method, request).await;
             answer.map_err(|status| format!("{method}: {}", status.message()))
         };
-        let late = |_| format!("no answer within {:?}", self.plugin.timeout);
+        let late = |_| format!("no response within {:?}", self.plugin.timeout);
         tokio::time::timeout(self.plugin.timeout, call).await.map_err(late)?
     }
 
     /// # Errors
-    /// When the plugin has not confirmed its key for three minutes: that may have been revoked.
+    /// If the plugin has not confirmed its key for three minutes, because the key may have been revoked.
     pub fn encrypt(&self, plain: &[u8], place: &[u8], now: Timestamp) -> Result<Vec<u8>, String> {
         let current = self.known().current.clone().filter(|(_, until)| now <= *until);
         let Some((mut envelope, _)) = current else {
-            return Err(self.health().err().unwrap_or_else(|| self.blame("it was not asked in time")));
+            return Err(self.health().err().unwrap_or_else(|| self.blame("it was not probed in time")));
         };
         let mut data = vec![0; SIZE];
         self.entropy.fill(&mut data);
@@ -239,10 +248,10 @@ impl Kms {
         Ok(envelope.encode_to_vec())
     }
 
-    /// The value, and whether it was encrypted as it would not be now.
+    /// The plaintext, and whether the encryption is stale.
     ///
     /// # Errors
-    /// When it is damaged, or its seed was not fetched.
+    /// If the value is corrupt, or its seed has not been fetched.
     pub fn decrypt(&self, stored: Bytes, place: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let (envelope, data) = Envelope::open(stored)?;
         let seed = self.seed(&envelope)?;
@@ -254,7 +263,7 @@ impl Kms {
         };
         let is_other = |(now, _): &(Envelope, _)| now.key_id != envelope.key_id || now.sort != envelope.sort;
         let is_stale = self.known().current.as_ref().is_some_and(is_other);
-        Ok((plain.ok_or_else(|| self.blame("its seed does not fit the value"))?, is_stale))
+        Ok((plain.ok_or_else(|| self.blame("its seed does not decrypt the value"))?, is_stale))
     }
 
     fn seed(&self, named: &Envelope) -> Result<Arc<[u8]>, String> {
@@ -262,13 +271,13 @@ impl Kms {
         match seed {
             Some(seed) => seed.map_err(|why| self.blame(&why)),
             None => {
-                Err(self.health().err().unwrap_or_else(|| self.blame("it was not asked for this seed yet")))
+                Err(self.health().err().unwrap_or_else(|| self.blame("it has not decrypted this seed yet")))
             }
         }
     }
 }
 
-/// HKDF with SHA-256, its expansion alone: the seed is random already.
+/// HKDF-Expand with SHA-256. The seed is already random, so there is no extract step.
 fn derive(seed: &[u8], info: &[u8]) -> Option<[u8; SIZE]> {
     let (mut key, seed) = ([0; SIZE], (seed.len() >= SIZE).then_some(seed)?);
     let expand = hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, seed);

@@ -1,14 +1,16 @@
-//! Encryption at rest, in upstream's formats: either server reads what the other has stored.
+//! Encryption at rest, in upstream's formats, so each server can read the other's data.
 //!
-//! [`Encryption`] stands between the store and all the rest of the server ([`etcd::Store::transformed`]), which sees
-//! values in the clear. The store, its log, its snapshots and its other clients have only what is encrypted. A version is
-//! decrypted once, and that is kept as long as the version.
+//! [`Encryption`] sits between the store and the rest of the server ([`etcd::Store::transformed`]), which
+//! sees plaintext. The store, its log, its snapshots and its other clients see only ciphertext. Each version
+//! is decrypted once, and the plaintext is cached as long as the version exists. Caches of the store reload
+//! when a missing key returns.
 //!
-//! [`configuration`] reads the file, `providers` is one configuration at work, `cipher` and `kms` encrypt, `upkeep` does
-//! all that has to be waited for, and `found` is what that knows to be unreadable.
+//! [`configuration`] parses the file, `providers` applies one configuration, `cipher` and `kms` encrypt,
+//! `upkeep` does all asynchronous work, and `found` tracks unreadable objects.
 //!
-//! **Invariant.** What cannot be decrypted is never taken for absent where that would let something through: it is shown as a value
-//! that says why ([`why_unreadable`]), requests for it fail, and while it is one of [`RULES`] nothing is admitted.
+//! **Invariant.** A value that cannot be decrypted is never treated as absent where that could admit a
+//! request. It is replaced by a marker with the reason ([`why_unreadable`]), requests for it fail, and if it
+//! belongs to [`RULES`], nothing is admitted.
 
 mod cipher;
 pub mod configuration;
@@ -34,12 +36,12 @@ use self::providers::{Providers, resource_at};
 pub use self::upkeep::Reread;
 use crate::storage::ROOT;
 
-/// What every encrypted value begins with.
+/// The prefix of every encrypted value.
 const ENCRYPTED: &str = "k8s:enc:";
-/// What stands in place of a value that cannot be decrypted, before the reason. It is never stored.
+/// The prefix of the marker for a value that cannot be decrypted. The reason follows. It is never stored.
 const UNREADABLE: &str = "k8s:enc:unreadable:";
 
-/// Resources and groups by which requests are refused, addresses are held, or other objects are found.
+/// Resources and groups whose objects reject requests, reserve addresses, or locate other objects.
 const RULES: [&str; 8] = [
     "namespaces",
     "resourcequotas",
@@ -56,7 +58,7 @@ pub fn is_unreadable(value: &[u8]) -> bool {
     value.starts_with(ENCRYPTED.as_bytes())
 }
 
-/// Why [`is_unreadable`].
+/// The reason why a value [`is_unreadable`].
 pub fn why_unreadable(value: &[u8]) -> Option<String> {
     is_unreadable(value).then(|| match value.strip_prefix(UNREADABLE.as_bytes()) {
         Some(why) => String::from_utf8_lossy(why).into_owned(),
@@ -89,10 +91,10 @@ fn is_rule(key: &[u8]) -> bool {
         .is_some_and(|(group, plural)| RULES.contains(&if group.is_empty() { plural } else { group }))
 }
 
-/// What encryption is built from.
+/// The encryption settings.
 pub struct Config {
-    /// Of the `EncryptionConfiguration`. `None` where there is none, and yet something is or may become encrypted ([`is_used`],
-    /// another server): then nothing is decrypted, and that is said.
+    /// The text of the `EncryptionConfiguration`. `None` if there is none although data is or may become
+    /// encrypted ([`is_used`], or by another server). Such data is then reported as unreadable.
     pub text: Option<String>,
     /// `--encryption-provider-config-automatic-reload`.
     pub reread: Option<Reread>,
@@ -102,38 +104,39 @@ pub struct Config {
 
 /// Encrypts what a server writes to its store, and decrypts what it reads.
 pub struct Encryption {
-    /// As it is, and through the lens.
+    /// The raw store, and its decrypting view.
     store: Store,
     clear: Store,
     lens: Arc<Lens>,
     upkeep: upkeep::Upkeep,
 }
 
-/// Ends when rules that were unreadable have become readable.
+/// A generation counter that advances when unreadable rules become readable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Era(u64);
 
-/// What the store holds on to.
+/// The value transformer that the store holds.
 struct Lens {
     current: ArcSwap<Providers>,
-    /// There is no configuration and none can come, as on most servers: their lists shall not pay for one.
+    /// There is no configuration and none can be loaded later. This is the common case, and lists then skip
+    /// decryption.
     is_keyless: bool,
     clock: Arc<dyn Clock>,
-    /// Counts what may make more readable: configurations, seeds.
+    /// Counts events that may make more values readable: new configurations and seeds.
     changes: Arc<AtomicU64>,
-    /// `changes`, as of the last time that they may have mended a misreading.
+    /// The value of `changes` when they last may have made an unreadable value readable.
     rereadings: AtomicU64,
-    /// How often `obstacle` has been lifted. Counted under its lock.
+    /// How often `obstacle` has been cleared. Updated under its lock.
     lifted: AtomicU64,
-    /// How often somebody was shown something unreadable.
+    /// How often a reader got an unreadable value.
     misreadings: AtomicU64,
-    /// Wakes the upkeep for that.
+    /// Wakes the background task when that happens.
     alarm: Notify,
-    /// One of [`RULES`] is unreadable: which, and why.
+    /// The key and reason, if an object of [`RULES`] is unreadable.
     obstacle: Mutex<Option<String>>,
 }
 
-/// Hangs on a stored version: a configuration, and what that has made of it.
+/// Cached on a stored version: a configuration, and its decryption result.
 type Decrypted = Mutex<Option<(Weak<Providers>, Arc<KeyValue>)>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -141,11 +144,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Encryption {
-    /// Asks the plugins, and looks at all that is stored. Neither a plugin that is down nor an object that cannot be
-    /// decrypted keeps a server from starting: both are logged, and fail a health check.
+    /// Probes the plugins and scans the store. A plugin that is down or an object that cannot be decrypted
+    /// does not prevent startup: it is logged, and fails a health check.
     ///
     /// # Errors
-    /// What is wrong with the configuration.
+    /// If the configuration is invalid.
     pub async fn start(
         config: Config,
         store: &Store,
@@ -173,12 +176,12 @@ impl Encryption {
         Ok(encryption)
     }
 
-    /// The store, with its values in the clear.
+    /// The store with decrypted values.
     pub fn store(&self) -> Store {
         self.clear.clone()
     }
 
-    /// Whether the newest version at a key would be stored otherwise now.
+    /// Whether a key's current value would now be stored with another provider or key.
     pub fn is_stale(&self, key: &[u8]) -> bool {
         let providers = self.lens.current.load();
         self.store
@@ -186,19 +189,20 @@ impl Encryption {
             .is_some_and(|kv| providers.open(key, &kv.value).is_ok_and(|opened| opened.is_stale))
     }
 
-    /// To be taken before rules are read, for [`Encryption::knew_the_rules`].
+    /// Call this before reading rules, and pass the result to [`Encryption::knew_the_rules`].
     pub fn era(&self) -> Era {
         Era(self.lens.lifted.load(Ordering::Acquire))
     }
 
     /// # Errors
-    /// 503 if something that a request may have to be held against is unreadable, or was at any time `since`.
+    /// 503 if an object that requests are checked against is unreadable, or was at any time after `since`.
     pub fn knew_the_rules(&self, since: Era) -> Result<(), Status> {
         let refuse = |why: &String| Status::service_unavailable(format!("nothing is admitted while {why}"));
         lock(&self.lens.obstacle).as_ref().map(refuse).map_or(Ok(()), Err)?;
         if self.era() != since {
             return Err(Status::service_unavailable(
-                "a rule could not be decrypted when this request came, and can now: try again",
+                "an object that admission depends on could not be decrypted when this request \
+                 arrived; it can now, so try again",
             ));
         }
         Ok(())
@@ -216,7 +220,7 @@ impl Transformer for Lens {
             return None;
         }
         let current = self.current.load();
-        // A version that is not encrypted is shown itself, and what hangs on it is its readers'.
+        // An unencrypted version is returned as it is, and its cache slot belongs to its readers.
         let kept = is_encrypted.then(|| stored.derived.get_or_init(Decrypted::default));
         let mut kept = kept.as_deref().map(lock);
         if let Some(Some((by, plain))) = kept.as_deref()
@@ -254,7 +258,7 @@ impl Transformer for Lens {
 
     fn prepare(&self, key: &[u8], stored: &Bytes) -> Option<BoxFuture<'static, ()>> {
         let current = self.current.load();
-        // Once only: the whole server waits for it.
+        // Try only once, because the whole server waits for it.
         let (kms, seed) = current.seed_of(key, stored).filter(|(kms, seed)| kms.has(seed).is_none())?;
         let (kms, changes) = (kms.clone(), self.changes.clone());
         Some(Box::pin(async move {

@@ -1,4 +1,4 @@
-//! One configuration at work: which provider writes a value, and which reads it.
+//! The providers of one configuration: selects which one encrypts or decrypts a value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -13,7 +13,7 @@ use super::kms::{Envelope, Kms};
 use super::{ENCRYPTED, label, without_configuration};
 use crate::storage::ROOT;
 
-/// Group and plural of what is stored at a key; `None` for what is no resource's.
+/// The group and plural of the resource at a key; `None` for other keys.
 pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {
     static BUILT_IN: LazyLock<BTreeMap<&str, (&str, &str)>> = LazyLock::new(|| {
         let stored = api::resources().iter().filter_map(|resource| {
@@ -31,7 +31,7 @@ pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {
 }
 
 struct Provider {
-    /// What its values begin with.
+    /// The prefix of its values.
     prefix: String,
     means: Means,
 }
@@ -42,22 +42,22 @@ enum Means {
     Kms(Arc<Kms>),
 }
 
-/// A value as it was before it was stored.
+/// A decrypted value.
 pub struct Opened {
     pub plain: Bytes,
-    /// It would be stored otherwise now, so that even a write that changes nothing is done.
+    /// The value would now be stored differently, so even a no-op update is written.
     pub is_stale: bool,
 }
 
 pub struct Providers {
     rules: Vec<(Vec<Pattern>, Vec<Provider>)>,
-    /// What keys begin with in etcd, where AES-GCM binds values to them.
+    /// The etcd key prefix, which AES-GCM authenticates as part of the key.
     root: String,
     entropy: Arc<dyn Entropy>,
 }
 
 impl Providers {
-    /// Plugins that are as `before` keep what they know.
+    /// Plugins that are unchanged from `before` keep their cached state.
     pub fn new(rules: Vec<Rule>, root: &str, entropy: Arc<dyn Entropy>, before: Option<&Self>) -> Self {
         let provider = |given| match given {
             configuration::Provider::Identity => Provider { prefix: String::new(), means: Means::Identity },
@@ -88,10 +88,11 @@ impl Providers {
         })
     }
 
-    /// Those of a key: of the first rule that covers it, and of others that name its resource in the same way.
+    /// The providers for a key: those of the first rule that covers it, and of other rules with the same
+    /// pattern.
     fn of(&self, key: &[u8]) -> impl Iterator<Item = &Provider> {
         let mut patterns = self.rules.iter().flat_map(|(patterns, _)| patterns);
-        // Every write of a server without a configuration comes by here.
+        // Fast path: every write of a server without a configuration passes here.
         let resource = if self.rules.is_empty() { None } else { resource_at(key) };
         let first = resource.and_then(|(group, plural)| patterns.find(|one| one.covers(group, plural)));
         let rules = self
@@ -105,10 +106,10 @@ impl Providers {
         [self.root.as_bytes(), key.get(ROOT.len()..).unwrap_or_default()].concat()
     }
 
-    /// What is stored for a value.
+    /// Encrypts a value for storage.
     ///
     /// # Errors
-    /// What is wrong with a plugin.
+    /// If the KMS plugin cannot be used.
     pub fn seal(&self, key: &[u8], plain: Bytes, now: Timestamp) -> Result<Bytes, String> {
         let Some(Provider { prefix, means }) = self.of(key).next() else { return Ok(plain) };
         let encrypted = match means {
@@ -116,13 +117,13 @@ impl Providers {
             Means::Kms(kms) => kms.encrypt(&plain, &self.place(key), now)?,
             Means::Key(cipher, secret) => cipher
                 .encrypt(secret, &plain, &self.place(key), &*self.entropy)
-                .ok_or("the key does not fit")?,
+                .ok_or("the key size is invalid")?,
         };
         Ok([prefix.as_bytes(), &encrypted].concat().into())
     }
 
     /// # Errors
-    /// Why no provider reads it, for whoever has to mend that.
+    /// Why no provider can decrypt the value, worded for the operator.
     pub fn open(&self, key: &[u8], stored: &Bytes) -> Result<Opened, String> {
         if !stored.starts_with(ENCRYPTED.as_bytes()) {
             let mut providers = self.of(key).peekable();
@@ -143,10 +144,10 @@ impl Providers {
                 Means::Kms(kms) => kms.decrypt(stored.slice_ref(data), &self.place(key)),
                 Means::Key(cipher, secret) => {
                     let plain = cipher.decrypt(secret, data, &self.place(key));
-                    // By a wrong key, CBC gives noise instead of nothing once in 256 times.
+                    // With a wrong key, CBC returns garbage instead of a padding error once in 256 times.
                     let plain =
                         plain.filter(|plain| plain.starts_with(b"k8s\0") || plain.starts_with(b"{\""));
-                    let wrong = || format!("it was not encrypted with the secret that {prefix} has now");
+                    let wrong = || format!("it was not encrypted with the current secret of {prefix}");
                     plain.map(|plain| (plain, false)).ok_or_else(wrong)
                 }
             };
@@ -162,7 +163,7 @@ impl Providers {
         }))
     }
 
-    /// The seed that a value is encrypted by, and the plugin that can tell it.
+    /// The seed that encrypted a value, and the plugin that can decrypt that seed.
     pub fn seed_of(&self, key: &[u8], stored: &Bytes) -> Option<(&Arc<Kms>, Envelope)> {
         stored.strip_prefix(ENCRYPTED.as_bytes())?;
         self.of(key).find_map(|Provider { prefix, means }| {

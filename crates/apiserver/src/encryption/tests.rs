@@ -33,8 +33,8 @@ fn key(cipher: &str, size: u8, first: u8) -> Value {
     provider
 }
 
-/// Key and value of an object `a` of each of eight resources, as upstream's server has stored them under `--etcd-prefix=/other`. The
-/// one by KMS is read in `tests/encryption.rs`.
+/// The key and value of an object `a` of each of eight resources, as upstream's server stored them under
+/// `--etcd-prefix=/other`. The KMS value is read in `tests/encryption.rs`.
 fn of_upstream(plural: &str) -> (Bytes, Bytes) {
     let mut lines = include_str!("upstream.txt").lines().filter_map(|line| line.split_once(' '));
     let (key, value) = lines.find(|(key, _)| key.contains(plural)).unwrap();
@@ -81,7 +81,7 @@ fn what_upstream_has_stored() {
 #[test]
 fn noise_from_a_wrong_key_of_the_same_name_is_passed_over() {
     let (at, stored) = of_upstream("limitranges");
-    // Enough of them for one to give a padding that is in order.
+    // Enough wrong keys for one to produce valid padding.
     let wrong = (0..2000_u32).map(|i| {
         json!({"aescbc": {"keys": [{"name": "k16", "secret": STANDARD.encode([i.to_le_bytes(); 4].concat())}]}})
     });
@@ -107,7 +107,7 @@ fn who_stores_what() {
         "/registry",
     );
     let plain = Bytes::from_static(b"k8s\0");
-    // What it begins with, and whether a value that is not encrypted is read, and stale.
+    // The expected prefix, and whether an unencrypted value is readable and stale.
     for (key, begins, clear) in [
         ("events/n/a", "k8s\0", Some(false)),
         ("example.com/widgets/a", "k8s\0", Some(false)),
@@ -128,7 +128,7 @@ fn who_stores_what() {
     }
 }
 
-/// Or a wildcard would leave it in the clear.
+/// Otherwise a wildcard would leave it unencrypted.
 #[test]
 fn every_stored_resource_is_known_by_its_keys() {
     for resource in api::resources().iter() {
@@ -155,8 +155,8 @@ fn wrong_configurations() {
         (json!([{}]), "[resources[0].resources: Required value, resources[0].providers: Required"),
         (resources(json!(["Secrets"])), "lower case"),
         (resources(json!(["*"])), "write *. for"),
-        (resources(json!(["secrets.*"])), "of one group"),
-        (resources(json!(["events.events.k8s.io"])), "write events"),
+        (resources(json!(["secrets.*"])), "wildcard group"),
+        (resources(json!(["events.events.k8s.io"])), "use events"),
         (
             resources(json!(["secrets", "*."])),
             "resources[0].resources[0]: Invalid value: \"secrets\": is covered",

@@ -1,4 +1,5 @@
-//! All of encryption that waits: asking plugins, taking a new configuration, and finding out what is unreadable.
+//! The background task of encryption: it probes KMS plugins, reloads the configuration, and scans for
+//! unreadable objects.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,11 +15,11 @@ use super::providers::Providers;
 use super::{Config, Encryption, configuration, is_rule, lock, objects};
 use crate::metrics::Reloads;
 
-/// Between two rounds, at most and at least.
+/// Maximum and minimum interval between rounds.
 const ROUND: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Gives the text of the configuration as it is now.
+/// Reads the current text of the configuration.
 pub type Reread = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
 
 pub(super) struct Upkeep {
@@ -31,13 +32,13 @@ pub(super) struct Upkeep {
 
 #[derive(Default)]
 struct State {
-    /// Why the configuration in the file is not in use.
+    /// Why the configuration in the file was rejected.
     refused: Option<String>,
-    /// `None` when the store has to be looked at.
+    /// `None` if the store must be scanned.
     found: Option<Found>,
-    /// All that [`is_needed_to_start`] could be read at some time.
+    /// Whether everything that [`is_needed_to_start`] has been readable at some point.
     has_started: bool,
-    /// The misreadings as of the last look at the store, and as of the last call for rereading.
+    /// The count of unreadable reads at the last scan, and at the last request to reload caches.
     surveyed: u64,
     mended: u64,
 }
@@ -51,7 +52,7 @@ impl Upkeep {
 }
 
 impl Encryption {
-    /// [`Encryption::tend`] for ever, and soon after somebody has met something unreadable.
+    /// Runs [`Encryption::tend`] periodically, and soon after a reader hits an unreadable value.
     pub async fn keep(&self) {
         loop {
             tokio::time::sleep(PAUSE).await;
@@ -60,7 +61,7 @@ impl Encryption {
         }
     }
 
-    /// One round: the plugins, the file, and the store if there is a reason.
+    /// One round: probes the plugins, reloads the file, and scans the store if needed.
     pub async fn tend(&self) {
         self.probe(&self.lens.current.load_full()).await;
         self.reload().await;
@@ -92,18 +93,20 @@ impl Encryption {
         let mut state = lock(&self.upkeep.state);
         match taken {
             Ok(_) => {
-                tracing::info!("the encryption configuration was read again");
+                tracing::info!("reloaded the encryption configuration");
                 (state.refused, state.found) = (None, None);
             }
             Err(why) if state.refused.as_ref() == Some(&why) => {}
             Err(why) => {
-                tracing::error!("the encryption configuration stays as it was: {why}");
+                tracing::error!(
+                    "failed to reload the encryption configuration; keeping the previous one: {why}"
+                );
                 state.refused = Some(why);
             }
         }
     }
 
-    /// Puts a configuration to work, once its plugins are well and have told their seeds.
+    /// Activates a configuration, once its plugins are healthy and have decrypted their seeds.
     async fn take(&self, text: &str) -> Result<(), String> {
         let (before, upkeep) = (self.lens.current.load_full(), &self.upkeep);
         let rules = configuration::read(text)?;
@@ -126,7 +129,7 @@ impl Encryption {
         }
     }
 
-    /// Looks at the objects that are not known to be readable, and says what is new about them.
+    /// Scans the objects that are not known to be readable, and logs changes.
     async fn survey(&self, before: Option<Found>) {
         let known = lock(&self.lens.obstacle).clone();
         let (mut found, current) = (Found::as_of(self.store.revision()), self.lens.current.load_full());
@@ -141,30 +144,33 @@ impl Encryption {
             }
             tokio::task::coop::consume_budget().await;
         }
-        // Before anything is admitted again.
+        // Reload caches before any request is admitted again.
         self.call_for_rereading();
         let mut standing = lock(&self.lens.obstacle);
-        // What a reader has met meanwhile may be newer than `stored`: it stands until the next round.
+        // An error that a reader hit meanwhile may be newer than `stored`, so keep it until the next round.
         *standing = found.first(is_rule).or(standing.take().filter(|met| Some(met) != known.as_ref()));
         if known.is_some() && standing.is_none() {
             self.lens.lifted.fetch_add(1, Ordering::AcqRel);
         }
         drop(standing);
         if before.is_none() && stale > 0 {
-            tracing::info!(objects = stale, "not stored as the first provider would; any write changes that");
+            tracing::info!(
+                objects = stale,
+                "some objects are not stored with the first provider; any write updates them"
+            );
         }
         let told = |found: &Found| found.example().map(|example| (found.count(), example));
         if let Some((objects, example)) =
             told(&found).filter(|now| Some(now) != before.as_ref().and_then(told).as_ref())
         {
-            tracing::error!(objects, "not everything can be decrypted: {example}");
+            tracing::error!(objects, "some objects cannot be decrypted: {example}");
         }
         let mut state = lock(&self.upkeep.state);
         state.has_started |= found.first(is_needed_to_start).is_none();
         state.found = Some(found);
     }
 
-    /// If somebody was shown something unreadable, and more may be readable since the last call.
+    /// Makes caches reload, if a reader got an unreadable value and more may be readable since the last call.
     fn call_for_rereading(&self) {
         let (lens, mut state) = (&self.lens, lock(&self.upkeep.state));
         let (misreadings, changes) =
@@ -174,7 +180,8 @@ impl Encryption {
         }
     }
 
-    /// Whether there is a health check `kms-providers`: as upstream, also where a plugin may come later.
+    /// Whether the `kms-providers` health check exists. As upstream, it also does if a reload could add a
+    /// plugin.
     pub(crate) fn has_plugins(&self) -> bool {
         self.upkeep.reread.is_some() || self.lens.current.load().plugins().next().is_some()
     }
@@ -184,14 +191,14 @@ impl Encryption {
     }
 
     /// # Errors
-    /// What has been unreadable since the start. What becomes so later leaves a server ready, or one object would take all servers
-    /// out of service at once.
+    /// If a required object has been unreadable since startup. A later failure leaves the server ready, or
+    /// one object could take all servers out of service at once.
     pub(crate) fn has_started(&self) -> Result<(), String> {
         let state = lock(&self.upkeep.state);
         state.found.as_ref().filter(|_| !state.has_started).and_then(Found::example).map_or(Ok(()), Err)
     }
 
-    /// `server`: the name of the server's Lease.
+    /// Writes the metrics. `server` is the name of the server's Lease.
     pub(crate) fn write_metrics(&self, server: &str, out: &mut String) {
         let state = lock(&self.upkeep.state);
         Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")

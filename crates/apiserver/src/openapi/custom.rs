@@ -1,4 +1,4 @@
-//! Custom resources in OpenAPI: the schemas of their definitions with what every resource has (upstream's
+//! OpenAPI for custom resources: a CRD's schema, plus the fields that every resource has (upstream's
 //! `apiextensions-apiserver/pkg/controller/openapi/{builder,v2}`).
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ pub fn schemas(resource: &Resource) -> Vec<(String, Value)> {
     ]
 }
 
-/// `said`: the resource's version in its definition.
+/// `said` is the entry of the resource's version in its CRD.
 fn object(resource: &Resource, mut said: Value) -> Value {
     let mut schema = match said["schema"].get_mut("openAPIV3Schema").map(Value::take) {
         Some(schema @ Value::Object(_)) => {
@@ -79,13 +79,13 @@ fn list_of(resource: &Resource, kind: &str) -> Value {
     })
 }
 
-/// What every kind has.
+/// The fields that every kind has.
 fn type_fields() -> Map {
     let text = |field: &str| (field.to_owned(), json!({"type": "string", "description": about(field)}));
     Map::from_iter([text("apiVersion"), text("kind")])
 }
 
-/// What is said of a field that every kind has, in the words of the built-in ones.
+/// The description of a field that every kind has, taken from the built-in kinds.
 fn about(field: &str) -> &'static str {
     static WORDS: LazyLock<[(&str, String); 3]> = LazyLock::new(|| {
         let known = Descriptions::default().get(ANY_KIND);
@@ -105,7 +105,8 @@ fn with_metadata(schema: &mut Value) {
     properties.insert("metadata".into(), metadata);
 }
 
-/// Says what the extensions mean, for readers that know none: resources inside are resources, too.
+/// Expands the Kubernetes extensions for clients that do not know them: embedded resources get the standard
+/// fields.
 fn embed(schema: &mut Value) {
     for inner in below(schema) {
         embed(inner);
@@ -129,7 +130,7 @@ fn embed(schema: &mut Value) {
     }
 }
 
-/// Names the two types, unless the author has. An `anyOf` that says something else has to hold as well.
+/// Adds an `anyOf` of the two types, unless the schema has it. A different existing `anyOf` must also hold.
 fn int_or_string(schema: &mut Value) {
     let types = json!([{"type": "integer"}, {"type": "string"}]);
     if schema["anyOf"] == types || schema["allOf"][0]["anyOf"] == types {
@@ -144,7 +145,7 @@ fn int_or_string(schema: &mut Value) {
     schema["allOf"] = all.into();
 }
 
-/// The schemas right below one, those that only limit values aside.
+/// The direct child schemas, except those that only validate values.
 fn below(schema: &mut Value) -> Vec<&mut Value> {
     let mut all = Vec::new();
     for (key, value) in schema.as_object_mut().into_iter().flatten() {
@@ -157,7 +158,7 @@ fn below(schema: &mut Value) -> Vec<&mut Value> {
     all
 }
 
-/// What OpenAPI v2 has no words for, or kubectl cannot cope with, goes.
+/// Removes what OpenAPI v2 cannot express or kubectl cannot handle.
 pub fn to_v2(mut schema: Value) -> Value {
     if schema["x-kubernetes-preserve-unknown-fields"] == true {
         let kinds = schema["x-kubernetes-group-version-kind"].take();
@@ -183,7 +184,7 @@ fn simplify(schema: &mut Value) {
     };
     let values_are_nullable = schema["additionalProperties"]["nullable"] == true;
     let Some(fields) = schema.as_object_mut() else { return };
-    // A reference to metadata stands in `allOf`.
+    // A reference to metadata is wrapped in `allOf`.
     let refers = fields.get("allOf").is_some_and(|all| all[0].get("$ref").is_some());
     if !refers {
         fields.remove("allOf");

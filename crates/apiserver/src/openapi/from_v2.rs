@@ -1,13 +1,13 @@
-//! Parts of an OpenAPI v2 document in the form of v3, for servers that only speak of themselves in the older one
-//! (upstream's `kube-openapi/pkg/openapiconv`). What v2 cannot say is not made up. Pure; what is no document comes to
-//! less of one.
+//! Converts parts of an OpenAPI v2 document to v3, for extension servers that publish only v2 (upstream's
+//! `kube-openapi/pkg/openapiconv`). Nothing is added that v2 cannot express, and malformed parts are dropped.
+//! Pure.
 
 use tree::{Map, Value, json};
 
-/// What may stand at a path besides `parameters`.
+/// The keys of a path item besides `parameters`.
 const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
 
-/// A schema, with all that is in it.
+/// Converts a schema recursively.
 pub fn schema(mut of: Value) -> Value {
     match &mut of {
         Value::Object(fields) => {
@@ -28,7 +28,7 @@ pub fn schema(mut of: Value) -> Value {
                 if fields.is_empty() {
                     return reference;
                 }
-                // Beside a reference nothing else is read.
+                // Siblings of a `$ref` are ignored.
                 fields.insert("allOf".into(), json!([reference]));
             }
         }
@@ -38,7 +38,7 @@ pub fn schema(mut of: Value) -> Value {
     of
 }
 
-/// What stands at a path.
+/// Converts a path item.
 pub fn path(item: &Value) -> Value {
     let mut made = Map::new();
     for (key, value) in item.as_object().into_iter().flatten() {
@@ -52,7 +52,7 @@ pub fn path(item: &Value) -> Value {
     Value::Object(made)
 }
 
-/// About how many bytes the bodies at a path come to in v3, which says each once for every media type.
+/// The approximate size in bytes of a path's bodies in v3, which repeats each for every media type.
 pub fn size_of_bodies(item: &Value) -> u64 {
     let of_method = |method: &str| {
         let of = &item[method];
@@ -64,14 +64,15 @@ pub fn size_of_bodies(item: &Value) -> u64 {
 }
 
 fn repeated<'a>(bodies: impl Iterator<Item = &'a Value>, media_types: &Value) -> u64 {
-    /// What holds a schema costs something, however small that is.
+    /// The fixed overhead around a schema, however small it is.
     const AROUND: u64 = 64;
     let size = |value: &Value| value.to_string().len() as u64;
     let (times, names) = (media_types.as_array().map_or(0, |all| all.len() as u64), size(media_types));
     bodies.filter_map(|body| body.get("schema")).map(|of| times * (size(of) + AROUND) + names).sum()
 }
 
-/// These fields, and the extensions. Others of v2, such as `schemes`, would make the document invalid.
+/// Keeps these fields and the extensions. Other v2 fields, such as `schemes`, would make the document
+/// invalid.
 fn kept(of: &Value, fields: &[&str]) -> Map {
     of.as_object()
         .into_iter()
@@ -109,7 +110,7 @@ fn response(of: &Value, media_types: &Value) -> Value {
     }
 }
 
-/// A body of a schema in each of the media types, with what else is said of it.
+/// A body with the schema under each media type, added to the fields in `said`.
 fn content(of: &Value, media_types: &Value, mut said: Map) -> Value {
     let of = schema(of.clone());
     let types = media_types.as_array().into_iter().flatten().filter_map(Value::as_str);

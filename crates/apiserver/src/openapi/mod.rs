@@ -1,8 +1,8 @@
-//! OpenAPI v3: `/openapi/v3` lists a document per group and version, each under a URL that names its contents
-//! (KEP-2896).
+//! OpenAPI v3 (KEP-2896): `/openapi/v3` lists one document per group version, each under a URL with a content
+//! hash.
 //!
-//! A document is made when somebody asks for it, from `api::schema()` and k8s-openapi's descriptions, straight
-//! into its compressed form; a few are kept so. [`v2`] is the older form of all in one, for kubectl up to 1.27.
+//! A document is generated on request from `api::schema()` and k8s-openapi's descriptions, directly in
+//! compressed form, and a few are cached. [`v2`] is the older single document, for kubectl up to 1.27.
 
 mod custom;
 mod from_v2;
@@ -33,22 +33,22 @@ use crate::request::{Query, RequestInfo};
 use crate::response;
 use crate::server::{ApiServer, Body, Served};
 
-/// Compressed documents kept at most, in bytes: the core group's and two or three others.
+/// The cache size in compressed bytes: enough for the core group and two or three others.
 const KEPT: usize = 512 << 10;
 
-/// What the bodies of an extension server's operations may come to in v3, in bytes.
+/// Maximum size in bytes of an extension server's operation bodies after conversion to v3.
 const MOST_OF_BODIES: u64 = 64 << 20;
 
-/// What documents say of themselves: upstream's emulated version.
+/// The version in the documents: upstream's emulated version.
 const VERSION: &str = apimachinery::version::RELEASE;
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
-/// The documents made lately.
+/// The cache of generated documents.
 #[derive(Default)]
 pub struct Documents {
     served: Served,
-    /// By path and whether in protobuf, the oldest first.
+    /// Keyed by path and whether in protobuf, oldest first.
     kept: Mutex<Vec<((String, bool), Bytes)>>,
     fingerprint: OnceLock<String>,
     turns: tokio::sync::Mutex<()>,
@@ -66,16 +66,17 @@ fn path_of(resource: &Resource) -> String {
 }
 
 impl Documents {
-    /// The documents of what is served.
+    /// Creates the cache for the served resources.
     pub fn new(served: Served) -> Self {
         Self { served, ..Self::default() }
     }
 
-    /// Whoever asks for a document holds this. Making one takes a thread for long, and nothing preempts it: so one thread at most
-    /// does it, and the other requests wait here, with their seats, instead of in front of everybody's.
+    /// The lock that every request for a document holds. Generation occupies a thread for long and is not
+    /// preempted, so at most one thread does it. Other such requests wait here with their seats, instead of
+    /// delaying all requests.
     pub async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let turn = self.turns.lock().await;
-        // Also where there is only one thread.
+        // Let other tasks run first, even with only one thread.
         tokio::task::yield_now().await;
         turn
     }
@@ -91,8 +92,8 @@ impl Documents {
         custom.map(ResourceRef::Custom).collect()
     }
 
-    /// Names the contents of a document without making it: they follow from the tables, from this code and, for custom
-    /// resources, from the definitions.
+    /// A document's content hash, computed without generating it. The contents depend only on the tables,
+    /// this code and, for custom resources, the CRDs.
     fn hash(&self, path: &str, added: Added<'_>) -> String {
         self.hash_of(path, added.iter().filter(|r| path_of(r) == path))
     }
@@ -154,7 +155,7 @@ impl Documents {
     /// The document in gzip.
     fn get(&self, path: &str, added: Added<'_>, protobuf: bool) -> io::Result<Option<Bytes>> {
         let resources = self.resources(path, added);
-        // Definitions change under the same path.
+        // CRDs can change under the same path.
         let key = match resources.first() {
             Some(ResourceRef::Custom(_)) => format!("{path}?{}", self.hash(path, added)),
             _ => path.to_owned(),
@@ -189,7 +190,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02X}")).collect()
 }
 
-/// The document of an extension server that has none but in v2. It is kept with that, and goes when that changes.
+/// The v3 document of an extension server that has only v2. It is cached with the v2 document, and dropped
+/// when that changes.
 fn of_older(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
     let make = || converted(older, protobuf).map_err(|error| error.to_string());
     older.as_v3[usize::from(protobuf)].get_or_init(make).clone().map_err(io::Error::other)
@@ -252,7 +254,7 @@ fn write(
     out.finish()
 }
 
-/// Answers `/openapi/v3` and below; `None` for other paths.
+/// Serves `/openapi/v3` and below; `None` for other paths.
 pub fn handle(
     server: &ApiServer,
     info: &RequestInfo,
@@ -276,7 +278,7 @@ pub fn handle(
     let documents = &server.openapi;
     let added = &server.catalog.all()[..];
     if path.is_empty() {
-        // Upstream does not say that it is JSON.
+        // Upstream does not label the index as JSON.
         let mut index = documents.index(added);
         server.aggregator.add_to_index(server.storage.store(), &mut index);
         return Some(response::bytes(200, "text/plain; charset=utf-8", index.to_string()));
@@ -297,8 +299,8 @@ pub fn handle(
         Ok(Some(found)) => found,
         Ok(None) => return Some(response::empty(404)),
         Err(error) => {
-            tracing::error!(%error, path, "making an OpenAPI document");
-            return Some(response::text(500, "making the document failed"));
+            tracing::error!(%error, path, "failed to generate an OpenAPI document");
+            return Some(response::text(500, "failed to generate the document"));
         }
     };
     let hash = older.map_or_else(|| documents.hash(path, added), |older| older.sum.clone());
@@ -317,7 +319,7 @@ pub fn handle(
         let mut text = Vec::new();
         match GzDecoder::new(&*compressed).read_to_end(&mut text) {
             Ok(_) => response::bytes(200, media_type, text),
-            Err(_) => return Some(response::text(500, "reading the document failed")),
+            Err(_) => return Some(response::text(500, "failed to read the document")),
         }
     };
     let out = answer.headers_mut();
@@ -325,14 +327,14 @@ pub fn handle(
         out.insert(header::ETAG, tag);
     }
     if asked.is_some_and(|asked| asked == hash) {
-        // The URL names the contents, so they never change.
+        // The URL contains the content hash, so the response never changes.
         out.insert(header::CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
         out.insert(header::EXPIRES, HeaderValue::from_static(FAR_AWAY));
     }
     vary(answer, "Accept-Encoding, Accept")
 }
 
-/// Documents that are named by their contents may be kept until then.
+/// The expiry date for documents that are addressed by hash.
 const FAR_AWAY: &str = "Fri, 31 Dec 2100 23:59:59 GMT";
 
 fn redirect(to: &str, media_type: &'static str) -> Response<Body> {
@@ -344,7 +346,7 @@ fn redirect(to: &str, media_type: &'static str) -> Response<Body> {
     answer
 }
 
-/// The media type of the answer: of those accepted the first that is there.
+/// The response's media type: the first accepted one that is supported.
 fn accepted(headers: &http::HeaderMap) -> Option<&'static str> {
     let clauses =
         headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
@@ -376,13 +378,13 @@ fn tag(resource: &Resource) -> String {
     format!("{}_{}", group_tag(&resource.group), lower(&camel(&resource.version)))
 }
 
-/// `certManagerIo`; but `ScaleNet` of `3scale.net`, where the digit that is left out counts as the first word.
+/// `certManagerIo`; but `ScaleNet` for `3scale.net`, where the dropped digit counts as the first word.
 fn group_tag(group: &str) -> String {
     let name = camel_group(group);
     if group.starts_with(|c: char| c.is_ascii_digit()) { name } else { lower(&name) }
 }
 
-/// The first letter small.
+/// Lower-cases the first letter.
 fn lower(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().into_iter().flat_map(char::to_lowercase).chain(chars).collect()
@@ -394,7 +396,8 @@ fn camel_group(group: &str) -> String {
     camel(group)
 }
 
-/// `CertManagerIo` of `cert-manager.io`: generators make names in their languages of it. One digit in front goes.
+/// `CertManagerIo` for `cert-manager.io`. Client generators use it in identifiers, so one leading digit is
+/// dropped.
 fn camel(name: &str) -> String {
     let name = name.strip_prefix(|c: char| c.is_ascii_digit()).unwrap_or(name);
     name.split(['.', '-']).map(capital).collect()

@@ -1,4 +1,4 @@
-//! Operations: what one method does on one path.
+//! OpenAPI operations: one method on one path.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,7 @@ const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions
 const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
 pub const MEDIA_TYPES: [&str; 3] =
     ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
-/// Of a list, which may turn out to be a watch.
+/// The media types of a list, which may also be a watch.
 const STREAM_TYPES: [&str; 5] = [
     MEDIA_TYPES[0],
     MEDIA_TYPES[1],
@@ -51,22 +51,22 @@ fn article(noun: &str) -> String {
     }
 }
 
-/// What an operation is about.
+/// The target of an operation.
 pub struct About<'a> {
     pub resource: &'a Resource,
     /// Group, version and kind of the body.
     pub kind: (&'a str, &'a str, &'a str),
     /// The body's type.
     pub body: Option<Cow<'static, str>>,
-    /// The end of the operation's id: `NamespacedDeploymentScale`.
+    /// The suffix of the operation ID: `NamespacedDeploymentScale`.
     pub id: String,
     /// The subresource; else empty.
     pub subresource: &'a str,
 }
 
-/// What makes one operation differ from another.
+/// The parts that differ between operations.
 struct Kind<'a> {
-    /// `read`: the beginning of its id.
+    /// The prefix of the operation ID, such as `read`.
     verb: &'a str,
     action: &'a str,
     about: String,
@@ -106,12 +106,13 @@ impl About<'_> {
         operation
     }
 
-    /// Upstream describes custom resources with other code than built-in ones, and clients are generated from that.
+    /// Upstream describes custom resources with different code than built-in ones, and generated clients
+    /// depend on the differences.
     fn is_custom(&self) -> bool {
         custom::of(self.resource).is_some()
     }
 
-    /// The first of these forms; custom objects have none in protobuf.
+    /// The supported media types among these. Custom resources have no protobuf.
     fn forms<'m>(&self, all: &'m [&'m str]) -> Vec<&'m str> {
         let custom = self.is_custom();
         all.iter().copied().filter(|form| !custom || !form.contains("protobuf")).collect()
@@ -130,7 +131,7 @@ impl About<'_> {
         self.body.as_deref().map(reference)
     }
 
-    /// What is sent, in the media types that are taken.
+    /// The request body, in the accepted media types.
     fn sent(&self, schema: &Value) -> Value {
         let forms = if self.is_custom() { self.forms(&MEDIA_TYPES) } else { vec!["*/*"] };
         content(&forms, schema)
@@ -172,7 +173,7 @@ impl About<'_> {
         self.operation(&kind, answers, list.map(reference).as_ref())
     }
 
-    /// A watch by the old path, of a list or of one object.
+    /// A watch on the deprecated `/watch/` path, of a list or of one object.
     pub fn watch(&self, many: bool) -> Value {
         let kind = &self.resource.kind;
         let about = if many {
@@ -231,7 +232,7 @@ impl About<'_> {
         operation
     }
 
-    /// Custom objects cannot be merged strategically.
+    /// Custom resources do not support strategic merge patch.
     fn patches(&self) -> &'static [&'static str] {
         if self.is_custom() { &PATCH_TYPES[..3] } else { &PATCH_TYPES }
     }

@@ -1,4 +1,4 @@
-//! Documents of what is not a resource: the lists of versions and groups, the server's version, the issuer's keys.
+//! OpenAPI documents for non-resource paths: discovery, the server's version, and the issuer's keys.
 
 use tree::{Value, json};
 
@@ -8,7 +8,7 @@ use super::schemas::VERSION;
 use super::{camel_group, lower, reference};
 use crate::server::Served;
 
-/// One document: its path and operation, and the type that it answers with.
+/// One document: its path, operation and response type.
 pub struct Other {
     pub path: String,
     pub item: Value,
@@ -19,7 +19,7 @@ const VERSIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIVersions";
 const GROUPS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIGroupList";
 const GROUP: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup";
 
-/// Name, tag, operation, what it is about, media type (`None`: the API's) and type (`None`: text).
+/// Name, tag, operation, description, media type (`None`: the API's) and type (`None`: text).
 type Row =
     (&'static str, &'static str, &'static str, &'static str, Option<&'static str>, Option<&'static str>);
 

@@ -1,9 +1,9 @@
-//! Parameters of operations: names and types are upstream's, the words our own.
+//! Parameters of operations. Names and types are upstream's, and the descriptions are our own.
 
 use apimachinery::schema::{Shape, TypeId};
 use tree::{Map, Value, json};
 
-/// Name, type, and what it is for.
+/// Name, type and description.
 type Parameter = (&'static str, &'static str, &'static str);
 
 /// Every query parameter of the API's own operations, sorted by name.
@@ -11,28 +11,29 @@ const QUERY: &[Parameter] = &[
     (
         "allowWatchBookmarks",
         "boolean",
-        "Whether a watch may carry events of type BOOKMARK, which only tell a newer resourceVersion. When they come is up \
-         to the server.",
+        "Whether a watch may send events of type BOOKMARK, which only report a newer resourceVersion. \
+         The server decides when to send them.",
     ),
     (
         "continue",
         "string",
-        "The token from the metadata of the last chunk of a list: the answer goes on behind it. When the token is too \
-         old the answer is 410 with another token, which goes on from the newest state. Not for watches.",
+        "The token from the metadata of the previous page of a list, after which the response \
+         continues. If the token has expired, the response is 410 with another token, which continues \
+         from the newest state. Not for watches.",
     ),
-    ("dryRun", "string", "\"All\": go through every step of the request, and store nothing."),
+    ("dryRun", "string", "\"All\": run every stage of the request, but store nothing."),
     (
         "fieldManager",
         "string",
-        "Who makes this change, at most 128 printable characters; by default the beginning of the User-Agent. An apply \
-         must name it.",
+        "The name of the manager that makes this change, at most 128 printable characters. Default: \
+         the prefix of the User-Agent. Required for apply.",
     ),
     ("fieldSelector", "string", "Only objects whose fields match. Default: all."),
     (
         "fieldValidation",
         "string",
-        "What to do about unknown and duplicate fields: \"Ignore\" drops them, \"Warn\" (the default) drops them with a \
-         warning, \"Strict\" refuses the request and names them all.",
+        "How to handle unknown and duplicate fields: \"Ignore\" drops them, \"Warn\" (the default) \
+         drops them with a warning, \"Strict\" rejects the request and lists them all.",
     ),
     (
         "force",
@@ -42,7 +43,8 @@ const QUERY: &[Parameter] = &[
     (
         "gracePeriodSeconds",
         "integer",
-        "For how many seconds the object may still run, not negative; 0: delete at once. Default: what its kind says.",
+        "Seconds before the object is deleted, not negative; 0 deletes it at once. The default \
+         depends on the kind.",
     ),
     (
         "ignoreStoreReadErrorWithClusterBreakingPotential",
@@ -54,8 +56,8 @@ const QUERY: &[Parameter] = &[
     (
         "limit",
         "integer",
-        "How many objects a list returns at most. If there are more, its metadata carries a continue token; chunks \
-         fetched with it are of the same moment as the first one.",
+        "The maximum number of objects in a list. If there are more, its metadata has a continue \
+         token; pages fetched with it are from the same snapshot as the first.",
     ),
     (
         "orphanDependents",
@@ -72,28 +74,33 @@ const QUERY: &[Parameter] = &[
     (
         "resourceVersion",
         "string",
-        "From which state the answer may be; see \
+        "Constrains the resource version that the request is served from; see \
          https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions.",
     ),
     (
         "resourceVersionMatch",
         "string",
-        "How a list takes resourceVersion: \"Exact\" or \"NotOlderThan\"; see \
+        "How resourceVersion applies to a list: \"Exact\" or \"NotOlderThan\"; see \
          https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions.",
     ),
     (
         "sendInitialEvents",
         "boolean",
-        "Whether a watch begins with what there is, as events, ended by a bookmark with the annotation \
-         k8s.io/initial-events-end. It needs resourceVersionMatch=NotOlderThan.",
+        "Whether a watch begins with events for the existing objects, followed by a bookmark with the \
+         annotation k8s.io/initial-events-end. It needs resourceVersionMatch=NotOlderThan.",
     ),
     (
         "shardSelector",
         "string",
-        "Only objects whose hash lies in one of these ranges. It needs the feature gate ShardedListAndWatch.",
+        "Only objects whose hash is in one of these ranges. It needs the feature gate \
+         ShardedListAndWatch.",
     ),
-    ("timeoutSeconds", "integer", "After how many seconds a list or watch ends, whatever happens in it."),
-    ("watch", "boolean", "Instead of a list, its changes as a stream of events, from resourceVersion on."),
+    ("timeoutSeconds", "integer", "Timeout of a list or watch in seconds, regardless of activity."),
+    (
+        "watch",
+        "boolean",
+        "Stream changes as events, starting from resourceVersion, instead of returning a list.",
+    ),
 ];
 
 pub const GET: &[&str] = &["resourceVersion"];
@@ -137,24 +144,24 @@ pub const DELETE_COLLECTION: &[&str] = &[
 ];
 pub const PRETTY: &[&str] = &["pretty"];
 
-/// What the fields of `PodExecOptions` and the like are for: they come as parameters.
+/// Descriptions of the fields of `PodExecOptions` and similar types, which are passed as query parameters.
 const OPTIONS: &[(&str, &str)] = &[
-    ("command", "The program and its arguments, one parameter each. No shell reads it."),
-    ("container", "Which container. Default: the only one, or the one that the pod's annotation names."),
-    ("follow", "Go on with what is written from now on."),
-    ("insecureSkipTLSVerifyBackend", "Trust the kubelet's serving certificate unseen."),
-    ("limitBytes", "End after this many bytes, perhaps within a line."),
-    ("path", "The rest of the URL, for what is behind the proxy."),
-    ("ports", "Which ports of the pod; WebSocket clients must say."),
-    ("previous", "The log of the container's instance before this one."),
-    ("sinceSeconds", "Only lines of the last so many seconds. Not together with sinceTime."),
-    ("stderr", "Whether the standard error comes back."),
-    ("stdin", "Whether the standard input is sent."),
-    ("stdout", "Whether the standard output comes back."),
+    ("command", "The command and its arguments, one parameter each. It is not run in a shell."),
+    ("container", "The container. Default: the only one, or the one that the pod's annotation names."),
+    ("follow", "Follow the log as it is written."),
+    ("insecureSkipTLSVerifyBackend", "Do not verify the kubelet's serving certificate."),
+    ("limitBytes", "Stop after this many bytes, possibly within a line."),
+    ("path", "The URL path to request from the proxied target."),
+    ("ports", "The pod ports to forward. Required for WebSocket clients."),
+    ("previous", "Return the log of the container's previous instance."),
+    ("sinceSeconds", "Only lines from this many seconds ago or later. Not together with sinceTime."),
+    ("stderr", "Whether to stream standard error."),
+    ("stdin", "Whether to stream standard input."),
+    ("stdout", "Whether to stream standard output."),
     ("stream", "\"All\" (the default), \"Stdout\" or \"Stderr\"; with tailLines only \"All\"."),
-    ("tailLines", "Only the last so many lines."),
-    ("timestamps", "Whether each line begins with its time."),
-    ("tty", "Whether the program gets a terminal."),
+    ("tailLines", "The number of lines to return from the end of the log."),
+    ("timestamps", "Whether each line begins with a timestamp."),
+    ("tty", "Whether to allocate a terminal."),
 ];
 
 fn one(name: &str, place: &str, kind: &str, about: Option<&str>) -> Value {
@@ -178,7 +185,7 @@ pub fn query(names: &[&str]) -> tree::List {
     names.iter().filter_map(find).collect()
 }
 
-/// A part of the path.
+/// A path parameter.
 pub fn in_path(name: &str, about: &str) -> Value {
     one(name, "path", "string", Some(about))
 }
@@ -206,7 +213,7 @@ pub fn fields(options: TypeId) -> tree::List {
     fields.filter_map(parameter).collect()
 }
 
-/// Moves to the path what all of its operations take, and sorts.
+/// Moves the parameters that all operations share to the path item, and sorts them.
 pub fn hoist(item: &mut Map, mut common: tree::List) {
     let mut lists: Vec<tree::List> = Vec::new();
     for operation in item.values_mut() {

@@ -1,5 +1,5 @@
-//! Paths and their operations. Clients read them: kubectl looks here for the kind behind a resource (`explain`) and
-//! for the parameters that a kind's writes take (`--validate`, `--dry-run=server`).
+//! OpenAPI paths and their operations. kubectl reads them to find a resource's kind (`explain`), and the
+//! parameters that its writes support (`--validate`, `--dry-run=server`).
 
 use std::borrow::Cow;
 
@@ -23,7 +23,7 @@ pub fn all<'a>(resources: &'a [&'a Resource]) -> impl Iterator<Item = (String, V
     })
 }
 
-/// A path with nothing but a GET: of discovery and the like.
+/// A path with only a GET, as for discovery.
 pub fn plain(tag: &str, id: &str, about: &str, content: Value) -> Value {
     let ok = json!({"description": "OK", "content": content});
     json!({"get": {
@@ -130,15 +130,15 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
     out.paths
 }
 
-/// What a path's own parameters are.
+/// The parameters of a path itself.
 #[derive(Clone, Copy, Default)]
 struct In<'a> {
     namespaced: bool,
-    /// The kind that it names one object of.
+    /// The kind of the object, if the path has a name parameter.
     named: Option<&'a str>,
-    /// It ends with whatever comes after.
+    /// The path ends with a wildcard.
     rest: bool,
-    /// Nobody asks for indentation.
+    /// The response is a byte stream, so there is no `pretty` parameter.
     bytes: bool,
 }
 
@@ -174,7 +174,7 @@ impl Paths<'_> {
 
     fn subresource(&mut self, path: &str, sub: &Subresource, scoped: &str) {
         let r = self.resource;
-        // Operations of a custom resource are told to be about its kind, even those of its scale.
+        // All operations of a custom resource carry its kind, even those on its scale.
         let kind = match custom::of(r) {
             Some(_) => (&*r.group, &*r.version, &*r.kind),
             None => (&*sub.kind.group, &*sub.kind.version, &*sub.kind.kind),
@@ -223,7 +223,7 @@ impl Paths<'_> {
 
 const LOG_OPTIONS: &str = "io.k8s.api.core.v1.PodLogOptions";
 
-/// The methods of subresources that connect to somebody else.
+/// The methods of connect subresources.
 fn connections(name: &str) -> Option<&'static [&'static str]> {
     match name {
         "exec" | "attach" | "portforward" => Some(&["get", "post"]),

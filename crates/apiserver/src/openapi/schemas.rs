@@ -1,4 +1,4 @@
-//! Types as OpenAPI schemas: structure from the field plan, words from k8s-openapi.
+//! OpenAPI schemas of types. The structure comes from the field plan, and the descriptions from k8s-openapi.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +11,7 @@ use super::custom::{LIST_META, OBJECT_META};
 use super::{gvk, reference};
 use crate::custom;
 
-/// Types that every document has: what deletions take and failures answer.
+/// Types that every document has, for delete options and errors.
 const COMMON: [&str; 4] = [
     "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
     "io.k8s.apimachinery.pkg.apis.meta.v1.Status",
@@ -19,13 +19,13 @@ const COMMON: [&str; 4] = [
     "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent",
 ];
 
-/// Says what the fields are for that every kind has.
+/// The type whose descriptions are used for the fields that every kind has.
 pub const ANY_KIND: &str = "io.k8s.api.core.v1.Pod";
 
 pub const VERSION: &str = "io.k8s.apimachinery.pkg.version.Info";
 pub const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
-/// The special scalars: their names and what they look like.
+/// The name and schema of a special scalar type.
 fn scalar(shape: &Shape) -> Option<(&'static str, Value)> {
     Some(match shape {
         Shape::Quantity => (
@@ -92,8 +92,8 @@ impl Reached {
     }
 }
 
-/// Makes the schema of every type that the resources and the named types reach, one after the other; then those of custom
-/// resources, as `shape` leaves them.
+/// Generates, one at a time, the schema of every type that the resources and the named types reach. The
+/// schemas of custom resources follow, transformed by `shape`.
 pub fn each(
     resources: &[&Resource],
     types: &[&str],
@@ -105,7 +105,7 @@ pub fn each(
         taken.insert(name.to_owned());
         take(name, schema)
     })?;
-    // A definition's group can be chosen so that its schema has the name of a built-in one, which then wins.
+    // A CRD's group can give its schema the name of a built-in one. The built-in one then wins.
     let custom = resources.iter().flat_map(|resource| super::custom::schemas(resource));
     custom.filter(|(name, _)| !taken.contains(name)).try_for_each(|(name, schema)| take(&name, shape(schema)))
 }
@@ -178,11 +178,11 @@ fn object(ty: &Type, words: &mut Descriptions, any: Option<&Description>) -> Val
     let mut required = Vec::new();
     for field in &ty.fields {
         let own = description.as_ref().and_then(|d| d.field(&field.name));
-        // Lists are not described one by one; what they have in common with every kind is.
+        // List types have no descriptions, except for the fields that every kind has.
         let common = matches!(&*field.name, "apiVersion" | "kind") && !ty.kinds.is_empty();
         let text = own.or_else(|| any.filter(|_| common)?.field(&field.name)).or(match &*field.name {
             "items" if list => Some("The objects."),
-            "metadata" if list => Some("The list's own metadata: its resourceVersion and where it goes on."),
+            "metadata" if list => Some("The list's own metadata: its resourceVersion and continue token."),
             _ => None,
         });
         properties.insert(field.name.clone(), property(field, text));
@@ -209,11 +209,11 @@ fn object(ty: &Type, words: &mut Descriptions, any: Option<&Description>) -> Val
     Value::Object(out)
 }
 
-/// The Go types that upstream marks as enumerations, sorted: their constants are all the values that there are. Where
-/// the field plan has none, since they are written as conversions, they follow the name.
+/// The Go types that upstream marks as enums, sorted. Their constants are the allowed values. Values that the
+/// field plan lacks, because they are written as conversions, follow the name.
 const ENUMS: &str = include_str!("enums.txt");
 
-/// What a field may hold, sorted, if upstream says so in its schema.
+/// A field's allowed values, sorted, if upstream's schema lists them.
 fn values(field: &Field) -> Vec<&'static str> {
     let Some(named) = field.named.and_then(|id| api::schema().named(id)) else { return Vec::new() };
     let listed = ENUMS.lines().find_map(|line| {
@@ -267,7 +267,7 @@ fn property(field: &Field, description: Option<&str>) -> Value {
     out
 }
 
-/// A shape within a list or map. Nothing stands beside its reference.
+/// The schema of a list or map element. A reference has no siblings here.
 fn element(shape: &Shape) -> Value {
     match self::shape(shape) {
         Value::Object(mut fields) => match fields.remove("allOf") {
@@ -278,7 +278,7 @@ fn element(shape: &Shape) -> Value {
     }
 }
 
-/// A shape in place. References stand in `allOf`, so that words can stand beside them.
+/// An inline schema. References are wrapped in `allOf`, so that they can have a description.
 fn shape(shape: &Shape) -> Value {
     match shape {
         Shape::String => json!({"type": "string"}),
@@ -292,7 +292,7 @@ fn shape(shape: &Shape) -> Value {
         Shape::List(list) => {
             let mut out = json!({"type": "array", "items": element(&list.element)});
             match list.kind {
-                // Said only where it is meant: for the rest absent means the same.
+                // Emitted only where it is explicit. For other lists, absent means the same.
                 ListType::Atomic => out["x-kubernetes-list-type"] = "atomic".into(),
                 ListType::Set => out["x-kubernetes-list-type"] = "set".into(),
                 ListType::Map => {

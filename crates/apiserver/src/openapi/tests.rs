@@ -1,4 +1,4 @@
-//! What kubectl reads must be there, and every reference must lead somewhere.
+//! Tests that the documents contain what kubectl reads, and that every reference resolves.
 
 use std::collections::BTreeSet;
 

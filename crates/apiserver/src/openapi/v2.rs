@@ -1,5 +1,5 @@
-//! `/openapi/v2`: everything that is served in one document, as JSON and as gnostic's protobuf
-//! (`openapiv2/OpenAPIv2.proto`), which is what kubectl reads. Made on each demand, type by type.
+//! `/openapi/v2`: the whole API in one document, as JSON and as gnostic's protobuf
+//! (`openapiv2/OpenAPIv2.proto`), which kubectl reads. It is generated for each request, one type at a time.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use crate::aggregator::openapi::Specification;
 use crate::response;
 use crate::server::{ApiServer, Body, Served};
 
-/// What clients ask for, and what they are answered: the first is no valid media type.
+/// The media type that clients request, which is invalid, and the one in the response.
 const ASKED: [&str; 2] = ["application/com.github.proto-openapi.spec.v2@v1.0+protobuf", PROTOBUF];
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Answers with the form that the client names first.
+/// Responds in the first format that the client accepts.
 pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
     let documents = &server.openapi;
     let custom = server.catalog.all();
-    // What other servers add.
+    // The additions of extension servers.
     let others = server.aggregator.specification(server.storage.store(), |take| {
         let all = server.resources();
         let resources: Vec<&Resource> = all.iter().map(|resource| &**resource).collect();
@@ -34,7 +34,7 @@ pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
             Ok(())
         });
         if let Err(error) = known {
-            tracing::error!(%error, "naming the types of the OpenAPI v2 document");
+            tracing::error!(%error, "failed to collect the types of the OpenAPI v2 document");
         }
     });
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
@@ -49,8 +49,8 @@ pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
         match make(&documents.served, &custom, &others, protobuf, response::wants_gzip(headers)) {
             Ok(bytes) => response::bytes(200, media_type, bytes),
             Err(error) => {
-                tracing::error!(%error, "making the OpenAPI v2 document");
-                return response::text(500, "making the document failed");
+                tracing::error!(%error, "failed to generate the OpenAPI v2 document");
+                return response::text(500, "failed to generate the document");
             }
         }
     };
@@ -125,7 +125,7 @@ fn write(
             piece.message(9, &definitions);
             out.write_all(&piece.0)?;
         }
-        // A message that comes in several pieces is put together by whoever reads it.
+        // Protobuf decoders merge a message that is sent in several pieces.
         return schemas::each(resources, &types, super::custom::to_v2, |name, schema| {
             let mut definitions = Message::default();
             definitions.message(1, &named(name, &older(schema)));
@@ -161,7 +161,7 @@ fn write(
     write!(out, r#"}},"securityDefinitions":{scheme},"security":[{{"BearerToken":[]}}]}}"#)
 }
 
-/// A schema of v3 as v2 says it: references beside other words, and one type where v3 allows several.
+/// Converts a v3 schema to v2: references have siblings, and there is one type where v3 allows several.
 pub fn older(schema: Value) -> Value {
     let Value::Object(fields) = schema else { return schema };
     let mut out = Map::new();
@@ -176,7 +176,7 @@ pub fn older(schema: Value) -> Value {
                 let name = to.rsplit('/').next().unwrap_or_default();
                 out.insert("$ref".into(), format!("#/definitions/{name}").into());
             }
-            // Clients that are generated from v2 would send them as if they were meant.
+            // Clients generated from v2 would send defaults as explicit values.
             ("default", _) => {}
             ("oneOf", _) => drop(out.insert("type".into(), "string".into())),
             ("properties", Value::Object(all)) => {
@@ -195,14 +195,14 @@ pub fn older(schema: Value) -> Value {
 pub struct Message(pub Vec<u8>);
 
 impl Message {
-    /// A whole number, zero too.
+    /// Writes an integer, even if it is zero.
     pub fn number(&mut self, tag: usize, value: usize) -> &mut Self {
         self.varint(tag << 3);
         self.varint(value);
         self
     }
 
-    /// A floating-point number, zero too.
+    /// Writes a floating-point number, even if it is zero.
     pub fn double(&mut self, tag: usize, value: f64) -> &mut Self {
         self.varint(tag << 3 | 1);
         self.0.extend_from_slice(&value.to_le_bytes());
@@ -237,7 +237,7 @@ impl Message {
         self
     }
 
-    /// What a schema says of its values' size and form. Both versions number that alike, from the tag `first` on.
+    /// Writes a schema's validation bounds. Both versions number them alike, starting at the tag `first`.
     pub fn bounds(&mut self, first: usize, schema: &Value) {
         const DOUBLES: [&str; 3] = ["multipleOf", "maximum", "minimum"];
         const ALL: [&str; 13] = [

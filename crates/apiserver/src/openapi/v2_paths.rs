@@ -1,11 +1,11 @@
-//! Paths and operations of v3 as v2 says them, in JSON and in gnostic's protobuf. kubectl up to 1.26 looks here
-//! whether a kind's writes take `dryRun`.
+//! Converts v3 paths and operations to v2, in JSON and in gnostic's protobuf. kubectl up to 1.26 checks here
+//! whether a kind supports `dryRun`.
 
 use tree::{Map, Value, json};
 
 use super::v2::{Message, encode, older};
 
-/// The parameters, bodies and answers of a path, in v2's places.
+/// Converts the parameters, bodies and responses of a path to the v2 layout.
 pub fn item(v3: Value) -> Value {
     let Value::Object(fields) = v3 else { return v3 };
     let each = fields.into_iter().map(|(key, value)| {

@@ -1,4 +1,5 @@
-//! v3 in gnostic's protobuf (`openapiv3/OpenAPIv3.proto`): one table says where each JSON field goes.
+//! Encodes OpenAPI v3 in gnostic's protobuf (`openapiv3/OpenAPIv3.proto`), with a table that maps JSON fields
+//! to tags.
 
 use tree::Value;
 
@@ -14,7 +15,7 @@ enum Kind {
     Flag,
     /// A list of values in YAML.
     Values,
-    /// A number, a boolean or a text; anything else is an empty message, as upstream writes it.
+    /// A number, a boolean or a string. As upstream, anything else becomes an empty message.
     Default,
     One(&'static Form),
     Many(&'static Form),
@@ -28,12 +29,12 @@ enum Kind {
     Additional,
 }
 
-/// What a message holds.
+/// The layout of a message.
 struct Form {
     fields: Record,
-    /// `x-…` go here; 0: nowhere.
+    /// The tag of `x-…` extensions; 0 if there are none.
     extensions: usize,
-    /// It stands as itself (1) or as a reference (2).
+    /// The message is a oneof of itself (1) and a reference (2).
     or_reference: bool,
 }
 
@@ -196,7 +197,7 @@ fn plain(value: &Value, kind: &Form) -> Message {
             }
         }
     }
-    // Only a schema has any.
+    // Only a schema has bounds.
     out.bounds(10, value);
     for (name, value) in value.as_object().into_iter().flatten() {
         if name.starts_with("x-") {
@@ -217,7 +218,7 @@ pub fn head(version: &str) -> Vec<u8> {
     out.0
 }
 
-/// A piece of a document: one path. Pieces of one message are put together by whoever reads it.
+/// A piece of a document: one path. Protobuf decoders merge the pieces of a message.
 pub fn path(name: &str, item: &Value) -> Vec<u8> {
     let (mut paths, mut out) = (Message::default(), Message::default());
     paths.message(1, &named(name, &plain(item, &PATH_ITEM)));
@@ -230,7 +231,7 @@ pub fn schema(name: &str, schema: &Value) -> Vec<u8> {
     component(1, name, schema, &SCHEMA)
 }
 
-/// A piece of a document: how clients say who they are.
+/// A piece of a document: a security scheme.
 pub fn security(name: &str, scheme: &Value) -> Vec<u8> {
     component(7, name, scheme, &SECURITY_SCHEME)
 }
@@ -249,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    /// Bytes that upstream v1.36 answers with for the same.
+    /// The expected bytes are those of upstream v1.36.
     #[test]
     fn as_gnostic_writes_it() {
         let port = json!({"default": 0, "description": "d", "format": "int32", "type": "integer"});

@@ -1,4 +1,4 @@
-//! What a webhook's server answers, as HTTP.
+//! HTTP handling of webhook responses: size limits and redirects.
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode, Uri, Version, header};
@@ -6,7 +6,7 @@ use http_body_util::BodyExt as _;
 
 use crate::{connection, server::Body};
 
-/// Reads all of it, if it is no larger than `largest`.
+/// Reads the whole body, up to `largest` bytes.
 pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Response<Bytes>, String> {
     let (parts, mut incoming) = answer.into_parts();
     let ends_with_connection = parts.version <= Version::HTTP_11
@@ -16,7 +16,8 @@ pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Resp
     while let Some(frame) = incoming.frame().await {
         let frame = match frame.map_err(|error| connection::why(&*error)) {
             Ok(frame) => frame,
-            // Python's servers close without saying so in TLS. JSON that was cut short is refused when it is read.
+            // Python servers close without a TLS `close_notify`. Truncated JSON is rejected when it is
+            // parsed.
             Err(why) if ends_with_connection && why == connection::CUT_OFF => break,
             Err(why) => return Err(why),
         };
@@ -29,8 +30,8 @@ pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Resp
     Ok(Response::from_parts(parts, all.freeze()))
 }
 
-/// The path and query at which the server `scheme://authority` wants the same request again, as Flask and FastAPI do where a route ends
-/// in a slash. Nobody is sent to another server.
+/// The path and query of a redirect within the server `scheme://authority`, as Flask and FastAPI send for
+/// routes that end in a slash. Redirects to other servers are not followed.
 pub(crate) fn moved_to(answer: &Response<Bytes>, scheme: &str, authority: &str) -> Option<String> {
     if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
         return None;

@@ -1,5 +1,5 @@
-//! Who the API server is to admission webhooks: users of a kubeconfig file, chosen by the webhook's host (upstream's
-//! `util/webhook/authentication.go`).
+//! The API server's credentials for admission webhooks: users of a kubeconfig, selected by the webhook's host
+//! (upstream's `util/webhook/authentication.go`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,18 +11,18 @@ use rustls::sign::CertifiedKey;
 
 use crate::connection::trust;
 
-/// A user: a certificate, a token, or both; or a plugin that gives tokens.
+/// A user's credential: a certificate, a token, both, or an exec plugin that issues tokens.
 #[derive(Debug)]
 pub struct Credential {
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
-    /// Says what the Authorization header is now, and as whom to act.
+    /// Provides the current `Authorization` header and the impersonation settings.
     pub access: Access,
 }
 
-/// A certificate and its key as their files have them now.
+/// A certificate and key that are reloaded from their files.
 struct Renewed {
     secrets: [Secret; 2],
-    /// The last texts that could be used, and what they say.
+    /// The last valid file contents, and their parsed form.
     last: Mutex<([String; 2], Arc<dyn ResolvesClientCert>)>,
 }
 
@@ -43,14 +43,14 @@ impl Renewed {
 }
 
 impl std::fmt::Debug for Renewed {
-    /// Without the texts.
+    /// Omits the file contents.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.secrets.fmt(f)
     }
 }
 
 impl ResolvesClientCert for Renewed {
-    /// The very same while the files are, so that connections stay open.
+    /// Returns the same `Arc` while the files are unchanged, so that connections stay open.
     fn resolve(&self, hints: &[&[u8]], schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let texts = Self::read(&self.secrets);
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,15 +71,15 @@ impl ResolvesClientCert for Renewed {
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     users: BTreeMap<String, Arc<Credential>>,
-    /// Who it is where no name fits.
+    /// The current context's user, used if no name matches.
     current: Option<String>,
 }
 
 impl Credentials {
-    /// Of a kubeconfig's text; paths in it are relative to `directory`.
+    /// Parses a kubeconfig. Paths in it are relative to `directory`.
     ///
     /// # Errors
-    /// When it, or a certificate that it names, does not read.
+    /// If it, or a certificate that it names, cannot be read.
     pub fn read(text: &str, directory: &Path) -> Result<Self, String> {
         let (users, current) = Access::users(text, directory).map_err(|e| crate::remote::with_causes(&e))?;
         let users = users.into_iter().map(|(name, access)| {
@@ -94,8 +94,8 @@ impl Credentials {
         Ok(Self { users: users.collect::<Result<_, String>>()?, current })
     }
 
-    /// The user for a host: by its name with the port, by `*.` and a part of it, by both without the port if that is
-    /// 443, else `*`, else the current context's.
+    /// The user for a host. The names tried are `host:port`, its `*.` wildcards, both without the port if
+    /// that is 443, then `*`, and finally the current context's user.
     pub fn of(&self, host: &str, port: u16) -> Option<&Arc<Credential>> {
         let named = |target: &str| {
             let parts =

@@ -1,12 +1,12 @@
-//! Calling webhooks, whatever they are asked: admission, conversion of custom objects.
+//! The HTTP client for admission webhooks and CRD conversion webhooks.
 //!
-//! [`Client::target`] makes a [`Target`] of a `clientConfig`; targets that are the same share their connections, for as
-//! long as somebody keeps one or asks for it. [`Client::post`] asks.
+//! [`Client::target`] resolves a `clientConfig` to a [`Target`]. Equal targets share their connections while
+//! they are held or in use. [`Client::post`] sends a request.
 //!
-//! As upstream: HTTP/1.1, so that the endpoints of a service share the load (kubernetes issue 75791), and HTTP/2 only
-//! with a server on this machine; an answer must come within the timeout, all of it. Unlike upstream a redirect is
-//! followed only within its server, and an answer has a largest size: a webhook may be anybody's. Proxies from the environment are not
-//! used.
+//! As upstream, it uses HTTP/1.1, so that a Service's endpoints share the load (kubernetes issue 75791), and
+//! HTTP/2 only for a server on this machine. The whole response must arrive within the timeout. Webhooks are
+//! untrusted, so unlike upstream, redirects are followed only within the same server, and responses have a
+//! size limit. Proxies from the environment are not used.
 
 pub(crate) mod answer;
 pub mod credentials;
@@ -36,25 +36,25 @@ use crate::{
     storage::Storage,
 };
 
-/// Why a webhook gave no answer.
+/// Why a webhook call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The `clientConfig` names nothing that can be called.
+    /// The `clientConfig` is invalid.
     #[error("could not get REST client: {0}")]
     Configuration(String),
-    /// Nothing was answered. Shown as Go's `url.Error`.
+    /// There was no response. Formatted like Go's `url.Error`.
     #[error("failed to call webhook: Post {}: {why}", quote(url))]
     Transport { url: String, why: String },
-    /// Something else was answered than what is asked for.
+    /// The response is not of the expected type.
     #[error("failed to call webhook: {0}")]
     Answer(String),
-    /// A refusal of the request itself, or any other code than a success.
+    /// The server returned a status other than success.
     #[error("failed to call webhook: {0}")]
     Status(Box<Status>),
 }
 
 impl Error {
-    /// The HTTP status that metrics know it by.
+    /// The HTTP status code for metrics.
     pub fn code(&self) -> u16 {
         match self {
             Error::Configuration(_) => 500,
@@ -64,7 +64,7 @@ impl Error {
     }
 }
 
-/// Where a webhook is reached. Cheap to clone.
+/// A webhook's endpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct Target {
     peer: Arc<Peer>,
@@ -77,25 +77,26 @@ impl std::fmt::Debug for Target {
     }
 }
 
-/// A server that webhooks are at.
+/// A server that hosts webhooks.
 struct Peer {
-    /// Host and port as they stand in addresses and errors.
+    /// Host and port, as they appear in URLs and errors.
     authority: String,
     at: At,
     server: Arc<Server>,
     credential: Option<Arc<Credential>>,
-    /// The credential's, for this server.
+    /// The credential's exec plugin, for this server.
     plugin: Option<Plugin>,
 }
 
 impl Peer {
-    /// What its plugin has issued, if it has one.
+    /// The credential that its exec plugin has issued, if it has one.
     async fn issued(&self) -> Result<Option<Arc<Issued>>, String> {
         let Some(plugin) = &self.plugin else { return Ok(None) };
         let issued = plugin.issued().await.map_err(|e| crate::remote::with_causes(&e))?;
         match issued.identity() {
             Some(_) => {
-                Err("a credential plugin of admission may give a token, but no certificate".to_owned())
+                Err("an exec plugin for admission webhooks may return a token, but not a certificate"
+                    .to_owned())
             }
             None => Ok(Some(issued)),
         }
@@ -103,7 +104,7 @@ impl Peer {
 }
 
 enum At {
-    /// This server: what is asked may be passed on to an extension server.
+    /// This API server, which may proxy the request to an extension server.
     Here,
     Host(Address),
     Service {
@@ -113,37 +114,37 @@ enum At {
     },
 }
 
-/// How long an answer may take, and how large it may be.
+/// The timeout and the size limit of a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub timeout: Duration,
     pub bytes: usize,
 }
 
-/// Answers requests to this server itself, in its own name.
+/// Handles requests to this server itself, under its own identity.
 pub type Here = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// Makes targets, and finds the endpoints of services for them.
+/// Creates targets, and resolves Services to endpoints for them.
 pub struct Client {
     storage: Storage,
     entropy: Arc<dyn Entropy>,
     egress: Egress,
     pub(crate) here: OnceLock<Here>,
-    /// Targets that are the same share their connections; with when they were last asked for.
+    /// Equal targets share their connections. Each entry has its time of last use.
     peers: Mutex<BTreeMap<Key, (Arc<Peer>, Instant)>>,
 }
 
-/// How long a target is remembered that nobody keeps.
+/// How long an unreferenced target stays cached.
 const FORGET: Duration = Duration::from_secs(300);
 
-/// How often a server is asked again, as client-go asks a busy one.
+/// Maximum retries for a busy server, as in client-go.
 const RETRIES: usize = 10;
 
-/// Authority, bundle, the credential by its address, and whether it is a URL's: that may spell a Service's name, and is reached
-/// another way.
+/// Host and port, CA bundle, the credential's address, and whether the target is a URL. A URL may contain a
+/// Service's name, but is dialled differently.
 type Key = (String, Vec<u8>, usize, bool);
 
-/// What went wrong: before an answer began, or within it.
+/// A failure before or during the response.
 enum Fault {
     Before(String),
     Within(String),
@@ -154,10 +155,11 @@ impl Client {
         Self { storage, entropy, egress, here: OnceLock::new(), peers: Mutex::default() }
     }
 
-    /// Of a `clientConfig`: `url` or `service`, and `caBundle`. `credentials` are what it may be shown.
+    /// Resolves a `clientConfig`: `url` or `service`, and `caBundle`. `credentials` are those that may be
+    /// presented to it.
     ///
     /// # Errors
-    /// [`Error::Configuration`] for what names nothing, or a bundle without certificates.
+    /// [`Error::Configuration`] if it has no endpoint, or a bundle without certificates.
     pub fn target(&self, config: &Value, credentials: &Credentials) -> Result<Target, Error> {
         let wrong = |why: &str| Error::Configuration(why.to_owned());
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -170,13 +172,13 @@ impl Client {
         if let Some(service) = config.get("service").filter(|service| service.is_object()) {
             let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));
             let port = service["port"].as_u64().unwrap_or(443);
-            let port = u16::try_from(port).map_err(|_| wrong("the port is none"))?;
+            let port = u16::try_from(port).map_err(|_| wrong("the port is invalid"))?;
             let host = format!("{name}.{namespace}.svc");
             let at = match (&*namespace, &*name, port) {
                 ("default", "kubernetes", 443) => At::Here,
                 _ => At::Service { namespace, name, port },
             };
-            // To itself this server is itself, whatever a user `*` says.
+            // Calls to this server itself use its own identity, even if there is a user `*`.
             let credential = credentials.of(&host, port).filter(|_| !matches!(at, At::Here));
             let authority = format!("{host}:{port}");
             return Ok(Target {
@@ -190,7 +192,7 @@ impl Client {
         }
         let uri: Uri = url.parse().map_err(|e| wrong(&format!("Unparsable URL: {e}")))?;
         let (Some(host), Some("https")) = (uri.host(), uri.scheme_str()) else {
-            return Err(wrong("Unparsable URL: it is no https URL"));
+            return Err(wrong("Unparsable URL: not an https URL"));
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
@@ -218,7 +220,7 @@ impl Client {
             *asked = now;
             return Ok(peer.clone());
         }
-        // Nobody holds it and nobody has asked for a while: its configuration is gone.
+        // A target that is unreferenced and long unused belongs to a deleted configuration.
         peers.retain(|_, (peer, asked)| Arc::strong_count(peer) > 1 || now - *asked < FORGET);
         let is_near =
             host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -247,10 +249,10 @@ impl Client {
         Ok(peer)
     }
 
-    /// Posts JSON and gives the body of a successful answer.
+    /// Posts JSON and returns the body of a successful response.
     ///
     /// # Errors
-    /// In upstream's words whatever keeps an answer from coming, within the limits.
+    /// Any failure to get a response within the limits, in upstream's wording.
     pub async fn post(&self, target: &Target, content: Bytes, limits: Limits) -> Result<Bytes, Error> {
         let query = format!("{}?timeout={}s", target.path, limits.timeout.as_secs().max(1));
         let url = format!("https://{}{query}", target.peer.authority);
@@ -266,8 +268,8 @@ impl Client {
         }
     }
 
-    /// [`Client::ask`], and again where the server has turned the request away, is busy and says when to come back, or names
-    /// another path.
+    /// [`Client::ask`], retried if the server refuses the request unprocessed, is busy and sets a retry
+    /// delay, or redirects to another path.
     async fn ask_until_heard(
         &self,
         target: &Target,
@@ -287,7 +289,8 @@ impl Client {
                 }
                 answer => answer?,
             };
-            // Here we ask in our own name, and it may be an extension server that answers.
+            // Follow no redirect on a call to this server itself: it uses the server's own identity, and
+            // the redirect may come from an extension server.
             if let Some(place) = answer::moved_to(&answer, "https", &target.peer.authority)
                 && !matches!(target.peer.at, At::Here)
                 && retries.next().is_some()
@@ -302,7 +305,7 @@ impl Client {
         }
     }
 
-    /// Posts, and reads the whole answer if it is no larger than `largest`.
+    /// Posts, and reads the whole response, up to `largest` bytes.
     async fn ask(
         &self,
         target: &Target,
@@ -374,13 +377,13 @@ impl Client {
     }
 }
 
-/// As Go cleans it: one slash before, none behind.
+/// Cleans a path as Go does: one leading slash, and no trailing one.
 fn path(path: &str) -> String {
     format!("/{}", path.trim_matches('/'))
 }
 
-/// The body of a success, whatever it calls itself: upstream reads all of it as JSON, and many a server written in Go
-/// says that it is plain text. Else what it says is wrong.
+/// Returns the body of a successful response, or the error in a failed one. The content type is ignored:
+/// upstream parses everything as JSON, and many Go servers label it as plain text.
 fn read(answer: http::Response<Bytes>) -> Result<Bytes, Error> {
     let kind = answer.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -391,7 +394,7 @@ fn read(answer: http::Response<Bytes>) -> Result<Bytes, Error> {
                 "0-length response with status code: {} and content type: {kind}",
                 status.as_u16()
             ))),
-            // .NET's writers can begin with a byte order mark.
+            // .NET writers may emit a byte order mark.
             false if body.starts_with(b"\xef\xbb\xbf") => Ok(body.slice(3..)),
             false => Ok(body),
         };
@@ -413,7 +416,7 @@ fn read(answer: http::Response<Bytes>) -> Result<Bytes, Error> {
     Err(Error::Status(Box::new(told)))
 }
 
-/// Characters of a plain answer that go into an error, as client-go has it.
+/// Maximum number of characters of a plain response that go into an error, as in client-go.
 const LONGEST_ERROR: usize = 2048;
 
 #[cfg(test)]

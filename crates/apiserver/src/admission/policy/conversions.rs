@@ -1,7 +1,7 @@
-//! Objects in the versions in which policies want to see them, where a webhook has to make those.
+//! Conversion of objects to the version that a policy matched, where that needs a conversion webhook.
 //!
-//! Policies do not wait. What they miss is noted, made by whoever let them run, and they run again: with what was made
-//! before at hand they do the same as the last time, and come further.
+//! Policies are synchronous. A missing conversion is recorded, the caller performs it, and the policies run
+//! again. With the earlier results cached, they repeat the same steps and get further.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,29 +15,29 @@ use super::{mutating, validating};
 use crate::custom;
 use crate::registry::generic::Scope;
 
-/// Which way an object goes.
+/// The direction of a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum To {
     /// From the request's version to a policy's.
     Policy,
-    /// From a policy's, which has changed it, to the request's.
+    /// From the version of a policy that mutated the object, back to the request's.
     Request,
 }
 
 struct Conversion {
     object: Value,
-    /// The policy's.
+    /// The kind that the policy matched.
     kind: GroupVersionKind,
     to: To,
-    /// `None`: not yet.
+    /// `None` while the conversion is pending.
     made: Option<Result<Value, String>>,
 }
 
-/// Why an object is not there.
+/// Why a converted object is not available.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Missing {
-    /// It is being asked for: what comes of this run does not count.
-    #[error("failed to convert object version: not yet")]
+    /// The conversion is pending, so the result of this run is discarded.
+    #[error("failed to convert object version: the conversion is pending")]
     NotYet,
     #[error("failed to convert object version: {0}")]
     Failed(String),
@@ -65,7 +65,8 @@ impl Conversions {
         }
     }
 
-    /// Has made what was missing. Whether there was something. Rare: whoever waits for it keeps it in a box.
+    /// Performs the pending conversions, and returns whether there were any. This is rare, so callers box the
+    /// future.
     async fn make(&self, scope: &Scope<'_>) -> bool {
         let missing: Vec<_> = {
             let mut all = self.all();
@@ -87,10 +88,10 @@ impl Conversions {
     }
 }
 
-/// Lets mutating policies at an object: [`mutating::mutate`].
+/// Runs mutating policies on an object: see [`mutating::mutate`].
 ///
 /// # Errors
-/// What policies that fail say.
+/// The errors of failing policies.
 pub async fn mutate(
     scope: &Scope<'_>,
     a: &AdmissionAttributes<'_>,
@@ -111,7 +112,7 @@ pub async fn mutate(
     }
 }
 
-/// The objects that validating policies will want to see.
+/// Converts in advance the objects that validating policies will need.
 pub async fn foreseen(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Conversions {
     let conversions = Conversions::default();
     if custom::needs_webhook(scope.resource) {

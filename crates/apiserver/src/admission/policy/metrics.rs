@@ -1,4 +1,4 @@
-//! How often policies decided, and how long their expressions took, under upstream's names.
+//! Metrics of policy decisions and evaluation time, under upstream's names.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use prometheus_client::registry::Registry;
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
-/// Upstream's, in seconds.
+/// Upstream's buckets, in seconds.
 const BUCKETS: [f64; 5] = [0.000_000_5, 0.001, 0.01, 0.1, 1.0];
 
 fn histogram() -> Histogram {
     Histogram::new(BUCKETS)
 }
 
-/// Cheap to clone; all clones count together.
+/// Cheap to clone; clones share their counters.
 #[derive(Clone)]
 pub struct Metrics {
     validating: (Family<Labels, Counter>, Durations),
@@ -31,7 +31,7 @@ impl Default for Metrics {
     }
 }
 
-/// What kind of error a message is.
+/// Classifies an error message.
 fn error_type(message: &str, is_error: bool) -> &'static str {
     match message {
         _ if !is_error => "no_error",
@@ -49,18 +49,18 @@ impl Metrics {
         ] {
             registry.register(
                 format!("apiserver_{name}_check"),
-                format!("{what}s by policies, by how they ended"),
+                format!("{what}s by admission policies, by result"),
                 checks.clone(),
             );
             registry.register(
                 format!("apiserver_{name}_check_duration_seconds"),
-                format!("{what}s by policies: how long each expression took"),
+                format!("{what}s by admission policies: evaluation time per expression"),
                 durations.clone(),
             );
         }
     }
 
-    /// A validation came to something: `action` is `allow` (in spite of an error), `deny`, `audit` or `warn`.
+    /// Records a validation result. `action` is `allow` (despite an error), `deny`, `audit` or `warn`.
     pub fn validated(
         &self,
         names: (&str, &str),
@@ -74,7 +74,7 @@ impl Metrics {
         observe(&self.validating, &labels, took);
     }
 
-    /// A mutation was made, or failed.
+    /// Records a mutation or its failure.
     pub fn mutated(&self, names: (&str, &str), took: Duration, error: Option<&str>) {
         observe(&self.mutating, &common(names, error.unwrap_or_default(), error.is_some()), took);
     }

@@ -1,10 +1,10 @@
-//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy (KEP-3488, KEP-3962): rules of the cluster's owner, written
-//! in CEL, that every request they match is held to.
+//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy (KEP-3488, KEP-3962): admission rules written in
+//! CEL.
 //!
-//! Policies and bindings are followed in the store and compiled once per stored version, so a request takes in what
-//! was written before it, and one that no policy matches costs a few comparisons. [`validating`] asks, [`mutating`]
-//! changes, `params` finds what bindings lend to the rules, `patch` carries out what mutations say. What matches is
-//! [`super::matching`]'s, what expressions see is [`super::expression`]'s.
+//! Policies and bindings are watched in the store and compiled once per stored version. A request sees every
+//! policy written before it, and a request that matches no policy costs a few comparisons. [`validating`] and
+//! [`mutating`] evaluate them, `params` resolves the parameters of bindings, and `patch` applies mutations.
+//! Matching is in [`super::matching`], and the CEL inputs are in [`super::expression`].
 
 pub mod conversions;
 pub mod metrics;
@@ -41,7 +41,7 @@ const PLURALS: [&str; 4] = [
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
 ];
-/// Reviews that are not stored: to keep them from being answered breaks the cluster.
+/// Review resources, which are not stored. Blocking them would break the cluster.
 const EXCLUDED: [(&str, &str); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authentication.k8s.io", "tokenreviews"),
@@ -51,34 +51,34 @@ const EXCLUDED: [(&str, &str); 6] = [
     ("authorization.k8s.io", "subjectaccessreviews"),
 ];
 
-/// What policies may look at besides what every plugin may.
+/// The inputs of policies beyond those of every plugin.
 #[derive(Clone, Copy)]
 pub struct Around<'a> {
     pub policies: &'a Policies,
-    /// None where nothing is stored: then there are no policies.
+    /// `None` without storage, in which case there are no policies.
     pub storage: Option<&'a Storage>,
     pub metrics: Option<&'a metrics::Metrics>,
     /// The resource of the request.
     pub resource: Option<&'a Resource>,
-    /// A kind that is served, by group, version and kind: of parameters, and as what a request matched.
+    /// Looks up a served resource by group, version and kind, for parameters and for the matched version.
     pub kind: &'a (dyn Fn(&str, &str, &str) -> Option<ResourceRef> + Send + Sync),
     /// The other versions of the request's resource.
     pub equivalents: &'a (dyn Fn() -> Vec<Equivalent> + Send + Sync),
     pub decide: &'a (dyn Fn(&UserInfo, &authorization::Attributes<'_>) -> Decision + Send + Sync),
-    /// Objects in versions that only a webhook makes.
+    /// Objects in versions that need a conversion webhook.
     pub conversions: &'a Conversions,
-    /// Notes that a policy is for the request.
+    /// Records that a policy matched the request.
     pub matched: &'a (dyn Fn() + Send + Sync),
     /// Adds an annotation to the audit event.
     pub annotate: &'a (dyn Fn(&str, &str) + Send + Sync),
 }
 
-/// The policies of the store.
+/// The cache of stored policies.
 #[derive(Default)]
 pub struct Policies {
     followed: OnceLock<Set>,
     known: Mutex<Known>,
-    /// Whether something was taken in that `hooks` do not know of.
+    /// Whether there are changes that `hooks` does not reflect yet.
     changed: AtomicBool,
     hooks: ArcSwap<Hooks>,
 }
@@ -91,7 +91,7 @@ struct Known {
     mutating: BTreeMap<String, Arc<Policy<mutating::Rules>>>,
 }
 
-/// What is asked at every request: policies with their bindings, by name.
+/// The policies with their bindings, in name order, as evaluated for every request.
 #[derive(Default)]
 pub struct Hooks {
     validating: Vec<Hook<validating::Rules>>,
@@ -117,7 +117,7 @@ struct Policy<T> {
 
 struct Binding {
     name: String,
-    /// None: whatever the policy matches.
+    /// `None` matches everything that the policy matches.
     criteria: Option<Result<Criteria, String>>,
     param_ref: Option<params::Reference>,
     /// `validationActions`, in order.
@@ -193,7 +193,7 @@ impl Known {
             .map(|((_, name), object)| (name.as_str(), object))
     }
 
-    /// The bindings of each policy. Those of policies that are not there wait for them.
+    /// The bindings of each policy. A binding of a missing policy has no effect until the policy exists.
     fn bound(&self, plural: &str) -> BTreeMap<String, Vec<Arc<Binding>>> {
         let mut bound: BTreeMap<String, Vec<Arc<Binding>>> = BTreeMap::new();
         for (name, object) in self.of(plural) {
@@ -203,7 +203,7 @@ impl Known {
         bound
     }
 
-    /// Compiles what is new.
+    /// Compiles new and changed policies.
     fn hooks(&mut self) -> Hooks {
         let [policies, bindings, mutating, mutating_bindings] = PLURALS;
         Hooks {
@@ -247,7 +247,7 @@ impl Policies {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is to be asked, level with the store.
+    /// The current hooks, after catching up with the store.
     fn hooks(&self, storage: &Storage) -> arc_swap::Guard<Arc<Hooks>> {
         let store = storage.store();
         let followed = self.followed.get_or_init(|| {
@@ -259,7 +259,7 @@ impl Policies {
         });
         if self.changed.load(Ordering::Acquire) {
             let mut known = self.known();
-            // Whoever waited for the lock finds the work done.
+            // Another thread may have done the work while this one waited for the lock.
             if self.changed.load(Ordering::Acquire) {
                 self.hooks.store(Arc::new(known.hooks()));
                 self.changed.store(false, Ordering::Release);
@@ -269,7 +269,7 @@ impl Policies {
     }
 }
 
-/// Why a policy or a binding cannot be asked, or what it says against the request.
+/// A configuration error of a policy or a binding, or its reason for denying the request.
 struct Fault {
     binding: Option<Arc<Binding>>,
     message: String,
@@ -278,7 +278,7 @@ struct Fault {
 /// A binding with its parameters, `None` for without.
 type Bound = (Arc<Binding>, Vec<Option<Arc<Value>>>);
 
-/// A policy that matches, and with what it is to be asked.
+/// A matching policy, with the bindings and parameters to evaluate it with.
 struct Asked {
     found: Match,
     bindings: Vec<Bound>,
@@ -294,7 +294,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// None for what policies are not asked about.
+    /// `None` if the request is exempt from policies.
     fn new(view: &'a View<'a>, a: &'a AdmissionAttributes<'a>) -> Option<Self> {
         let around = view.policies;
         let resource = around.resource?;
@@ -306,10 +306,10 @@ impl<'a> Request<'a> {
         Some(Self { view, around, a, kind })
     }
 
-    /// Whether criteria match, and as what.
+    /// Whether the criteria match, and in which version.
     fn matches(&self, criteria: &Criteria, object: &Value) -> Result<Option<Match>, String> {
         let a = self.a;
-        // Of a request about a Namespace, its own name.
+        // A request for a Namespace uses the Namespace's own name.
         let of_namespace = a.group.is_empty() && a.resource == "namespaces";
         let name = if a.name.is_empty() { text(&object["metadata"], "name") } else { a.name };
         let request = matching::Request {
@@ -331,7 +331,7 @@ impl<'a> Request<'a> {
         criteria.matches(&request, &facts).map_err(|status| status.message)
     }
 
-    /// Whether a policy matches, and with what. What is wrong with its configuration is told to `fault`.
+    /// Whether a policy matches, and with which bindings. Configuration errors are passed to `fault`.
     fn asked<T>(&self, hook: &Hook<T>, object: &Value, fault: &mut impl FnMut(Fault)) -> Option<Asked> {
         let policy = &hook.policy;
         let of_policy =
@@ -386,7 +386,7 @@ impl<'a> Request<'a> {
         Some(Asked { found, bindings })
     }
 
-    /// The namespace of the request, if it is in one: a Namespace is in none.
+    /// The request's namespace, if it has one. A Namespace has none.
     fn namespace(&self) -> Result<Option<Arc<Value>>, Status> {
         let of_namespace = self.kind.group.is_empty() && self.kind.kind == "Namespace";
         match self.a.namespace {
@@ -402,7 +402,7 @@ impl<'a> Request<'a> {
         Deciding { user: self.a.user, decide: self.around.decide }
     }
 
-    /// As what the request matched.
+    /// The kind and resource that the request matched.
     fn shown_as(&self, found: &Match) -> (GroupVersionKind, GroupVersionResource) {
         match found {
             Match::Itself => {
@@ -414,7 +414,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// What the request's objects are as it matched; none for a version that is not served.
+    /// The type of the request's objects in the matched version; `None` if that version is not served.
     fn target(&self, found: &Match) -> Option<Target<'a>> {
         let own = self.around.resource?;
         let resource = match found {
@@ -431,12 +431,12 @@ impl<'a> Request<'a> {
         self.a.subresource == "scale"
     }
 
-    /// Whether objects have to be converted by a webhook for a policy that matched so.
+    /// Whether this match needs a conversion webhook.
     fn asks_webhook(&self, found: &Match) -> bool {
         matches!(found, Match::As(_)) && self.around.resource.is_some_and(custom::needs_webhook)
     }
 
-    /// What mutations have made of an object that was [`Request::shown`], as the request has it.
+    /// Converts a mutated object from [`Request::shown`] back to the request's version.
     fn taken(&self, made: Value, before: &Value, found: &Match) -> Result<Value, Status> {
         match (found, self.around.resource) {
             (_, Some(resource)) if self.is_scale() => scale::apply(resource, &made, before),
@@ -451,12 +451,12 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// An object as a policy sees it that matched in another version, or that wants to know its kind.
+    /// An object as a policy sees it: in the matched version, and with its kind set.
     fn shown<'b>(&self, object: &'b Value, found: &Match) -> Result<Cow<'b, Value>, Missing> {
         let told = object.get("kind").is_some() && object.get("apiVersion").is_some();
         Ok(match found {
             _ if object.is_null() => Cow::Borrowed(object),
-            // The object of a request for a scale is the workload here.
+            // In a scale request, the object here is the workload.
             _ if self.is_scale() => match self.around.resource.map(|resource| scale::of(resource, object)) {
                 Some(scale) => Cow::Owned(scale),
                 None => Cow::Borrowed(object),
@@ -482,7 +482,7 @@ impl<'a> Request<'a> {
         object: &'b Value,
         found: &Match,
     ) -> Result<(Cow<'b, Value>, Cow<'a, Value>), Missing> {
-        // Both are asked for, whatever comes of the first.
+        // Request both conversions, even if the first one is missing.
         let (object, old) =
             (self.shown(object, found), self.shown(self.a.old.unwrap_or(&Value::Null), found));
         Ok((object?, old?))
@@ -508,13 +508,13 @@ fn converted(
     if let Some((schema, ty)) = target.filter(|it| it.custom().is_none()).and_then(Target::types)
         && let Err(why) = apimachinery::codec::normal::normalize(schema, ty, &mut object)
     {
-        tracing::warn!(kind = %to.kind, %why, "a converted object is not of its type");
+        tracing::warn!(kind = %to.kind, %why, "a converted object does not match its type");
     }
     set_kind(&mut object, to);
     object
 }
 
-/// What objects are: of a resource, or of one of its subresources.
+/// The type of a request's objects: a resource, or one of its subresources.
 struct Target<'a> {
     resource: Shown<'a>,
     subresource: &'a str,
@@ -533,7 +533,7 @@ impl Target<'_> {
         }
     }
 
-    /// The custom resource that the objects are, unless they are something of a subresource's own.
+    /// The objects' custom resource, unless the subresource has its own kind.
     fn custom(&self) -> Option<&custom::Custom> {
         custom::of(self.resource()).filter(|_| matches!(self.subresource, "" | "status"))
     }

@@ -47,7 +47,7 @@ impl Rules {
     }
 }
 
-/// One mutation to be made, or what stands in its way.
+/// One mutation to apply, or the error that prevents it.
 struct Invocation<'h> {
     policy: &'h Policy<Rules>,
     found: Match,
@@ -63,18 +63,18 @@ impl Invocation<'_> {
     }
 }
 
-/// What is said against the request.
+/// An error that rejects the request.
 struct Complaint {
     message: String,
-    /// It is about the request, not about how the policy is set up.
+    /// The error is in the request, not in the policy's configuration.
     invalid: bool,
 }
 
-/// Lets every policy that matches change the object, in order; in the second round those after whom somebody else has
-/// changed it.
+/// Applies every matching policy to the object, in order. The second round reinvokes only policies after
+/// which the object changed.
 ///
 /// # Errors
-/// What policies that fail say.
+/// The errors of failing policies.
 pub fn mutate(
     view: &View<'_>,
     a: &AdmissionAttributes<'_>,
@@ -200,7 +200,7 @@ fn invoke(
     Ok(())
 }
 
-/// What one mutation makes of the object.
+/// The object after one mutation.
 fn mutated(
     request: &Request<'_>,
     invocation: &Invocation<'_>,
@@ -229,9 +229,9 @@ fn mutated(
             patch::patch(&value, input.object)
         }
     })?;
-    // Nothing looks at them later, and they are stored.
+    // No later step checks these fields, and they are stored.
     if ["apiVersion", "kind"].into_iter().any(|field| patched[field] != input.object[field]) {
-        let why = format!("policy '{}' made another kind of the object", invocation.policy.name);
+        let why = format!("policy '{}' changed the apiVersion or kind of the object", invocation.policy.name);
         return Err(Failure::Request(Box::new(Status::internal(why))));
     }
     patch::settle(patched, target, types, kind)
@@ -253,7 +253,7 @@ fn denial(policy: &Policy<Rules>, binding: Option<&Binding>, why: &str) -> Strin
     }
 }
 
-/// The first complaint is the message, all are causes.
+/// The first error becomes the message, and all of them become causes.
 fn refusal(a: &AdmissionAttributes<'_>, object: &Value, complaints: Vec<Complaint>) -> Status {
     let mut status = forbidden(a, object, "admission request denied by policy");
     if let Some(first) = complaints.first() {

@@ -1,4 +1,4 @@
-//! What a binding lends to its policy: objects of the policy's kind of parameters, by name or by labels.
+//! Resolves a binding's `paramRef` to objects of the policy's `paramKind`, by name or by label selector.
 
 use std::sync::Arc;
 
@@ -32,11 +32,11 @@ impl Reference {
 }
 
 impl Request<'_> {
-    /// With what a policy is to be asked: once for each object, once with none if the policy or the binding wants
-    /// none.
+    /// The parameters to evaluate a policy with: one entry per object, or a single `None` if the policy or
+    /// the binding has no parameters.
     ///
     /// # Errors
-    /// What is wrong with the reference, in upstream's words (`CollectParams`).
+    /// An invalid reference, in upstream's wording (`CollectParams`).
     pub(super) fn params(
         &self,
         kind: Option<&ResourceRef>,
@@ -70,7 +70,7 @@ impl Request<'_> {
             (name, _) if custom::of(kind).is_none() => {
                 storage.kept(kind, namespace, name).into_iter().collect()
             }
-            // What is kept would not follow a change of the definition.
+            // The cache would not follow a change of the CRD.
             (name, _) => match storage.read(kind, namespace, name) {
                 Ok(found) => found.into_iter().map(Arc::new).collect(),
                 Err(status) => return Err(status.message),

@@ -1,4 +1,4 @@
-//! What a mutation's expression evaluated to, carried out on the object (upstream's `plugin/policy/mutating/patch`).
+//! Applies the result of a mutation's expression to the object (upstream's `plugin/policy/mutating/patch`).
 
 use apimachinery::codec::normal;
 use apimachinery::gvk::GroupVersionKind;
@@ -12,11 +12,11 @@ use tree::{Map, Value};
 use super::Target;
 use crate::registry::conversion;
 
-/// Why a mutation was not made.
+/// Why a mutation was not applied.
 pub(super) enum Failure {
-    /// Up to the policy's failure policy.
+    /// Subject to the policy's `failurePolicy`.
     Policy(String),
-    /// The answer, whatever the policy says.
+    /// Fails the request regardless of `failurePolicy`.
     Request(Box<Status>),
 }
 
@@ -26,10 +26,10 @@ impl From<String> for Failure {
     }
 }
 
-/// Lays an `Object{…}` over `object`.
+/// Merges an `Object{…}` apply configuration into `object`.
 ///
 /// # Errors
-/// Names of types that do not lead where they stand; a configuration that does not fit the type.
+/// If a type name does not match its field path, or the configuration does not fit the type.
 pub(super) fn apply(
     value: &Cel<'_>,
     (schema, ty): (&Schema, TypeId),
@@ -49,10 +49,10 @@ pub(super) fn apply(
     Ok(patched)
 }
 
-/// Carries out a list of `JSONPatch{…}`. One of which a test fails changes nothing.
+/// Applies a list of `JSONPatch{…}`. If a `test` operation fails, nothing changes.
 ///
 /// # Errors
-/// Operations that are none, or that cannot be carried out.
+/// If an operation is invalid or cannot be applied.
 pub(super) fn patch(value: &Cel<'_>, object: &Value) -> Result<Value, Failure> {
     let Cel::List(list) = value else {
         let why = "type mismatch: JSONPatchType.expression should evaluate to array";
@@ -99,10 +99,10 @@ fn operation(value: &Cel<'_>) -> Result<Value, Failure> {
     Ok(Value::Object(operation))
 }
 
-/// Brings what came out into normal form, with defaults, as if a client had sent it.
+/// Normalizes and defaults the result, as if a client had sent it.
 ///
 /// # Errors
-/// 500 for what is not of the type.
+/// 500 if the result does not fit the type.
 pub(super) fn settle(
     mut value: Value,
     target: &Target<'_>,
@@ -125,7 +125,7 @@ pub(super) fn settle(
     Ok(object)
 }
 
-/// That `Object.spec.template{}` stands at `spec.template`.
+/// Checks that type names match their paths: `Object.spec.template{}` must be at `spec.template`.
 fn check_names(value: &Cel<'_>) -> Result<(), Failure> {
     let mut errors = Vec::new();
     if let Cel::Constructed(object) = value {

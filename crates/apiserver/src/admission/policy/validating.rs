@@ -14,9 +14,9 @@ use super::super::{AdmissionAttributes, View, forbidden};
 use super::{Binding, Policy, Request, items, text};
 
 pub const NAME: &str = "ValidatingAdmissionPolicy";
-/// Bytes of a message that an expression makes; a longer one is not used.
+/// Maximum size in bytes of a message from an expression. A longer one is ignored.
 const MOST_MESSAGE: usize = 5 * 1024;
-/// Bytes of an audit annotation; a longer one is cut.
+/// Maximum size in bytes of an audit annotation. A longer one is truncated.
 const MOST_ANNOTATION: usize = 10 * 1024;
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
@@ -68,7 +68,7 @@ impl Rules {
     }
 }
 
-/// What a validation came to.
+/// The result of a validation.
 struct Decision {
     denied: bool,
     /// The expression failed, rather than being false.
@@ -90,14 +90,14 @@ impl Decision {
     }
 }
 
-/// What an audit annotation came to: its value, nothing, or an error that denies.
+/// The result of an audit annotation: its value, nothing, or an error that denies the request.
 enum Annotation {
     Publish(String),
     Exclude,
     Error(String),
 }
 
-/// Asks every policy that matches. All are asked, the first that denies is the answer.
+/// Evaluates every matching policy, and returns the first denial.
 ///
 /// # Errors
 /// The denial.
@@ -185,7 +185,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
     }
 }
 
-/// Asks for the objects that [`validate`] will need, and does nothing else.
+/// Only records the conversions that [`validate`] will need.
 pub(super) fn foresee(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) {
     let Some(storage) = view.policies.storage else { return };
     let hooks = view.policies.policies.hooks(storage);
@@ -194,7 +194,7 @@ pub(super) fn foresee(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Val
         if let Some(asked) = request.asked(hook, object, &mut |_| {})
             && !asked.bindings.is_empty()
         {
-            // What is missing is noted; whoever needs it asks again.
+            // Missing conversions are recorded, and are requested again when they are needed.
             let _ = request.both(object, &asked.found);
         }
     }
@@ -214,7 +214,7 @@ fn count(
     }
 }
 
-/// Does with a decision what the binding says.
+/// Applies the binding's validation actions to a decision.
 fn settle(
     view: &View<'_>,
     policy: &Policy<Rules>,
@@ -270,7 +270,7 @@ fn denial(policy: &Policy<Rules>, binding: Option<&Arc<Binding>>, message: &str)
     }
 }
 
-/// Upstream's forbidden, with the policy's own reason.
+/// Upstream's Forbidden error, with the policy's own reason.
 fn refusal(a: &AdmissionAttributes<'_>, object: &Value, message: String, reason: &str) -> Status {
     let mut status = forbidden(a, object, &message);
     (status.code, status.reason) = match reason {
@@ -283,7 +283,7 @@ fn refusal(a: &AdmissionAttributes<'_>, object: &Value, message: String, reason:
 }
 
 impl Policy<Rules> {
-    /// What all validations and annotations come to.
+    /// Evaluates all validations and audit annotations.
     fn ask(&self, input: &Input<'_>) -> (Vec<Decision>, Vec<(&str, Annotation)>) {
         match self.conditions.hold(input, Some(&self.composition), self.fail) {
             Ok(true) => {}
@@ -316,9 +316,9 @@ impl Policy<Rules> {
         (decisions, annotations)
     }
 
-    /// Finds words for what was denied, with what the validations have left of the budget. Expressions for messages
-    /// may not ask the authorizer. Nothing is evaluated for what was admitted, which upstream does and which shows
-    /// only in what is left for the rest.
+    /// Builds the messages of denials, with the budget that the validations have left. Message expressions
+    /// may not use the authorizer. Unlike upstream, no message is evaluated for a validation that passed,
+    /// which affects only the remaining budget.
     fn word(&self, input: &Input<'_>, decisions: &mut [Decision], mut budget: u64) {
         if decisions.iter().all(|decision| !decision.denied || decision.is_error) {
             return;

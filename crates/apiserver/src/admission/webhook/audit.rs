@@ -1,5 +1,5 @@
-//! What the audit log says of a webhook's turn (page "Dynamic Admission Control", "Mutating webhook auditing
-//! annotations").
+//! Audit annotations of webhook calls (upstream's page "Dynamic Admission Control", "Mutating webhook
+//! auditing annotations").
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use serde_json::value::RawValue;
 use super::Hook;
 use crate::audit::Trail;
 
-/// A hook's turn in a request, which may be audited.
+/// One invocation of a hook, in a request that may be audited.
 #[derive(Clone, Copy)]
 pub(super) struct Turn<'a> {
     pub hook: &'a Hook,
     pub trail: Option<&'a Trail>,
-    /// 1 when it is asked again.
+    /// 1 on reinvocation.
     pub round: u8,
-    /// Among all mutating hooks, or among the validating ones that are asked.
+    /// The index among all mutating hooks, or among the validating hooks that are called.
     pub index: usize,
 }
 
@@ -34,12 +34,12 @@ struct Note<'a> {
 }
 
 impl Turn<'_> {
-    /// A mutating hook was asked, with whatever end.
+    /// Records that a mutating hook was called, with any outcome.
     pub fn mutated(self, mutated: bool) {
         self.annotate("mutation", || self.said(Note { mutated: Some(mutated), ..Note::default() }));
     }
 
-    /// A patch shows as much as the object does, so it is told only where that is.
+    /// A patch reveals as much as the object, so it is recorded only at levels that record the object.
     pub fn patched(self, patch: &[u8]) {
         if self.trail.is_some_and(Trail::has_objects) {
             let (patch, patch_type) = (serde_json::from_slice(patch).ok(), Some("JSONPatch"));
@@ -47,7 +47,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The request goes on without the hook. `step` is the one that metrics name.
+    /// Records that the hook failed open. `step` is the label used in metrics.
     pub fn failed_open(self, step: &str) {
         let sort = if step == "admit" { "failed-open.mutation" } else { "failed-open.validating" };
         self.annotate(sort, || self.hook.name.to_string());

@@ -1,4 +1,4 @@
-//! The webhooks that are configured, read once for each stored revision of their configuration.
+//! The cache of webhook configurations, each parsed once per stored revision.
 
 use std::{
     collections::BTreeMap,
@@ -19,17 +19,17 @@ use crate::{
     webhook::{Error, Target, credentials::Credentials},
 };
 
-/// For a hook that says nothing, as defaults have it.
+/// The default timeout in seconds, as in API defaulting.
 const TIMEOUT: i64 = 10;
 
 /// One entry of `webhooks`.
 pub struct Hook {
     pub name: String,
-    /// The configuration's.
+    /// The name of the hook's configuration.
     pub configuration: String,
-    /// Tells hooks apart that have one name.
+    /// Distinguishes hooks with the same name.
     pub uid: String,
-    /// Or what is wrong with its selectors.
+    /// The match criteria, or the error in its selectors.
     pub criteria: Result<Criteria, String>,
     pub conditions: MatchConditions,
     /// `failurePolicy: Ignore`.
@@ -38,13 +38,13 @@ pub struct Hook {
     pub side_effects: SideEffects,
     /// `reinvocationPolicy: IfNeeded`.
     pub is_reinvoked: bool,
-    /// None if it speaks no version that we do.
+    /// `None` if the hook supports no review version that this server does.
     pub version: Option<Version>,
     client: Value,
     target: OnceLock<Result<Target, String>>,
 }
 
-/// Whether a hook may be asked about what is not going to happen.
+/// Whether a hook may be called for a dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SideEffects {
     Unsaid,
@@ -80,10 +80,11 @@ impl Hook {
         }
     }
 
-    /// Where it is reached; worked out when it is first called. `credentials` are those of its sort.
+    /// The hook's endpoint, resolved on the first call. `credentials` are those for its type, mutating or
+    /// validating.
     ///
     /// # Errors
-    /// What is wrong with its `clientConfig`.
+    /// If its `clientConfig` is invalid.
     pub fn target(&self, server: &ApiServer, credentials: &Credentials) -> Result<&Target, Error> {
         let made = self.target.get_or_init(|| {
             server.webhooks.target(&self.client, credentials).map_err(|error| match error {
@@ -95,7 +96,7 @@ impl Hook {
     }
 }
 
-/// What is stored of one kind of configuration, in order of names.
+/// The stored configurations of one kind, in name order.
 pub struct Configurations {
     plural: &'static str,
     known: ArcSwap<Known>,
@@ -119,7 +120,7 @@ impl Configurations {
         Self { plural, known: ArcSwap::default() }
     }
 
-    /// Every hook, as they are stored now. Cheap when nothing has changed, and cheaper when nothing is configured.
+    /// All currently stored hooks. Cheap if nothing has changed, and cheaper if nothing is configured.
     pub fn current(&self, server: &ApiServer) -> Arc<[Arc<Hook>]> {
         let Some(resource) = api::resource("admissionregistration.k8s.io", "v1", self.plural) else {
             return Arc::default();
@@ -150,7 +151,7 @@ impl Configurations {
     }
 }
 
-/// The revision; none as long as it cannot be decrypted, which may change without a write.
+/// The revision; `None` while the value cannot be decrypted, which can change without a write.
 fn version(kv: &KeyValue) -> Option<i64> {
     (!crate::encryption::is_unreadable(&kv.value)).then_some(kv.mod_revision)
 }
@@ -160,7 +161,7 @@ fn read(server: &ApiServer, resource: &Resource, kv: &KeyValue) -> Vec<Arc<Hook>
         Ok(configuration) => configuration,
         Err(error) => {
             let key = String::from_utf8_lossy(&kv.key);
-            tracing::error!(%key, %error, "a webhook configuration is unreadable and counts as absent");
+            tracing::error!(%key, %error, "ignoring an unreadable webhook configuration");
             return Vec::new();
         }
     };

@@ -1,13 +1,14 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: programs of users that are asked about writes (upstream's
+//! The MutatingAdmissionWebhook and ValidatingAdmissionWebhook plugins (upstream's
 //! `plugin/webhook/{mutating,validating}`).
 //!
-//! [`configurations`] follows what is stored, [`super::matching`] says which hooks a request is for, [`review`] is what
-//! is asked and answered, [`super::version`] in which version. Calls go through [`crate::webhook`].
+//! [`configurations`] caches the stored configurations, [`super::matching`] selects the hooks for a request,
+//! [`review`] has the request and response, and [`super::version`] converts objects. Calls go through
+//! [`crate::webhook`].
 //!
-//! Whatever a webhook answers, the request fails with a clear error or goes on with an object of its kind; nothing of a
-//! patch is kept unless all of it is. Mutating hooks are asked one after the other, in the order of their
-//! configurations' names; validating ones all at once, and all are waited for: of several refusals the first in that
-//! order is told.
+//! Whatever a webhook returns, the request either fails with a clear error or continues with an object of its
+//! kind. A patch is applied entirely or not at all. Mutating hooks are called sequentially, in the order of
+//! their configurations' names. Validating hooks are called concurrently and all are awaited; the first
+//! rejection in that order is returned.
 
 mod audit;
 mod configurations;
@@ -50,8 +51,8 @@ use crate::{
 pub const MUTATING: &str = "MutatingAdmissionWebhook";
 pub const VALIDATING: &str = "ValidatingAdmissionWebhook";
 
-/// The largest answer that is read. Upstream reads whatever comes; this is what a request may have, and a patch that
-/// is larger could not be stored.
+/// Maximum size of a webhook response. Upstream has no limit. This one equals the request size limit, so a
+/// larger patch could not be stored.
 const LARGEST_ANSWER: usize = 3 << 20;
 
 /// Both plugins' configurations.
@@ -77,10 +78,10 @@ fn hooks(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, of: Option<&Configurati
     }
 }
 
-/// Lets every mutating webhook that is for the request change the object, in order.
+/// Calls every matching mutating webhook in order, and applies its patch.
 ///
 /// # Errors
-/// The first refusal, or failure of a hook that may not fail.
+/// The first rejection, or the first failure of a hook that fails closed.
 pub async fn mutate(
     scope: &Scope<'_>,
     a: &AdmissionAttributes<'_>,
@@ -104,7 +105,7 @@ async fn mutate_in_order(
     if rounds.is_second() {
         rounds.webhooks.enter(object);
     }
-    // A name that is generated is not there yet.
+    // A generated name is not assigned yet.
     let asking = Asking::new(scope, a, scope.name)?;
     for (index, hook) in hooks.iter().enumerate() {
         if rounds.is_second() && !rounds.webhooks.is_asked_again(&hook.uid) {
@@ -134,10 +135,10 @@ async fn mutate_in_order(
     Ok(())
 }
 
-/// Asks every validating webhook that is for the request, all at once.
+/// Calls every matching validating webhook concurrently.
 ///
 /// # Errors
-/// The first refusal, or failure of a hook that may not fail, in the hooks' order; after all have answered.
+/// After all calls have finished: the first rejection or failure of a hook that fails closed, in hook order.
 pub async fn validate(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
     let hooks = hooks(scope, a, scope.server.admission.webhooks().validating.as_ref());
     match hooks.is_empty() {
@@ -159,7 +160,7 @@ async fn validate_at_once(
             wanted.push((hook, as_what));
         }
     }
-    // Hooks that want the same version are shown the same objects.
+    // Hooks that match the same version share the converted objects.
     let mut shown = BTreeMap::new();
     for (_, wanted) in &wanted {
         if !shown.contains_key(&wanted.kind) {
@@ -180,7 +181,7 @@ async fn validate_at_once(
     join_all(calls).await.into_iter().collect()
 }
 
-/// As what a hook wants to see the request.
+/// The version in which a hook matched the request.
 struct Wanted {
     kind: GroupVersionKind,
     resource: GroupVersionResource,
@@ -188,19 +189,19 @@ struct Wanted {
 
 /// Why a hook does not let a request pass.
 enum Failure {
-    /// It could not be asked, or its answer is none. Counts for the failure policy; the code is for metrics.
+    /// The call failed or the response is invalid. Subject to the failure policy; the code is for metrics.
     Call { why: String, code: u16 },
-    /// It refuses.
+    /// The hook rejected the request.
     Refusal(Status),
-    /// It is not to be asked, or its patch does not fit.
+    /// The hook may not be called, or its patch does not apply.
     Other(Status),
 }
 
-/// One request, as its hooks are asked about it.
+/// One request, as it is sent to its hooks.
 struct Asking<'a> {
     scope: &'a Scope<'a>,
     a: &'a AdmissionAttributes<'a>,
-    /// As it came.
+    /// The request's original kind.
     kind: GroupVersionKind,
     resource: GroupVersionResource,
     request: matching::Request<'a>,
@@ -224,7 +225,7 @@ impl<'a> Asking<'a> {
         })
     }
 
-    /// Whether a hook wants the request, and as what.
+    /// Whether a hook matches the request, and in which version.
     async fn wanted(
         &self,
         hook: &Hook,
@@ -246,7 +247,7 @@ impl<'a> Asking<'a> {
         Ok(None)
     }
 
-    /// By rules and selectors.
+    /// Matches by rules and selectors only.
     fn matched(&self, hook: &Hook, object: &Value) -> Result<Option<Wanted>, Status> {
         let (scope, a) = (self.scope, self.a);
         let criteria = hook.criteria.as_ref().map_err(Status::internal)?;
@@ -338,18 +339,18 @@ impl<'a> Asking<'a> {
             return Ok(None);
         }
         if !patched.is_object() {
-            return Err(other(Status::internal("the patch leaves no object")));
+            return Err(other(Status::internal("the patched value is not an object")));
         }
         if !version::is_still(self.scope, &patched, &wanted.kind) {
             return Err(other(Status::internal(format_args!(
-                "admission webhook {} made another kind of the object",
+                "admission webhook {} changed the apiVersion or kind of the object",
                 quote(&hook.name)
             ))));
         }
         version::taken(self.scope, object, patched, &wanted.kind).await.map(Some).map_err(other)
     }
 
-    /// Asks a hook; an answer is that it allows the request.
+    /// Calls a hook. `Ok` means that it allows the request.
     async fn call(
         &self,
         hook: &Hook,
@@ -403,8 +404,8 @@ impl<'a> Asking<'a> {
             }
             Err(error) => Err(error),
         };
-        // The hook's time may be up in the same tick as the request's. That is no failure for its policy to let pass:
-        // whoever has set the deadline ends the request.
+        // The hook's timeout and the request's deadline may expire in the same tick. The failure policy must
+        // not ignore that: the code that set the deadline ends the request.
         if answer.is_err() && scope.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             std::future::pending::<()>().await;
         }
@@ -447,7 +448,7 @@ impl<'a> Asking<'a> {
         calling.end(error.is_some(), code);
     }
 
-    /// What a failure comes to: nothing, for a hook that may fail.
+    /// Applies the failure policy: the failure of a hook that fails open is ignored.
     fn settle(
         &self,
         turn @ Turn { hook, .. }: Turn<'_>,
@@ -459,26 +460,26 @@ impl<'a> Asking<'a> {
             Failure::Call { why, .. } => {
                 let (name, configuration) = (&*hook.name, &*hook.configuration);
                 if hook.ignores_failures {
-                    tracing::warn!(name, configuration, why, "calling a webhook failed; going on without it");
+                    tracing::warn!(name, configuration, why, "failed to call a webhook; failing open");
                     self.scope.server.metrics.webhooks.failed_open(self.named(hook, step));
                     turn.failed_open(step);
                     return Ok(());
                 }
-                tracing::warn!(name, configuration, why, "calling a webhook failed; the request is refused");
+                tracing::warn!(name, configuration, why, "failed to call a webhook; rejecting the request");
                 Err(Status::internal(format_args!("failed calling webhook {}: {why}", quote(name))))
             }
         }
     }
 }
 
-/// A hook's own time, or what the request has left. Rounded up to seconds, in which the hook is told: the request's time
-/// is then up first.
+/// The hook's timeout, capped by the request's remaining time. It is rounded up to whole seconds, the unit
+/// sent to the hook, so the request's deadline expires first.
 fn patience(own: Duration, deadline: Option<Instant>) -> Duration {
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     left.map_or(own, |left| own.min(Duration::from_secs(left.as_secs() + 1)))
 }
 
-/// A patch without operations. Go writes an empty list of them as `null`.
+/// Whether a patch has no operations. Go encodes an empty list as `null`.
 fn is_empty(patch: &[u8]) -> bool {
     serde_json::from_slice::<Value>(patch)
         .is_ok_and(|patch| patch.is_null() || patch.as_array().is_some_and(List::is_empty))

@@ -1,4 +1,5 @@
-//! `AdmissionReview`, what is asked and what is answered (upstream's `plugin/webhook/request`). Pure.
+//! Encoding of `AdmissionReview` requests and decoding of responses (upstream's `plugin/webhook/request`).
+//! Pure.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::request::Operation;
 const GROUP: &str = "admission.k8s.io";
 const KIND: &str = "AdmissionReview";
 
-/// The versions of the review. They differ in how strictly an answer is read.
+/// The review versions. They differ in how strictly a response is validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     V1,
@@ -25,7 +26,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The first one in a list that is known.
+    /// The first supported version in a list.
     pub fn first_of<'a>(versions: impl IntoIterator<Item = &'a str>) -> Option<Version> {
         versions.into_iter().find_map(|version| match version {
             "v1" => Some(Version::V1),
@@ -42,7 +43,7 @@ impl Version {
     }
 }
 
-/// What is asked. Objects are in the version that the webhook wants, `Null` where there is none.
+/// An admission request. Objects are in the version that the webhook matched, and `Null` if absent.
 #[derive(Debug)]
 pub struct Question<'a> {
     pub uid: &'a str,
@@ -119,7 +120,7 @@ struct Request<'a> {
     options: &'a Value,
 }
 
-/// An operation as it is written.
+/// The wire name of an operation.
 pub fn operation(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "CREATE",
@@ -156,27 +157,27 @@ pub fn write(version: Version, question: &Question<'_>) -> Result<Bytes, serde_j
     serde_json::to_vec(&review).map(Bytes::from)
 }
 
-/// What was answered, as far as it holds together.
+/// A validated admission response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     pub allowed: bool,
     /// JSON of a JSON patch; empty for none.
     pub patch: Vec<u8>,
-    /// Of a patch: `JSONPatch`, or something that is not known.
+    /// `JSONPatch`, or an unknown patch type.
     pub patch_type: String,
-    /// Why it was refused, if anything was said.
+    /// The reason for a rejection, if the webhook gave one.
     pub status: Option<Status>,
     pub warnings: Vec<String>,
     pub audit_annotations: BTreeMap<String, String>,
 }
 
-/// Why an answer is none.
+/// Why a response is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read as a review.
+    /// It cannot be decoded as a review.
     #[error("failed to call webhook: {0}")]
     Syntax(String),
-    /// It is a review that says too little or too much.
+    /// It is a review with missing or forbidden fields.
     #[error("received invalid webhook response: {0}")]
     Content(String),
 }
@@ -211,8 +212,8 @@ struct Response {
     warnings: Option<Vec<Option<String>>>,
 }
 
-/// A `status` as Go reads it: `null` is nothing, and numbers have a sign. A refusal that we cannot read would count as a
-/// failed call, which `failurePolicy: Ignore` lets pass.
+/// Decodes a `status` as Go does: `null` is absent, and numbers are signed. An unreadable rejection would
+/// count as a failed call, which `failurePolicy: Ignore` admits.
 fn status(mut said: serde_json::Value) -> Result<Status, serde_json::Error> {
     drop_nulls(&mut said);
     for (pointer, most) in
@@ -237,22 +238,22 @@ fn drop_nulls(value: &mut serde_json::Value) {
     }
 }
 
-/// An answer that only Go's rules let pass: with a key twice, half a surrogate pair, or bytes that are no UTF-8.
+/// Decodes a response that only Go accepts: with duplicate keys, a lone surrogate, or invalid UTF-8.
 fn lenient(body: &[u8]) -> Option<Answered> {
     let (value, _) = apimachinery::codec::json::parse(String::from_utf8_lossy(body).as_bytes()).ok()?;
     serde_json::from_str(&value.to_string()).ok()
 }
 
-/// Reads an answer to the question `uid`.
+/// Decodes and validates the response to the request `uid`.
 ///
 /// # Errors
-/// In upstream's words where it does not hold together.
+/// An invalid response, in upstream's wording.
 pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<Answer, Error> {
     let content = |why: String| Error::Content(why);
     let syntax = |why: &dyn std::fmt::Display| {
         Error::Syntax(format!("couldn't get version/kind; json parse error: {why}"))
     };
-    // A list would pass for an object that says nothing.
+    // A JSON array would be decoded as an empty object.
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(syntax(&"json: cannot unmarshal array into Go value of type struct"));
     }
@@ -283,7 +284,7 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
     let status = response.status.map(status).transpose().map_err(|e| syntax(&e))?;
     let annotations = response.audit_annotations.into_iter().flatten();
     let mut patch = response.patch.unwrap_or_default();
-    // Ruby's encoder and the `base64` command write lines.
+    // Ruby's encoder and the `base64` command insert line breaks.
     if memchr::memchr2(b'\r', b'\n', patch.as_bytes()).is_some() {
         patch.retain(|c| !matches!(c, '\r' | '\n'));
     }
@@ -318,7 +319,7 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
             return Err(content(wrong.to_owned()));
         }
     } else {
-        // What an older review says of its patch was never looked at.
+        // The patch type of an older review version is ignored.
         patch_type = Some("JSONPatch".to_owned());
     }
     Ok(Answer {
@@ -331,11 +332,11 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
     })
 }
 
-/// The refusal that goes to the client (upstream's `ToStatusErr`).
+/// The error that is returned to the client (upstream's `ToStatusErr`).
 pub fn refusal(webhook: &str, status: Option<Status>) -> Status {
     let mut status = status.unwrap_or_else(|| Status::failure(0, "", ""));
     let by = format!("admission webhook {} denied the request", quote(webhook));
-    // A refusal is no success, and no HTTP status either that nobody could send.
+    // A rejection needs a valid HTTP error code.
     status.code = match status.code {
         0..400 => 400,
         1000.. => 500,

@@ -1,5 +1,4 @@
-//! What a token's claims say about its user: pure, and in the order in which upstream looks
-//! (`plugin/pkg/authenticator/token/oidc`).
+//! Maps a token's claims to a user, in upstream's order (`plugin/pkg/authenticator/token/oidc`). Pure.
 
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ pub enum Source {
 pub struct Expression {
     source: String,
     program: Program,
-    /// Which of the claims' fields it may select: kept for the check of `email_verified`.
+    /// Kept for the claims that it may select, which the check of `email_verified` needs.
     compiled: cel::Compiled,
 }
 
@@ -36,7 +35,7 @@ pub struct Rule {
     message: String,
 }
 
-/// From claims to a user.
+/// Maps claims to a user.
 #[derive(Default)]
 pub struct Mapper {
     pub username: Source,
@@ -146,10 +145,10 @@ impl Source {
 }
 
 impl Mapper {
-    /// The user of a token whose signature, issuer, audience and time are good.
+    /// The user of a token whose signature, issuer, audience and validity period are verified.
     ///
     /// # Errors
-    /// Why these claims are no user's.
+    /// If the claims do not map to a valid user.
     pub fn user(&self, claims: &Map) -> Result<UserInfo, String> {
         let seen = as_expressions_see(claims, &|name| self.spells(name));
         let mut user = UserInfo { name: self.name(claims, &seen)?, ..UserInfo::default() };
@@ -178,7 +177,7 @@ impl Mapper {
         Ok(user)
     }
 
-    /// Whether an expression over the claims has this text.
+    /// Whether any expression over the claims contains this text.
     fn spells(&self, name: &str) -> bool {
         let mapped =
             [&self.username, &self.groups, &self.uid].into_iter().filter_map(|source| match source {
@@ -235,14 +234,14 @@ impl Mapper {
             Source::Claim { name, prefix } => {
                 let found =
                     text(claims, name).map_err(|e| format!("oidc: parse username claims {name:?}: {e}"))?;
-                // A provider that says whether an address was verified is believed.
+                // Honour `email_verified` if the provider sets it.
                 match claims.get("email_verified") {
                     Some(Value::Bool(true)) | None => {}
                     Some(Value::Bool(false)) if name == "email" => {
                         return Err("oidc: email not verified".into());
                     }
                     Some(_) if name == "email" => {
-                        return Err("oidc: parse 'email_verified' claim: it is no boolean".into());
+                        return Err("oidc: parse 'email_verified' claim: not a boolean".into());
                     }
                     Some(_) => {}
                 }
@@ -264,7 +263,7 @@ impl Mapper {
                     Some(_) => None,
                 };
                 let found = found
-                    .ok_or_else(|| format!("oidc: parse groups claim {name:?}: it is no list of strings"))?;
+                    .ok_or_else(|| format!("oidc: parse groups claim {name:?}: not a list of strings"))?;
                 Ok(found.into_iter().map(|group| format!("{prefix}{group}")).collect())
             }
             Source::Expression(expression) => expression
@@ -279,7 +278,7 @@ fn text(claims: &Map, name: &str) -> Result<String, &'static str> {
         None => Err("claim not present"),
         Some(Value::String(text)) => Ok(text.to_string()),
         Some(Value::Null) => Ok(String::new()),
-        Some(_) => Err("it is no string"),
+        Some(_) => Err("not a string"),
     }
 }
 
@@ -287,7 +286,7 @@ fn one(value: &CelValue<'_>, what: &str) -> Result<String, String> {
     value.as_str().map(str::to_owned).ok_or_else(|| format!("{what} claim expression must return a string"))
 }
 
-/// A string or a list of them; what is empty does not count.
+/// A string or a list of strings, without the empty ones.
 fn strings(value: &CelValue<'_>) -> Result<Vec<String>, String> {
     let wrong = || "expression must return a string or a list of strings".to_owned();
     let found = match value {
@@ -302,8 +301,9 @@ fn items(list: &List<'_>) -> Option<Vec<String>> {
     list.iter().map(|item| item.ok()?.as_str().map(str::to_owned)).collect()
 }
 
-/// Numbers are doubles, as Go reads them; a name that is no identifier has its escaped one beside it, if that is
-/// `spelled`. Others would turn up as further keys where an expression walks a map.
+/// The claims as CEL input. Numbers are doubles, as Go decodes them. A name that is not an identifier also
+/// appears in escaped form, but only if that is `spelled` in an expression: otherwise it would be an extra
+/// key when iterating a map.
 fn as_expressions_see(claims: &Map, spelled: &dyn Fn(&str) -> bool) -> Value {
     fn seen(value: &Value, spelled: &dyn Fn(&str) -> bool) -> Value {
         match value {
@@ -323,7 +323,7 @@ fn as_expressions_see(claims: &Map, spelled: &dyn Fn(&str) -> bool) -> Value {
             {
                 out.insert(escaped.into_owned().into(), value.clone());
             }
-            // Or it could stand in for the claim whose escaped name it has.
+            // Otherwise a claim could pose as another one by using its escaped name.
             if cel::escaping::unescape(name).is_none_or(|meant| *meant == **name) {
                 out.insert(name.clone(), value);
             }
@@ -333,7 +333,7 @@ fn as_expressions_see(claims: &Map, spelled: &dyn Fn(&str) -> bool) -> Value {
     object(claims, spelled)
 }
 
-/// A key of `extra` that the rule names in its escaped form is there in that form, too.
+/// The user as CEL input. A key of `extra` also appears in escaped form if the rule uses that form.
 fn shown(user: &UserInfo, rule: &Rule) -> Value {
     let mut extra: Map = Map::new();
     for (key, values) in &user.extra {
@@ -351,7 +351,7 @@ fn shown(user: &UserInfo, rule: &Rule) -> Value {
 mod tests {
     use super::*;
 
-    /// Keycloak has its roles by the names of clients.
+    /// Keycloak keys its roles by client name.
     #[test]
     fn a_map_has_no_more_keys_than_in_the_token() {
         let of = |source: &str| Source::expression(source, &Path::new("expression"), &mut Vec::new());

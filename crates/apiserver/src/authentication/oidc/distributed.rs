@@ -1,5 +1,5 @@
-//! Claims that a token leaves to somebody else: `_claim_names` says who has the groups, `_claim_sources` where to ask
-//! (OpenID Connect Core 1.0, section 5.6.2). As upstream, only claims that are fetched, not those that are enclosed.
+//! Distributed claims (OpenID Connect Core 1.0, section 5.6.2): `_claim_names` names the source of the groups
+//! claim, and `_claim_sources` its endpoint. As upstream, aggregated claims are not supported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use super::keys::{Keys, Token};
 use crate::flights::Flights;
 use crate::remote::{Endpoint, Error, Reach};
 
-/// How long whoever has the claim may take.
+/// Timeout for fetching a claim.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Those who vouch for claims are few.
+/// Maximum number of claim issuers whose keys are cached.
 const MOST_ISSUERS: usize = 64;
 
-/// Fetches one claim where a token says that it is.
+/// Fetches one claim from the source that a token names.
 pub struct Distributed {
     claim: String,
     reach: Reach,
-    /// The keys of those who have signed claims so far.
+    /// The keys of the claim issuers seen so far.
     issuers: Mutex<BTreeMap<String, Arc<Keys>>>,
     flights: Flights<Place, Result<Bytes, Error>>,
 }
@@ -54,10 +54,10 @@ impl Distributed {
         }
     }
 
-    /// Adds the claim, if it is not there and somebody else has it.
+    /// Fetches and adds the claim, if it is absent and has a source.
     ///
     /// # Errors
-    /// In upstream's words.
+    /// In upstream's wording.
     pub(super) async fn expand(&self, claims: &mut Map, rules: &Rules, now: Timestamp) -> Result<(), String> {
         let Some(place) = place(&self.claim, claims)? else { return Ok(()) };
         let value = self.fetch(&place, rules, now).await?;
@@ -90,7 +90,7 @@ impl Distributed {
         }
         let failed = |why: &str| format!("verifying untrusted issuer {issuer} failed: {why}");
         if issuers.len() == MOST_ISSUERS {
-            return Err(failed("too many have vouched for claims"));
+            return Err(failed("too many issuers of distributed claims"));
         }
         let keys = Keys::new(issuer, "", &self.reach).map_err(|why| failed(&why))?;
         let keys = Arc::new(keys);
@@ -99,7 +99,7 @@ impl Distributed {
     }
 }
 
-/// Where a claim is; `None`: in the token, enclosed in it, or nowhere.
+/// The source of a claim; `None` if the claim is in the token, aggregated or absent.
 fn place(claim: &str, claims: &Map) -> Result<Option<Place>, String> {
     let Some(names) = claims.get("_claim_names").filter(|_| !claims.contains_key(claim)) else {
         return Ok(None);

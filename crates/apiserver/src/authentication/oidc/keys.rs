@@ -1,5 +1,5 @@
-//! The keys of an issuer: found through discovery, fetched when a token names one that is not known, and so
-//! rotated whenever the issuer does it.
+//! The keys of an OIDC issuer. They are found through discovery, and fetched again when a token names an
+//! unknown key, which follows the issuer's rotation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,12 +17,12 @@ use tokio::time::Instant;
 use crate::metrics::KeyFetches;
 use crate::remote::{Endpoint, Reach};
 
-/// How long the issuer may take to answer.
+/// Timeout for requests to the issuer.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// After discovery failed, for how long it is not tried again.
+/// Retry delay after discovery has failed.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The signing algorithms that there are (upstream's list).
+/// The supported signing algorithms (upstream's list).
 pub const ALGORITHMS: [&str; 9] =
     ["ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
 
@@ -39,7 +39,7 @@ enum Kind {
         n: Vec<u8>,
         e: Vec<u8>,
     },
-    /// The curve, and the point without compression.
+    /// The curve and the uncompressed point.
     Ec(String, Vec<u8>),
 }
 
@@ -49,7 +49,7 @@ struct JsonKeySet {
     keys: Vec<JsonKey>,
 }
 
-/// Some issuers write `null` for what a key has not.
+/// Some issuers write `null` for the absent fields of a key.
 #[derive(Deserialize)]
 struct JsonKey {
     kty: Option<String>,
@@ -119,32 +119,32 @@ impl Key {
     }
 }
 
-/// The keys of a key set (RFC 7517) that can be used; others are passed over.
+/// The usable keys of a key set (RFC 7517). Others are skipped.
 ///
 /// # Errors
-/// When it is no key set.
+/// If the input is not a key set.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Key>, String> {
-    // serde would take `[]` for a set without keys, and those that are known would be forgotten.
+    // serde would decode `[]` as an empty set, which would discard the known keys.
     if bytes.trim_ascii_start().starts_with(b"[") {
-        return Err("reading the keys: a list is no key set".into());
+        return Err("reading the keys: expected a key set, got a list".into());
     }
     let set: JsonKeySet = serde_json::from_slice(bytes).map_err(|e| format!("reading the keys: {e}"))?;
     Ok(set.keys.into_iter().filter_map(Key::new).collect())
 }
 
-/// A token in compact form, apart.
+/// The parts of a token in compact form.
 pub struct Token<'a> {
     pub algorithm: String,
     key: String,
     signed: &'a str,
     signature: Vec<u8>,
-    /// The claims, not believed before [`Keys::verify`].
+    /// The claims, untrusted until [`Keys::verify`] succeeds.
     pub claims: tree::Map,
 }
 
 impl<'a> Token<'a> {
     /// # Errors
-    /// When it is no token in compact form.
+    /// If it is not a token in compact form.
     pub fn parse(token: &'a str) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct Header {
@@ -161,7 +161,7 @@ impl<'a> Token<'a> {
         let read = |e: serde_json::Error| format!("while unmarshaling token: {e}");
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(read)?;
         if header.crit.is_some() {
-            return Err("token has extensions that are not understood".into());
+            return Err("token has unsupported critical extensions".into());
         }
         let claims = serde_json::from_slice(&decode(payload)?).map_err(read)?;
         Ok(Self {
@@ -179,15 +179,15 @@ impl<'a> Token<'a> {
     }
 }
 
-/// Where an issuer's keys are, and what they were last.
+/// The location and the cache of an issuer's keys.
 pub struct Keys {
     issuer: String,
-    /// Where the issuer describes itself.
+    /// The issuer's discovery endpoint.
     discovery: Endpoint,
     reach: Reach,
     known: ArcSwapOption<Vec<Key>>,
     fetching: Arc<Mutex<Fetching>>,
-    /// How many fetches have ended, well or not.
+    /// The number of finished fetches, successful or not.
     ended: AtomicU64,
     pub(super) fetches: KeyFetches,
 }
@@ -202,10 +202,10 @@ struct Fetching {
 }
 
 impl Keys {
-    /// Nothing is fetched before the first token comes.
+    /// Nothing is fetched before the first token arrives.
     ///
     /// # Errors
-    /// When a URL or the authorities do not read.
+    /// If a URL or the CA bundle is invalid.
     pub fn new(issuer: &str, discovery: &str, reach: &Reach) -> Result<Self, String> {
         let url = match discovery {
             "" => format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')),
@@ -224,10 +224,10 @@ impl Keys {
         })
     }
 
-    /// Whether one of the issuer's keys signed this. Keys are fetched if none of those known did.
+    /// Verifies the token's signature. If no cached key matches, the keys are fetched again.
     ///
     /// # Errors
-    /// Why it is not believed.
+    /// Why verification failed.
     pub async fn verify(self: &Arc<Self>, token: &Token<'_>, now: Timestamp) -> Result<(), String> {
         let ended = self.ended.load(Ordering::Acquire);
         if self.known.load_full().is_some_and(|keys| token.is_signed_by(&keys)) {
@@ -240,13 +240,13 @@ impl Keys {
         }
     }
 
-    /// Fetches them without a token that asks for it.
+    /// Fetches the keys without waiting for a token.
     pub(super) async fn refresh(self: &Arc<Self>, now: Timestamp) -> Result<(), String> {
         self.fetched_after(self.ended.load(Ordering::Acquire), now).await.map(drop)
     }
 
-    /// What a fetch has brought that was not among the first `ended`. All who wait for one share it, also if it fails:
-    /// anybody can make up tokens, and a try for each would keep all others waiting.
+    /// The result of a fetch later than the first `ended`. All waiting requests share it, even a failure: any
+    /// client can forge tokens, and one fetch per token would block all the others.
     async fn fetched_after(self: &Arc<Self>, ended: u64, now: Timestamp) -> Fetched {
         let mut state = self.fetching.clone().lock_owned().await;
         if let Some(last) = &state.last
@@ -254,7 +254,7 @@ impl Keys {
         {
             return last.clone();
         }
-        // A task of its own, or whoever began it could break it off for all by giving up.
+        // A separate task, so that cancelling the first request does not abort the fetch for all.
         let own = self.clone();
         let fetch = tokio::spawn(async move {
             let found = own.fetch(&mut state, now).await.map(Arc::new);
@@ -281,7 +281,7 @@ impl Keys {
                 bytes.and_then(|bytes| parse(&bytes).inspect(|_| self.fetches.succeeded(&bytes, now)))
             }
             Err(why) => {
-                tracing::error!(issuer = self.issuer, error = why, "discovering an issuer of tokens");
+                tracing::error!(issuer = self.issuer, error = why, "OIDC discovery failed");
                 state.failed = Some((Instant::now(), why.clone()));
                 return Err(why);
             }
@@ -335,7 +335,7 @@ mod tests {
         assert!(parse(b" []").is_err());
     }
 
-    /// The token is OpenSSL's.
+    /// The token was generated with OpenSSL.
     #[test]
     fn a_token_by_es512() {
         let public =

@@ -1,6 +1,6 @@
-//! Tokens of other issuers: JSON web tokens whose keys the issuer publishes (OpenID Connect discovery), and whose claims
-//! say who the user is. [`keys`] finds out who signed, [`claims`] what that means; `distributed` gets what the token
-//! leaves to others.
+//! OIDC authentication: JWTs of external issuers that publish their keys through OpenID Connect discovery.
+//! [`keys`] verifies the signature, [`claims`] maps claims to a user, and `distributed` fetches distributed
+//! claims.
 
 pub mod claims;
 mod distributed;
@@ -16,7 +16,7 @@ use super::configuration;
 use super::{UserInfo, authenticated};
 use crate::{connection::egress::Egress, metrics::KeyFetches, remote::Reach};
 
-/// How far ahead of this machine's the clock of an issuer may be.
+/// How far an issuer's clock may be ahead of the local one.
 const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
 
 /// One issuer.
@@ -25,27 +25,28 @@ pub struct Issuer {
     rules: Rules,
     keys: Arc<keys::Keys>,
     mapper: claims::Mapper,
-    /// Of the groups, if a claim says them.
+    /// The resolver of the groups claim, if groups come from a claim.
     distributed: Option<distributed::Distributed>,
 }
 
-/// What a token must be like.
+/// The requirements that a token must meet.
 struct Rules {
     audiences: Vec<String>,
     algorithms: Vec<String>,
 }
 
-/// A good token's user, and until when it is one.
+/// The user of a valid token, and the token's expiry.
 pub struct Verified {
     pub user: Arc<UserInfo>,
     pub expires: Timestamp,
 }
 
 impl Issuer {
-    /// `algorithms`: those that tokens may be signed with.
+    /// `algorithms` are the allowed signing algorithms.
     ///
     /// # Errors
-    /// When a URL or the authorities do not read, an algorithm is unknown, or `egress` lacks the way that is asked for.
+    /// If a URL or the CA bundle is invalid, an algorithm is unknown, or `egress` lacks the requested
+    /// selector.
     pub fn new(
         settings: &configuration::Issuer,
         mapper: claims::Mapper,
@@ -72,23 +73,23 @@ impl Issuer {
         })
     }
 
-    /// Asks the issuer for its keys now, and keeps them.
+    /// Fetches and caches the issuer's keys now.
     ///
     /// # Errors
-    /// When it does not give them.
+    /// If the fetch fails.
     pub async fn reach(&self, now: Timestamp) -> Result<(), String> {
         self.keys.refresh(now).await.map_err(|why| format!("issuer {}: {why}", self.url))
     }
 
-    /// Its URL, and how the fetching of its keys went.
+    /// The issuer's URL and its key fetch metrics.
     pub(super) fn fetches(&self) -> (&str, &KeyFetches) {
         (self.url.as_str(), &self.keys.fetches)
     }
 
-    /// `None` if the token is not this issuer's.
+    /// `None` if the token is not from this issuer.
     ///
     /// # Errors
-    /// Why it is not good.
+    /// Why the token is invalid.
     pub fn authenticate<'a>(
         &'a self,
         token: &'a str,
@@ -118,7 +119,7 @@ impl Issuer {
 }
 
 impl Rules {
-    /// Until when a token is good.
+    /// Validates a token and returns its expiry.
     async fn check(
         &self,
         token: &keys::Token<'_>,
@@ -180,8 +181,10 @@ fn check_times(claims: &Map, now: Timestamp) -> Result<Timestamp, String> {
             Some(value) => {
                 // Some issuers put the number in quotes, and Go reads that.
                 let quoted = || serde_json::from_str::<f64>(value.as_str()?).ok();
-                let seconds =
-                    value.as_f64().or_else(quoted).ok_or_else(|| format!("the claim {name} is no time"))?;
+                let seconds = value
+                    .as_f64()
+                    .or_else(quoted)
+                    .ok_or_else(|| format!("the claim {name} is not a valid time"))?;
                 let bounded = (seconds as i64).clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second());
                 Ok(Some(Timestamp::from_second(bounded).unwrap_or(Timestamp::MAX)))
             }

@@ -1,4 +1,4 @@
-//! What a signer is asked and says (`k8s.io/externaljwt/apis/v1`), and what is wrong with that.
+//! The external signer's messages (`k8s.io/externaljwt/apis/v1`) and their validation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use serde::Deserialize;
 use crate::authentication::jwt::{Algorithm, VerifyingKey};
 use crate::authentication::key_set::KeySet;
 
-/// Bytes of a key's id.
+/// Maximum length of a key ID, in bytes.
 const LONGEST_ID: usize = 1 << 10;
 
-/// The second part of a token.
+/// The payload of a token.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SignRequest {
     #[prost(string, tag = "1")]
     pub claims: String,
 }
 
-/// The first and the third.
+/// The header and the signature of a token.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SignResponse {
     #[prost(string, tag = "1")]
@@ -77,7 +77,8 @@ impl Time {
 }
 
 impl FetchKeysResponse {
-    /// The keys, and when the signer had them from their source, in seconds since 1970. One that is bad spoils all.
+    /// The keys, and the Unix time at which the signer read them from their source. One invalid key fails the
+    /// whole set.
     pub(super) fn read(self, now: Timestamp) -> Result<(KeySet, f64), String> {
         let hint = self.refresh_hint_seconds;
         if hint <= 0 {
@@ -106,8 +107,8 @@ impl FetchKeysResponse {
     }
 }
 
-/// The id of the key that a header names, if tokens may have that header. Another field could send relying parties
-/// elsewhere for the key.
+/// Validates a token header and returns its key ID. Other fields are rejected, because they could point
+/// relying parties to another key.
 pub(super) fn key_id(header: &str) -> Result<String, String> {
     #[derive(Deserialize)]
     struct Header {

@@ -1,4 +1,4 @@
-//! What `/metrics` tells of a signer, under upstream's names. Outcomes go by the names of gRPC's codes.
+//! Metrics of the external signer, under upstream's names. Outcomes are labelled with gRPC code names.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) struct Counts {
     tokens: BTreeMap<String, u64>,
     fetches: BTreeMap<String, u64>,
     calls: BTreeMap<(&'static str, String), Tally<15>>,
-    /// When the keys were fetched, and when the signer had them from their source. Seconds since 1970.
+    /// When the keys were fetched, and when the signer read them from their source, in Unix seconds.
     pub fetched: f64,
     pub made: f64,
 }
@@ -37,8 +37,8 @@ impl Counts {
     pub(super) fn write(&self, out: &mut String) {
         let name = |end: &str| format!("apiserver_externaljwt_{end}");
         for (end, help, counts) in [
-            ("sign_request_total", "Tokens that the signer was asked for.", &self.tokens),
-            ("fetch_keys_request_total", "Times that the signer was asked for its keys.", &self.fetches),
+            ("sign_request_total", "Token signing requests to the external signer.", &self.tokens),
+            ("fetch_keys_request_total", "Key fetch requests to the external signer.", &self.fetches),
         ] {
             let name = name(end);
             let mut family = Samples::counter(out, &name, help);
@@ -48,7 +48,7 @@ impl Counts {
         }
         for (end, help, time) in [
             ("fetch_keys_success_timestamp", "When the signer's keys were last fetched.", self.fetched),
-            ("fetch_keys_data_timestamp", "When the signer had them from their source.", self.made),
+            ("fetch_keys_data_timestamp", "When the signer last read its keys from their source.", self.made),
         ] {
             Samples::gauge(out, &name(end), help).sample(&[], time);
         }

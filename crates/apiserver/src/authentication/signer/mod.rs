@@ -1,8 +1,9 @@
-//! `--service-account-signing-endpoint` (KEP-740): a program at a socket has the keys of service account tokens. It signs
-//! each token, and tells which keys verify them.
+//! The external JWT signer (`--service-account-signing-endpoint`, KEP-740): a program on a Unix socket that
+//! signs service account tokens and returns the keys that verify them.
 //!
-//! Those are kept, so a token of a known key is verified without the signer, also while that is down. They are fetched again when
-//! the signer has said, and when a token names another key. Strangers can make up such tokens: one fetch runs at a time.
+//! The keys are cached, so a token of a known key is verified without the signer, even while it is down. They
+//! are fetched again at the signer's refresh interval, and when a token names an unknown key. Unauthenticated
+//! clients can forge such tokens, so only one fetch runs at a time.
 
 mod messages;
 mod metrics;
@@ -30,24 +31,24 @@ use crate::flights::Flights;
 const SIGN: &str = "/v1.ExternalJWTSigner/Sign";
 const FETCH_KEYS: &str = "/v1.ExternalJWTSigner/FetchKeys";
 const METADATA: &str = "/v1.ExternalJWTSigner/Metadata";
-/// The longest that a call takes, with the wait for a signer that is not there.
+/// Timeout of a call, including the wait for a signer that is down.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest that a token of an unknown key waits for a fetch, which goes on without it.
+/// How long a token with an unknown key waits for a fetch. The fetch continues afterwards.
 pub(super) const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
-/// Until the socket is tried again, and until the keys are after a fetch has failed.
+/// Retry delays for connecting to the socket, and for a failed key fetch.
 const REDIAL: Duration = Duration::from_millis(250);
 const REFETCH: Duration = Duration::from_secs(10);
 
-/// A signer that has told its keys.
+/// An external signer whose keys have been fetched.
 pub struct Signer {
-    /// It signs no token with a longer life.
+    /// The maximum token lifetime that it signs.
     pub(super) longest_seconds: i64,
     program: Arc<Program>,
     fetching: Flights<(), bool>,
 }
 
-/// The way to it, and what it has said.
+/// The connection to the signer, and its cached state.
 struct Program {
     socket: PathBuf,
     patience: Duration,
@@ -56,7 +57,7 @@ struct Program {
     counts: Mutex<Counts>,
 }
 
-/// What went wrong, and what that is counted as.
+/// An error and its metrics label.
 struct Failure {
     code: String,
     why: String,
@@ -74,7 +75,7 @@ impl From<String> for Failure {
     }
 }
 
-/// As Go writes it.
+/// Formats the error as Go does.
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let code = match status.code() {
@@ -86,13 +87,13 @@ impl From<Status> for Failure {
 }
 
 impl Signer {
-    /// Asks for the keys and the longest life of a token, and follows the keys for as long as it is held.
+    /// Fetches the keys and the maximum token lifetime, and refreshes the keys until the signer is dropped.
     ///
-    /// `endpoint` is a path, or `@` and the name of an abstract socket. While nobody listens there, this and every later call
-    /// wait for `patience`: a signer may start after the server, and restart.
+    /// `endpoint` is a path, or `@` and the name of an abstract socket. While nothing listens there, this and
+    /// every later call wait up to `patience`, because a signer may start after the server, or restart.
     ///
     /// # Errors
-    /// When it does not answer, or says what cannot be.
+    /// If the signer does not respond, or its response is invalid.
     pub async fn start(
         endpoint: &str,
         patience: Duration,
@@ -103,7 +104,7 @@ impl Signer {
         let program = Arc::new(Program { socket, patience, clock, keys, counts: Mutex::default() });
         program.fetch().await.map_err(|failure| failure.why)?;
         let metadata = program.call::<MetadataResponse>(METADATA, (), METADATA_TIMEOUT).await;
-        let metadata = metadata.map_err(|failure| failure.during("asking for its metadata").why)?;
+        let metadata = metadata.map_err(|failure| failure.during("fetching its metadata").why)?;
         let longest_seconds = metadata.max_token_expiration_seconds;
         if longest_seconds < LEAST_SECONDS {
             return Err(format!(
@@ -116,31 +117,31 @@ impl Signer {
         Ok(signer)
     }
 
-    /// Where its newest keys are.
+    /// The shared handle to the latest keys.
     pub(super) fn keys(&self) -> Arc<ArcSwap<KeySet>> {
         self.program.keys.clone()
     }
 
-    /// Until the keys are to be fetched again.
+    /// The time until the next key refresh.
     fn pause(&self) -> Duration {
         let told = self.program.keys.load().told;
         told.map_or(REFETCH, |(_, seconds)| Duration::from_secs(seconds.unsigned_abs()))
     }
 
-    /// Fetches the keys, or waits for the fetch that is on its way. Whether that went well.
+    /// Fetches the keys, or joins a running fetch. Returns whether it succeeded.
     pub(super) fn refresh(&self) -> Shared<BoxFuture<'static, bool>> {
         let program = self.program.clone();
         let fetch = async move {
             let fetched = program.fetch().await;
             if let Err(failure) = &fetched {
-                tracing::error!(error = %failure.why, "the signer of tokens has told no keys; the old ones stay");
+                tracing::error!(error = %failure.why, "failed to fetch the external signer's keys; keeping the previous ones");
             }
             fetched.is_ok()
         };
         self.fetching.share((), fetch)
     }
 
-    /// A token in compact form. In a box, so that other requests need no room for it.
+    /// Signs a token, in compact form. Boxed, so that it does not enlarge the futures of other requests.
     pub(super) fn sign(&self, claims: Claims) -> BoxFuture<'_, Result<String, String>> {
         Box::pin(async move {
             let token = self.token(&claims).await;
@@ -161,7 +162,7 @@ impl Signer {
         Ok(format!("{header}.{claims}.{signature}"))
     }
 
-    /// As upstream, a key that the signer does not tell of yet may sign.
+    /// As upstream, a token may be signed with a key that the signer does not list yet.
     async fn check(&self, header: &str) -> Result<(), String> {
         let id = messages::key_id(header)?;
         let is_known = self.program.keys.load().has(&id);
@@ -198,7 +199,7 @@ impl Program {
         let read = answer.and_then(|answer| answer.read(now).map_err(Failure::from));
         self.counts().fetch(read.as_ref().err());
         let (mut keys, made) = read.map_err(|failure| failure.during("fetching its keys"))?;
-        // As upstream, relying parties are never shown an empty set.
+        // As upstream, an empty key set is never published.
         if keys.published.is_empty() {
             keys.published.clone_from(&self.keys.load().published);
         }
@@ -216,7 +217,7 @@ impl Program {
         within: Duration,
     ) -> Result<T, Failure> {
         let began = Instant::now();
-        // The last try is in time to tell why it has failed.
+        // Stop retrying early enough to report the last attempt's error.
         let patience = self.patience.min(within).saturating_sub(REDIAL);
         let call = async {
             let program = loop {
@@ -231,7 +232,7 @@ impl Program {
         };
         let answer = match timeout(within, call).await {
             Ok(answer) => answer.map_err(Failure::from),
-            Err(_) => Err(Status::deadline_exceeded(format!("no answer within {within:?}")).into()),
+            Err(_) => Err(Status::deadline_exceeded(format!("no response within {within:?}")).into()),
         };
         self.counts().call(method, answer.as_ref().err(), began.elapsed());
         answer

@@ -1,4 +1,4 @@
-//! What belongs to which node: pods bound to it, and what those refer to. Pure: objects in, answers out.
+//! The node authorizer's graph: the pods bound to each node, and the objects that they refer to. Pure.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -20,7 +20,7 @@ struct Volume {
     secrets: Vec<Key>,
 }
 
-/// The relation, kept up by [`observe`](Self::observe).
+/// The graph, updated by [`observe`](Self::observe).
 #[derive(Default)]
 pub struct Graph {
     pods: HashMap<Key, Pod>,
@@ -40,7 +40,7 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 impl Graph {
-    /// Takes note of an object of a resource that relates to nodes; `None` when it is gone.
+    /// Updates the graph for an object of a node-related resource; `None` if it was deleted.
     pub fn observe(&mut self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         match resource {
             "pods" => self.pod((namespace.into(), name.into()), object),
@@ -150,8 +150,8 @@ fn set(map: &mut HashMap<String, String>, name: &str, object: Option<&Value>, po
     };
 }
 
-/// Everything in its namespace that a pod refers to. A mirror pod refers to nothing: the kubelet that made it
-/// must not gain rights by it.
+/// Everything in its namespace that a pod refers to. A mirror pod refers to nothing, so that a kubelet cannot
+/// gain access by creating one.
 pub fn references(pod: &Value, namespace: &str, pod_name: &str) -> Vec<Ref> {
     let mirror = pod.pointer("/metadata/annotations").and_then(|a| a.get("kubernetes.io/config.mirror"));
     if mirror.is_some() {
@@ -161,8 +161,7 @@ pub fn references(pod: &Value, namespace: &str, pod_name: &str) -> Vec<Ref> {
     found.map(|(kind, name)| (kind, namespace.to_owned(), name)).collect()
 }
 
-/// The secrets of a persistent volume that the kubelet needs; those for the controller side are not its
-/// business.
+/// The secrets of a PersistentVolume that the kubelet needs, without those of the controller side.
 fn volume_secrets(volume: &Value, claim_namespace: &str) -> Vec<Key> {
     let mut out = BTreeSet::new();
     let sources = volume.get("spec").and_then(Value::as_object).into_iter().flat_map(|s| s.values());

@@ -1,5 +1,6 @@
-//! What a kubelet may do: its own node and lease, the pods bound to it, and what those pods refer to
-//! (upstream `plugin/pkg/auth/authorizer/node`). Admission (`NodeRestriction`) looks at the contents.
+//! The node authorizer: a kubelet may access its own Node and Lease, the pods bound to it, and the objects
+//! that they refer to (upstream `plugin/pkg/auth/authorizer/node`). The `NodeRestriction` admission plugin
+//! checks the contents.
 
 mod graph;
 
@@ -13,13 +14,13 @@ use super::rbac::Rule;
 use super::{Attributes, Decision, Reason};
 use crate::request::UserInfo;
 
-/// The node that a user is the kubelet of: `Some("")` is a member of `system:nodes` without a node's name.
+/// The node name of a kubelet user. `Some("")` is a member of `system:nodes` without a node name.
 pub fn identity(user: &UserInfo) -> Option<&str> {
     let name = user.name.strip_prefix("system:node:")?;
     user.groups.iter().any(|g| g == "system:nodes").then_some(name)
 }
 
-/// The authorizer: the graph, and the rules that hold for every node alike.
+/// The authorizer: the graph, and the static rules for all nodes.
 pub struct Node {
     graph: RwLock<Graph>,
     rules: Vec<Rule>,
@@ -33,8 +34,8 @@ impl Node {
         Self { graph: RwLock::default(), rules }
     }
 
-    /// Takes note of an object of `pods`, `persistentvolumes`, `volumeattachments`, `resourceslices` or
-    /// `podcertificaterequests`.
+    /// Updates the graph for an object of `pods`, `persistentvolumes`, `volumeattachments`, `resourceslices`
+    /// or `podcertificaterequests`.
     pub fn observe(&self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         let mut graph = self.graph.write().unwrap_or_else(PoisonError::into_inner);
         graph.observe(resource, namespace, name, object);

@@ -1,4 +1,4 @@
-//! After upstream's `node_authorizer_test.go`.
+//! Tests based on upstream's `node_authorizer_test.go`.
 
 use tree::json;
 

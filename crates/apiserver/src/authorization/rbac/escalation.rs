@@ -1,5 +1,5 @@
-//! Nobody hands out rights that they do not have (upstream `registry/rbac/escalation_check.go`,
-//! `component-helpers/auth/rbac/validation`).
+//! Privilege escalation checks: users cannot grant permissions that they do not hold (upstream
+//! `registry/rbac/escalation_check.go`, `component-helpers/auth/rbac/validation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,12 @@ pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     atoms.filter(|atom| !held.iter().any(|own| own.covers(atom))).collect()
 }
 
-/// What [`missing`] finds of a client's rules, as far as an answer has room. `None`: it would take seconds to tell.
+/// [`missing`] for a client's rules, limited to what fits in a response. `None` if the check would take
+/// seconds.
 fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
-    /// Bytes of rules that may be looked through: those of 2,000 rules for each of 20,000 atoms.
+    /// The work limit, in bytes of rules scanned: 2,000 rules for each of 20,000 atoms.
     const WORK: u64 = 1 << 33;
-    /// Making an atom costs as much as looking through it so often.
+    /// Creating an atom costs as much as scanning it this many times.
     const MAKING: usize = 16;
     let weights: Vec<usize> = held.iter().map(Rule::weight).collect();
     let (mut missing, mut work, mut room) = (Vec::new(), 0, Room::new());
@@ -53,8 +54,8 @@ pub fn confirm_no_escalation(
     let (held, errors) = rbac.rules_for(user, namespace);
     let Some(missing) = missing_within_limits(&held, wanted) else {
         return Err(format!(
-            "the rules combine too many verbs, groups, resources and names to tell whether user {:?} holds them all; \
-             split the role, or have it written by somebody who may `escalate` and `bind`",
+            "the rules combine too many verbs, groups, resources and names to tell whether user {:?} \
+             holds them all; split the role, or write it as a user who may `escalate` and `bind`",
             user.name
         ));
     };
@@ -110,7 +111,7 @@ pub fn check_role_write(
 /// Why a binding may not be written.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The role is not there, so nobody knows what it would grant.
+    /// The role does not exist, so its permissions are unknown.
     NoSuchRole,
     /// Upstream's text.
     Escalation(String),

@@ -1,4 +1,4 @@
-//! Roles and bindings, found by subject. Pure: objects in, decisions out.
+//! An index of roles and bindings by subject. Pure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -10,7 +10,7 @@ use super::Rule;
 use crate::authorization::{Attributes, Decision, Reason};
 use crate::request::UserInfo;
 
-/// Who a binding is for. A service account is kept as the user name that it has.
+/// A binding's subject. A service account is stored as its user name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     User(String),
@@ -18,7 +18,7 @@ pub enum Subject {
     ServiceAccount { namespace: String, name: String },
 }
 
-/// Which role a binding hands out.
+/// The role that a binding grants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleRef {
     /// `Role`, `ClusterRole` or something else, which is an error at every decision.
@@ -40,7 +40,7 @@ fn text<'a>(value: &'a Value, key: &str) -> &'a str {
 }
 
 impl Binding {
-    /// From the stored object. Subjects of unknown kinds match nobody and are left out.
+    /// Reads a stored binding. Subjects of unknown kinds match no user and are dropped.
     pub fn from_value(object: &Value) -> Self {
         let metadata = &object["metadata"];
         let namespace = text(metadata, "namespace").to_owned();
@@ -69,7 +69,7 @@ impl Binding {
         Self { name: text(metadata, "name").to_owned(), namespace, role, subjects }
     }
 
-    /// `RoleBinding "name/namespace" of Role "r" to User "u"`, the words of an access review.
+    /// Writes `RoleBinding "name/namespace" of Role "r" to User "u"`, the wording of an access review.
     pub fn describe(&self, subject: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.namespace.is_empty() {
             write!(f, "ClusterRoleBinding {:?}", self.name)?;
@@ -132,7 +132,7 @@ impl Bindings {
         }
     }
 
-    /// The bindings for a user. One that names the user twice comes twice; that changes no decision.
+    /// The bindings for a user. One that names the user twice is returned twice, which changes no decision.
     fn of<'a>(&'a self, user: &'a UserInfo) -> impl Iterator<Item = &'a (Arc<Binding>, usize)> {
         let by_group = user.groups.iter().filter_map(|g| self.groups.get(g));
         self.users.get(&user.name).into_iter().chain(by_group).flat_map(BTreeMap::values)
@@ -149,7 +149,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// Takes the object of a role (namespace empty: a ClusterRole) in, or with `None` out.
+    /// Sets a role's rules, or removes the role for `None`. An empty namespace means a ClusterRole.
     pub fn set_role(&mut self, namespace: &str, name: &str, rules: Option<Vec<Rule>>) {
         let roles = match namespace {
             "" => &mut self.cluster_roles,
@@ -164,7 +164,7 @@ impl Index {
         }
     }
 
-    /// Takes a binding in (namespace empty: a ClusterRoleBinding), or with `None` out.
+    /// Sets a binding, or removes it for `None`. An empty namespace means a ClusterRoleBinding.
     pub fn set_binding(&mut self, namespace: &str, name: &str, binding: Option<Binding>) {
         let bindings = match namespace {
             "" => &mut self.cluster,
@@ -219,10 +219,10 @@ impl Index {
         })
     }
 
-    /// Everything a user may do in a namespace, and what could not be found out.
+    /// All of a user's rules in a namespace, and any resolution error.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Option<String>) {
         let (mut rules, mut errors) = (Vec::new(), Vec::new());
-        // A role is told once: it may be large, and bound thousands of times.
+        // List each role once: it may be large, and bound thousands of times.
         let mut seen = std::collections::BTreeSet::new();
         for (binding, _) in self.bindings(user, namespace) {
             match self.rules(&binding.role, &binding.namespace) {
@@ -235,7 +235,7 @@ impl Index {
     }
 }
 
-/// Go's aggregate error: one stands alone, several in brackets, no text twice.
+/// Formats like Go's aggregate error: one error alone, several in brackets, without duplicates.
 fn aggregate(errors: Vec<String>) -> Option<String> {
     let mut unique: Vec<String> = Vec::new();
     for error in errors {

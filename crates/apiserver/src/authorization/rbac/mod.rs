@@ -1,8 +1,8 @@
-//! Role based access control: the stored roles and bindings, indexed by subject.
+//! The RBAC authorizer: the stored roles and bindings, indexed by subject.
 //!
-//! [`Rule`]s are compared as upstream's `evaluation_helpers.go` compares them; [`Index`] is the compiled state,
-//! pure; [`Rbac`] is one index that readers and the store's follower share. [`escalation`] answers whether
-//! somebody may hand out a role.
+//! [`Rule`]s match as in upstream's `evaluation_helpers.go`. [`Index`] is the pure compiled state, and
+//! [`Rbac`] shares one index between readers and the store watcher. [`escalation`] checks whether a user may
+//! grant a role.
 
 pub mod escalation;
 mod index;
@@ -26,8 +26,8 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 pub struct Rbac(RwLock<Index>);
 
 impl Rbac {
-    /// Takes note of an object of `clusterroles`, `roles`, `clusterrolebindings` or `rolebindings`; `None` when
-    /// it is gone.
+    /// Updates the index for an object of `clusterroles`, `roles`, `clusterrolebindings` or `rolebindings`;
+    /// `None` if it was deleted.
     pub fn observe(&self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
         match resource {

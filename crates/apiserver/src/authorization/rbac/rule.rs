@@ -73,7 +73,7 @@ impl Rule {
         Self { verbs: boxed(verbs), urls: boxed(urls), ..Self::default() }.with_bits()
     }
 
-    /// From the JSON form; what is not a list of strings is absent.
+    /// Reads the JSON form. A field that is not a list of strings counts as absent.
     pub fn from_value(value: &Value) -> Self {
         let list = |key: &str| {
             let items = value.get(key).and_then(Value::as_array).map(List::as_slice).unwrap_or_default();
@@ -139,10 +139,10 @@ impl Rule {
         self.groups.iter().any(|g| &**g == "*" || &**g == group)
     }
 
-    /// The smallest rules that together say the same: one group, resource, verb and name each.
-    /// They come one by one: four lists of a hundred make a hundred million.
+    /// Splits the rule into atoms of one group, resource, verb and name each. They are produced lazily,
+    /// because four lists of a hundred give a hundred million.
     pub(super) fn breakdown(&self) -> impl Iterator<Item = Self> {
-        // Without verbs there are none, however many pairs.
+        // A rule without verbs has no atoms, so skip iterating the pairs.
         let groups = self.groups.iter().filter(|_| !self.verbs.is_empty());
         let pairs = groups.flat_map(|group| self.resources.iter().map(move |resource| (group, resource)));
         let of_resources = pairs.flat_map(move |(group, resource)| {
@@ -160,7 +160,7 @@ impl Rule {
         of_resources.chain(of_urls)
     }
 
-    /// About how many bytes it has.
+    /// The approximate size in bytes.
     pub(super) fn weight(&self) -> usize {
         let lists = [&self.verbs, &self.groups, &self.resources, &self.names, &self.urls];
         size_of::<Self>()

@@ -1,4 +1,4 @@
-//! Decisions, positive and negative, after upstream's `rbac_test.go`, `rule_test.go` and
+//! Tests of allowed and denied requests, based on upstream's `rbac_test.go`, `rule_test.go` and
 //! `policy_comparator_test.go`.
 
 use tree::json;
@@ -247,7 +247,7 @@ fn rules_that_multiply_are_refused_and_not_unfolded() {
         confirm(json!({"verbs": any, "apiGroups": any, "resources": any, "resourceNames": any})).unwrap_err();
     assert!(told.contains("not currently held") && told.len() < 1 << 20, "{told:.300}");
 
-    // She holds each of these, and long names use up the work sooner.
+    // The user holds each of these, and long names reach the work limit sooner.
     let long = words(&|n| format!("{n:01000}"));
     let [verbs, groups, pods] = ["get", "", "pods"].map(|word| words(&|_| word.to_owned()));
     let held = |verbs: &[String], groups: &[String], pods: &[String]| {

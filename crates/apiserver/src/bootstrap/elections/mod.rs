@@ -1,5 +1,5 @@
-//! The feature CoordinatedLeaderElection (KEP-4355): components do not race for a Lease. They stand as LeaseCandidates, and
-//! one of the API servers gives it to the best of them.
+//! Coordinated leader election (the CoordinatedLeaderElection feature, KEP-4355). Components register as
+//! LeaseCandidates instead of racing for a Lease, and one API server assigns the Lease to the best candidate.
 
 mod plan;
 
@@ -26,17 +26,17 @@ use crate::server::ApiServer;
 pub const GATE: &str = "CoordinatedLeaderElection";
 const GROUP: &str = "coordination.k8s.io";
 
-/// Between two looks at all elections. Nothing is watched: Leases run out without an event, and most of those that change
-/// are nodes'.
+/// The polling interval for all elections. Nothing is watched: Leases expire without an event, and most Lease
+/// changes are node heartbeats.
 const ROUND: Duration = Duration::from_secs(1);
-/// An election whose write was refused rests for up to so many rounds.
+/// After a failed write, an election backs off for up to this many rounds.
 const REST: u64 = 5;
-/// Candidates that are gone are taken away every so many rounds.
+/// Expired candidates are deleted at this interval, in rounds.
 const COLLECT: u64 = 1800;
-/// So many candidates are asked together: flow control does not hold back the server's own requests.
+/// Maximum concurrent pings. Flow control does not limit the server's own requests.
 const AT_ONCE: usize = 16;
 
-/// Holds the elections whenever this is the server that does, until it ends.
+/// Runs the elections whenever this server leads, until shutdown.
 pub(super) async fn keep(server: Arc<ApiServer>) {
     let mut config = server.settings.coordinator.clone();
     config.identity = format!("{}_{}", server.settings.hostname, meta::uid(&*server.entropy));
@@ -53,13 +53,13 @@ async fn lead(server: Arc<ApiServer>, leading: CancellationToken) {
     leading.run_until_cancelled(namespaces(&server)).await;
 }
 
-/// Keeps a task for each namespace that has candidates. An answer counts for a few seconds only, so an election that had
-/// to wait for the many or slow writes of another namespace would never end.
+/// Runs one task per namespace with candidates. A ping response is valid for only a few seconds, so an
+/// election that waited for many or slow writes of another namespace would never finish.
 async fn namespaces(server: &Arc<ApiServer>) {
     let resources =
         (api::resource(GROUP, "v1beta1", "leasecandidates"), api::resource(GROUP, "v1", "leases"));
     let (Some(candidates), Some(leases)) = resources else { return };
-    // They end when this is dropped.
+    // Dropping the set aborts the tasks.
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
     for round in 0_u64.. {
@@ -75,7 +75,7 @@ async fn namespaces(server: &Arc<ApiServer>) {
     }
 }
 
-/// Holds the elections of a namespace, as long as it has candidates.
+/// Runs the elections of a namespace while it has candidates.
 async fn rounds(
     server: Arc<ApiServer>,
     (candidates, leases): (&'static Resource, &'static Resource),
@@ -97,7 +97,7 @@ async fn rounds(
             {
                 resting.insert(name.to_owned());
             }
-            // Most steps wait for nothing.
+            // Most steps never await anything, so yield explicitly.
             tokio::task::yield_now().await;
         }
         if round.is_multiple_of(COLLECT) {
@@ -118,7 +118,8 @@ async fn step(
     standing: &[&Value],
 ) -> Result<(), Status> {
     let lease = server.storage.read(leases, namespace, name)?;
-    // Each write names the version that it was planned from: a renewal that comes between is not overwritten.
+    // Each write carries the resourceVersion that it was planned from, so it cannot overwrite a concurrent
+    // renewal.
     match plan::plan(standing, lease.as_ref(), server.clock.now()) {
         Plan::Nothing => Ok(()),
         Plan::Ping(pings) => {
@@ -133,17 +134,17 @@ async fn step(
     }
 }
 
-/// Deletes a candidate, unless it has just come back.
+/// Deletes a candidate, unless it has just been renewed.
 async fn collect(server: &Arc<ApiServer>, candidates: &Resource, candidate: &Value) -> Result<(), Status> {
     write(server, candidates, Method::DELETE, candidate).await
 }
 
-/// Tells of a failure. That somebody else was quicker is none: the next round sees what they did.
+/// Logs a failure. A lost race is not one, because the next round sees the other write.
 fn has_failed(done: Result<(), Status>) -> bool {
     let Err(status) = done else { return false };
     let is_race = status.is_conflict() || status.is_already_exists() || status.is_not_found();
     if !is_race {
-        tracing::warn!(error = %status, "holding an election for a Lease");
+        tracing::warn!(error = %status, "coordinated leader election failed for a Lease");
     }
     !is_race
 }

@@ -1,5 +1,5 @@
-//! One step in the election for one Lease. All that it goes by is in the Lease and its candidates, so another server can
-//! take the next.
+//! Plans one step of the election for one Lease. All state is in the Lease and its candidates, so another
+//! server can take the next step.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,25 +13,26 @@ use tree::{Value, json};
 
 /// Times are in microseconds here.
 const SECOND: i64 = 1_000_000;
-/// How long a candidate has for its answer, and how long that counts.
+/// How long a candidate has to respond to a ping, and how long the response is valid.
 const ANSWER: i64 = 5 * SECOND;
-/// A candidate that has been silent for so long is none. After half of it, it is asked.
+/// A candidate expires after this long without renewal. It is pinged after half that time.
 const SILENCE: i64 = 30 * 60 * SECOND;
-/// Seconds in which the one elected has to take the Lease up.
+/// Seconds in which the elected candidate must start renewing the Lease.
 const FIRST_TERM: i64 = 5;
-/// Of a Lease's name, and of a version that is read. A candidate may hold a megabyte of either, and is looked at every second.
+/// Maximum length of a Lease name or a version. Either field can hold a megabyte, and candidates are read
+/// every second.
 const LONGEST: usize = 253;
 
 #[derive(Debug, PartialEq)]
 pub enum Plan {
     Nothing,
-    /// Writes these candidates, which asks them whether they are still there.
+    /// Update these candidates to check that they are alive.
     Ping(Vec<Value>),
     Create(Value),
     Update(Value),
 }
 
-/// Who stands for which Lease, of the candidates of one namespace.
+/// Groups the candidates of one namespace by Lease.
 pub fn elections(all: &[Arc<Value>], now: Timestamp) -> BTreeMap<&str, Vec<&Value>> {
     let mut out: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for candidate in all {
@@ -59,7 +60,8 @@ pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Pla
         } else if !owes_answer {
             asks = true;
         }
-        // Also one whose answer is about to run out: else each look may find another to ask, for ever.
+        // Also ping a candidate whose response is about to expire. Otherwise every round could find another
+        // one to ping, forever.
         if !owes_answer && renewed > ANSWER / 2 {
             to_ask.push(candidate);
         }
@@ -80,7 +82,7 @@ pub fn is_gone(candidate: &Value, now: Timestamp) -> bool {
     age(candidate, "renewTime", now) > SILENCE
 }
 
-/// The Lease is held, nobody better is known, and nobody is due to be asked.
+/// Whether the Lease is held, no better candidate is known, and no ping is due.
 fn is_settled(candidates: &[&Value], lease: &Value, now: Timestamp) -> bool {
     let holder = text(&lease["spec"], "holderIdentity");
     !is_free(lease, now)
@@ -96,7 +98,7 @@ fn elect(answered: &[&Value], lease: Option<&Value>, now: Timestamp) -> Option<P
             "spec": {"leaseDurationSeconds": FIRST_TERM, "renewTime": time::format_micro(now)}})
     });
     new["spec"]["strategy"] = strategy.into();
-    // By any other strategy, its own controller chooses.
+    // Any other strategy is implemented by its own controller.
     let best = oldest(answered).filter(|_| strategy == OLDEST);
     if let Some(best) = best.filter(|best| *best != text(&new["spec"], "holderIdentity")) {
         if is_free(&new, now) {
@@ -107,7 +109,7 @@ fn elect(answered: &[&Value], lease: Option<&Value>, now: Timestamp) -> Option<P
             spec.insert("leaseDurationSeconds".into(), FIRST_TERM.into());
             spec.insert("renewTime".into(), time::format_micro(now).into());
         } else {
-            // The holder is asked to give way: taking the Lease from it would make two leaders.
+            // Ask the holder to step down. Taking the Lease from it would create two leaders.
             new["spec"]["preferredHolder"] = best.into();
         }
     }
@@ -123,7 +125,7 @@ fn is_free(lease: &Value, now: Timestamp) -> bool {
         || seconds.is_none_or(|seconds| age(lease, "renewTime", now) > seconds.saturating_mul(SECOND))
 }
 
-/// What the newest programs among the candidates ask for; `None` if they differ.
+/// The strategy of the candidates with the newest binary version; `None` if they disagree.
 fn strategy<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
     let newest = candidates.iter().copied().max_by(|a, b| order(a, b, "binaryVersion"))?;
     let wanted = text(&newest["spec"], "strategy");
@@ -131,7 +133,8 @@ fn strategy<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
     peers.all(|peer| text(&peer["spec"], "strategy") == wanted).then_some(wanted)
 }
 
-/// The name of the one that acts as the oldest version; among equals the oldest program, then who came first.
+/// The name of the candidate with the oldest emulation version. Ties go to the oldest binary version, then to
+/// the earliest candidate.
 fn oldest<'a>(candidates: &[&'a Value]) -> Option<&'a str> {
     let able = candidates.iter().copied().filter(|one| !text(&one["spec"], "emulationVersion").is_empty());
     let best = able.min_by(|a, b| {
@@ -145,12 +148,13 @@ fn order(one: &Value, other: &Value, field: &str) -> Ordering {
     version(text(&one["spec"], field)).compare(&version(text(&other["spec"], field)))
 }
 
-/// 0.0.0 for what is none, or too long: the best so far is read anew for each of the others.
+/// 0.0.0 for an invalid or overlong version. The best candidate's version is parsed again for each
+/// comparison.
 fn version(given: &str) -> Version<'_> {
     if given.len() > LONGEST { Version::default() } else { Version::parse(given).unwrap_or_default() }
 }
 
-/// How long ago a time in the spec is; for ever if there is none.
+/// The age of a timestamp in the spec; infinite if it is absent.
 fn age(object: &Value, field: &str, now: Timestamp) -> i64 {
     let at = time::timestamp(text(&object["spec"], field));
     at.map_or(i64::MAX, |at| now.as_microsecond() - at.as_microsecond())
@@ -166,7 +170,7 @@ mod tests {
         time::format_micro(Timestamp::from_second(NOW - seconds).unwrap())
     }
 
-    /// Of version 1.`minor`, heard of and asked so many seconds ago.
+    /// A candidate of version 1.`minor`, renewed and pinged the given number of seconds ago.
     fn candidate(name: &str, minor: u32, renewed: i64, asked: Option<i64>) -> Value {
         let version = format!("1.{minor}.0");
         json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"leaseName": "l", "strategy": OLDEST,
@@ -221,7 +225,7 @@ mod tests {
         check(&[&a, &candidate("b", 9, 60, Some(4))], None, "");
         check(&[&a, &candidate("b", 9, 60, Some(5))], None, "create a>");
         check(&[&candidate("b", 9, 60, Some(5))], None, "");
-        // While all is well, only those that would soon be taken for gone make an election.
+        // While the Lease is healthy, only candidates that are about to expire trigger an election.
         check(&[&a, &candidate("c", 11, 900, None)], held("a", 1), "");
         check(&[&a, &candidate("c", 11, 901, None)], held("a", 1), "ping c");
         let gone = |seconds| is_gone(&candidate("a", 1, seconds, None), Timestamp::from_second(NOW).unwrap());
@@ -233,7 +237,7 @@ mod tests {
         let mut all: Vec<Value> = (1..=5).map(|n| candidate(&n.to_string(), 9, n, None)).collect();
         let standing: Vec<&Value> = all.iter().collect();
         let Plan::Ping(asked) = plan(&standing, None, Timestamp::from_second(NOW).unwrap()) else {
-            panic!("nobody is asked")
+            panic!("no candidate is pinged")
         };
         for one in &mut all {
             if asked.iter().any(|ping| ping["metadata"] == one["metadata"]) {

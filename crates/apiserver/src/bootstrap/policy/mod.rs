@@ -1,7 +1,7 @@
-//! The roles and bindings that every cluster begins with, as data.
+//! The default RBAC roles and bindings, as data.
 //!
-//! The texts beside this file hold upstream's policy (`bootstrappolicy`, its v1.36 test data). A line at the
-//! margin begins an object, indented ones are its rules or subjects:
+//! The text files in this folder hold upstream's policy (`bootstrappolicy`, its v1.36 test data). An
+//! unindented line begins an object, and indented lines are its rules or subjects:
 //!
 //! ```text
 //! role [namespace/]name [part-of group...] [sum-of group...]
@@ -9,10 +9,10 @@
 //!   verb,verb urls /path /path
 //! binding [namespace/]name Role|ClusterRole role
 //!   User|Group name  or  ServiceAccount namespace/name
-//! gate Feature                                                     what follows is there only with it
+//! gate Feature                                                     what follows needs this feature
 //! ```
 //!
-//! `part-of view` gives a role the label by which the aggregated role `view` (`sum-of view`) finds it.
+//! `part-of view` gives a role the label that the aggregated role `view` (`sum-of view`) selects.
 
 use tree::{Map, Value, json};
 
