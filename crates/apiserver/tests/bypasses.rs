@@ -132,7 +132,7 @@ async fn a_node_reaches_nothing_through_what_it_writes() {
     w.patch("merge", "/api/v1/nodes/one/status", json!({"status": {"addresses": [address]}})).await.ok();
     let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "one", "containers": [{"name": "c", "image": "i"}]}});
     w.post("/api/v1/namespaces/default/pods", pod).await.ok();
-    assert!(w.get("/api/v1/namespaces/default/pods/p/log").await.fault().2.ends_with("is no host"));
+    assert!(w.get("/api/v1/namespaces/default/pods/p/log").await.fault().2.ends_with("is not a valid host"));
 }
 
 #[tokio::test]

@@ -410,7 +410,7 @@ async fn redirects_are_followed_and_a_token_stays_with_its_server() {
     get("moved?/claims").await.unwrap();
     assert!(get("moved").await.unwrap_err().contains("too many redirects"));
     let elsewhere = get(&format!("moved?{}/claims", other.url)).await.unwrap_err();
-    assert!(elsewhere.contains("an answer of 401"), "{elsewhere}");
+    assert!(elsewhere.contains("unexpected status 401"), "{elsewhere}");
 }
 
 #[tokio::test]
@@ -648,7 +648,7 @@ async fn rights_that_a_webhook_knows() {
         ("yes", 200, ""),
         ("never", 403, "in the namespace \\\"n\\\": never"),
         ("both", 500, "both allow and deny response"),
-        ("quoted", 500, "reading the answer"),
+        ("quoted", 500, "failed to decode the response"),
         ("ill", 500, "Internal Server Error: \"/api/v1/namespaces/n/configmaps\": Post"),
         ("else", 403, "who?"),
     ] {

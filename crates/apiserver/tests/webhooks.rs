@@ -828,7 +828,7 @@ async fn managed_fields_that_a_hook_spoils_are_put_back() {
     configure(&w, "mutating", "m", vec![hook(hooks.url("m"), json!({}))].into()).await;
     let answer = w.post(MAPS, config_map("a", &[("a", "b")])).await;
     assert_eq!(answer.ok()["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1");
-    assert!(answer.headers["warning"].to_str().unwrap().contains("has spoilt .metadata.managedFields"));
+    assert!(answer.headers["warning"].to_str().unwrap().contains("corrupted .metadata.managedFields"));
 }
 
 #[tokio::test]
