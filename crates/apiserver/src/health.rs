@@ -1,15 +1,14 @@
 //! The health endpoints `/livez`, `/readyz` and `/healthz`, and their named checks (upstream's
 //! `apiserver/pkg/server/healthz`).
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use http::{HeaderValue, Response, header};
 
-use crate::bootstrap;
+use crate::body::Body;
 use crate::request::{Query, RequestInfo};
-use crate::response;
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
+use crate::{bootstrap, response};
 
 /// A health check, which returns the reason if it fails.
 type Check = fn(&ApiServer) -> Result<(), String>;

@@ -30,18 +30,21 @@ pub mod aggregator;
 pub mod audit;
 pub mod authentication;
 pub mod authorization;
+pub mod body;
 pub mod bootstrap;
 pub mod connection;
-pub mod custom;
+pub mod crd;
 pub mod discovery;
 pub mod encryption;
 mod flights;
+pub mod flowcontrol;
 mod handlers;
 pub mod health;
 pub mod metrics;
 pub mod metrics_api;
 pub mod negotiation;
 pub mod openapi;
+pub mod options;
 pub mod proxy;
 pub mod registry;
 pub mod remote;
@@ -52,8 +55,6 @@ pub mod storage;
 mod streaming;
 pub mod webhook;
 mod zpages;
-
-pub use handlers::options;
 
 /// Builds a future in a separate stack frame, and boxes it.
 ///

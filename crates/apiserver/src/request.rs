@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use apimachinery::percent;
 
-use crate::handlers::options::{DeleteOptions, WriteOptions};
+use crate::options::{DeleteOptions, WriteOptions};
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

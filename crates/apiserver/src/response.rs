@@ -10,11 +10,9 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use tree::Value;
 
-use crate::{
-    negotiation::{Format, Output},
-    server::{Body, body, line},
-    storage,
-};
+use crate::body::{Body, body, line};
+use crate::negotiation::{Format, Output};
+use crate::storage;
 
 /// Bodies of at least this size are compressed if the client accepts gzip (upstream's
 /// `defaultGzipThresholdBytes`).
@@ -25,7 +23,7 @@ const USUAL_HEADERS: usize = 8;
 
 /// Boxes a body from hyper.
 pub fn incoming(incoming: hyper::body::Incoming) -> Body {
-    crate::server::drained(incoming.map_err(Into::into).boxed_unsync())
+    crate::body::drained(incoming.map_err(Into::into).boxed_unsync())
 }
 
 /// Reads a request body of up to `limit` bytes.

@@ -5,10 +5,11 @@ use apimachinery::version::{GIT_VERSION, RELEASE};
 use http::{HeaderMap, Response, header};
 use tree::{Map, Value, json};
 
+use crate::body::Body;
 use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
 
 const COMPONENT: &str = "apiserver";
 const GROUP: &str = "config.k8s.io";

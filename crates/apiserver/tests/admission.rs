@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use apimachinery::clock::Entropy;
 use apiserver::authentication;
+use apiserver::body::body;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Config, Peer, body};
+use apiserver::server::{ApiServer, Config, Peer};
 use futures::future::join_all;
 use http::Request;
 use tree::{List, Map, Value, json};

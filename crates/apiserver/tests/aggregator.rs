@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use apiserver::aggregator;
 use apiserver::authentication::request_header::{Names, Verifier};
+use apiserver::body::Body;
 use apiserver::connection::{Address, Server, Way, trust::Trust};
 use apiserver::request::UserInfo;
 use apiserver::response;
-use apiserver::server::{Body, Peer, tls};
+use apiserver::server::{Peer, tls};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -419,7 +420,7 @@ async fn an_extension_server() {
         .header("x-remote-user", "root")
         .header("x-remote-extra-more", "x")
         .header("content-type", "application/json")
-        .body(apiserver::server::body("{\"a\":1}"))
+        .body(apiserver::body::body("{\"a\":1}"))
         .unwrap();
     let answer = e.handle(user, request).await;
     assert_eq!(answer.status(), 201);
@@ -436,7 +437,7 @@ async fn an_extension_server() {
     // A request is authorized before it is forwarded.
     let before = e.seen.lock().unwrap().len();
     let nobody = UserInfo::new("nobody", &["system:authenticated"]);
-    let request = Request::get(THINGS).body(apiserver::server::body("")).unwrap();
+    let request = Request::get(THINGS).body(apiserver::body::body("")).unwrap();
     let answer = e.handle(nobody, request).await;
     assert_eq!(answer.status(), 403);
     let asked = e.seen.lock().unwrap()[before..].iter().filter(|(line, _)| line.contains(THINGS)).count();
@@ -560,7 +561,7 @@ async fn what_goes_on_is_what_was_authorized() {
     }
     let request = request.header("authorization", "Bearer root-token").header("x-forwarded-for", "192.0.2.1");
     let peer = Peer::Tls { address: ([192, 0, 2, 2], 1).into(), certificates: [].into() };
-    let answer = e.world.server.handle(peer, request.body(apiserver::server::body("")).unwrap()).await;
+    let answer = e.world.server.handle(peer, request.body(apiserver::body::body("")).unwrap()).await;
     let headers = e.last(&format!("GET {V1}/other?fieldSelector=a%3Db%3B%25zz"));
     assert!(!unsaid.iter().any(|name| headers.contains_key(*name)), "{headers:?}");
     assert_eq!(headers["x-forwarded-for"], "192.0.2.1, 192.0.2.2");
@@ -792,7 +793,7 @@ async fn a_read_that_meets_the_end_of_a_kept_connection_is_sent_again() {
     let trust = Trust { anybody: true, ..Trust::default() };
     let server = Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, false));
     for (method, is_answered) in [("GET", true), ("GET", true), ("DELETE", false)] {
-        let request = Request::builder().method(method).body(apiserver::server::body("")).unwrap();
+        let request = Request::builder().method(method).body(apiserver::body::body("")).unwrap();
         assert_eq!(server.send(&to, &|| Ok(to.clone()), request).await.is_ok(), is_answered, "{method}");
     }
 }
@@ -801,7 +802,7 @@ async fn a_read_that_meets_the_end_of_a_kept_connection_is_sent_again() {
 async fn a_server_that_allows_few_streams_gets_more_connections() {
     let (server, to, connections) = endless_server(2, Vec::new()).await;
     let locate = || Ok::<_, String>(to.clone());
-    let get = || Request::get("/silent").body(apiserver::server::body("")).unwrap();
+    let get = || Request::get("/silent").body(apiserver::body::body("")).unwrap();
     let mut watches = Vec::new();
     for (more, expect) in [(1, 1), (8, 5), (1, 5), (1, 6)] {
         let asked = futures::future::join_all((0..more).map(|_| server.send(&to, &locate, get())));
@@ -817,7 +818,7 @@ async fn endpoints_that_take_turns_keep_their_connections() {
     let locate = || Ok::<_, String>(at.clone());
     for host in ["one", "two", "one", "two"] {
         let to = Address { host: host.into(), port: 443 };
-        let request = Request::get("/silent").body(apiserver::server::body("")).unwrap();
+        let request = Request::get("/silent").body(apiserver::body::body("")).unwrap();
         assert!(server.send(&to, &locate, request).await.is_ok());
     }
     assert_eq!(connections.load(Ordering::SeqCst), 2);
@@ -835,7 +836,7 @@ async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
         let (server, to, connections) = endless_server(100, frames).await;
         let locate = || Ok::<_, String>(to.clone());
         let request = Request::delete("/a?b=c").header(header::HOST, "h").header("x-who", "me");
-        let request = request.body(apiserver::server::body(content)).unwrap();
+        let request = request.body(apiserver::body::body(content)).unwrap();
         let answer = server.send(&to, &locate, request).await.ok();
         let asked = answer.as_ref().map(|answer| answer.headers()["x-asked"].to_str().unwrap());
         assert_eq!(asked, is_answered.then_some(r#"DELETE https://h/a?b=c Some("me")"#));
@@ -848,7 +849,7 @@ async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
 async fn answers_that_nobody_reads_hold_up_no_others() {
     let (server, to, _) = endless_server(100, Vec::new()).await;
     let locate = || Ok::<_, String>(to.clone());
-    let get = |path: &str| Request::get(path).body(apiserver::server::body("")).unwrap();
+    let get = |path: &str| Request::get(path).body(apiserver::body::body("")).unwrap();
     let mut unread = Vec::new();
     for _ in 0..8 {
         unread.push(server.send(&to, &locate, get("/loud")).await.unwrap());

@@ -4,9 +4,10 @@ use std::convert::Infallible;
 
 use apiserver::audit::{Auditor, Entry, Mode, Policy, Sink};
 use apiserver::authentication;
+use apiserver::body::body;
 use apiserver::request::UserInfo;
 use apiserver::response;
-use apiserver::server::{Config, Peer, body};
+use apiserver::server::{Config, Peer};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::Request;
@@ -308,7 +309,7 @@ async fn no_body_hides_from_the_log() {
 #[tokio::test]
 async fn who_hangs_up_is_recorded_all_the_same() {
     let (w, mut entries) = world("omitStages: [RequestReceived]\nrules: [{level: Metadata}]", Mode::Batch);
-    let never = futures::stream::pending::<Result<http_body::Frame<Bytes>, apiserver::server::BoxError>>();
+    let never = futures::stream::pending::<Result<http_body::Frame<Bytes>, apiserver::body::BoxError>>();
     let request = Request::post("/api/v1/namespaces").header("content-type", "application/json");
     let request = request.body(http_body_util::StreamBody::new(never).boxed_unsync()).unwrap();
     let admin = UserInfo::new("admin", &["system:masters"]);

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use apiserver::server::{Peer, Served, body, features::Gates};
+use apiserver::body::body;
+use apiserver::server::{Peer, Served, features::Gates};
 use http::Request;
 use http_body_util::BodyExt as _;
 use tree::{Value, json};
@@ -261,7 +262,7 @@ async fn two_limits_without_fairness() {
     let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
     let slow = futures::stream::once(async move {
         let _ = receiver.await;
-        Ok::<_, apiserver::server::BoxError>(http_body::Frame::data(bytes::Bytes::new()))
+        Ok::<_, apiserver::body::BoxError>(http_body::Frame::data(bytes::Bytes::new()))
     });
     let slow = http_body_util::BodyExt::boxed_unsync(http_body_util::StreamBody::new(slow));
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";

@@ -9,9 +9,10 @@ use std::time::Duration;
 use apiserver::authentication::{self, configuration, jwt, oidc, token_webhook};
 use apiserver::authorization::configuration::WebhookSettings;
 use apiserver::authorization::{Asked, Mode, webhook};
+use apiserver::body::body;
 use apiserver::connection::egress::{self, Egress};
 use apiserver::remote::{Endpoint, Reach};
-use apiserver::server::{Config, Peer, body, tls};
+use apiserver::server::{Config, Peer, tls};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Request, Response};
@@ -521,7 +522,7 @@ async fn tokens_that_a_webhook_knows() {
         .header("connection", "upgrade")
         .header("upgrade", "websocket")
         .header("sec-websocket-protocol", protocol);
-    let answer = world.server.handle(Peer::Plain, request.body(apiserver::server::body("")).unwrap()).await;
+    let answer = world.server.handle(Peer::Plain, request.body(apiserver::body::body("")).unwrap()).await;
     assert_eq!(answer.status(), 401);
     assert_eq!(who(&world, "number").await, None, "a non-string name is not treated as empty");
     assert_eq!(who(&world, "nulls").await.unwrap()["username"], "n");

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use apiserver::aggregator::peers::GATE;
 use apiserver::authentication::request_header::{Names, Verifier};
+use apiserver::body::body;
 use apiserver::connection::Address;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Config, Peer, Served, body, features::Gates, serve, tls};
+use apiserver::server::{ApiServer, Config, Peer, Served, features::Gates, serve, tls};
 use http::Request;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpListener;

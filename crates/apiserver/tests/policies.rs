@@ -1,8 +1,9 @@
 //! Tests of admission policies through the whole server, based on upstream's documentation and tests
 //! (`test/integration/apiserver/cel`, `plugin/policy/*/`).
 
+use apiserver::body::body;
 use apiserver::request::UserInfo;
-use apiserver::server::{Peer, body};
+use apiserver::server::Peer;
 use http::Request;
 use http_body_util::BodyExt as _;
 use tree::{Value, json};
@@ -568,7 +569,7 @@ async fn order() {
 #[tokio::test]
 async fn custom_kinds() {
     let w = World::new().await;
-    tokio::spawn(apiserver::custom::controller::keep(w.server.clone()));
+    tokio::spawn(apiserver::crd::controller::keep(w.server.clone()));
     for (plural, kind, scope) in [("widgets", "Widget", "Namespaced"), ("limits", "Limit", "Cluster")] {
         let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "n": {"type": "integer", "default": 7}}});
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {

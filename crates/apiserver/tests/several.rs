@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::server::{Peer, body};
+use apiserver::body::body;
+use apiserver::server::Peer;
 use etcd::mirror::{self, Mirror};
 use etcd::server::{self, Server, Tokens, Work};
 use futures::FutureExt as _;

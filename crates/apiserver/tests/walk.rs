@@ -314,8 +314,7 @@ async fn strangers_see_nothing() {
         let paths = [collection.clone(), format!("{collection}/x")].into_iter().chain(subs);
         for path in paths {
             for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
-                let request =
-                    Request::builder().method(method).uri(&path).body(apiserver::server::body("{}"));
+                let request = Request::builder().method(method).uri(&path).body(apiserver::body::body("{}"));
                 let response = world.server.handle(Peer::Plain, request.unwrap()).await;
                 assert_eq!(response.status(), 403, "{method} {path}");
             }

@@ -1,7 +1,7 @@
 //! Tests of watches.
 
 use apimachinery::codec::protobuf::{decode, envelope};
-use apiserver::server::Body;
+use apiserver::body::Body;
 use futures::future::join_all;
 use http_body_util::BodyExt;
 use tree::{Value, json};

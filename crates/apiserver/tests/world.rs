@@ -10,11 +10,10 @@ use std::{
 };
 
 use apimachinery::clock::{Clock, Entropy};
-use apiserver::{
-    authentication,
-    request::UserInfo,
-    server::{ApiServer, Body, Config, Peer, body},
-};
+use apiserver::authentication;
+use apiserver::body::{Body, body};
+use apiserver::request::UserInfo;
+use apiserver::server::{ApiServer, Config, Peer};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
 use jiff::Timestamp;

@@ -11,12 +11,13 @@
 //! recounted then would release usage that is in use, so a list waits for such writes ([`Ledger::written`]).
 //! Upstream's list does not wait, and this server does not know the pending writes of other servers.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use apimachinery::schema::Resource;
-use apimachinery::status::Status;
+use apimachinery::{schema::Resource, status::Status};
 use etcd::KeyValue;
 use futures::future::BoxFuture;
 use kinds::quota::{self, Limited, Object, Quota, Refusal, Request, Write};
@@ -24,8 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, forbidden};
-use crate::registry::core::resource_quota::write_used;
-use crate::registry::generic::Scope;
+use crate::registry::{core::resource_quota::write_used, generic::Scope};
 use crate::server::ApiServer;
 
 pub const NAME: &str = "ResourceQuota";
@@ -111,7 +111,7 @@ impl Ledger {
         let read = |value: &Value| {
             // Usage is computed from the `v1` form.
             let mut value = value.clone();
-            if a.version != "v1" && crate::custom::of(scope.resource).is_none() {
+            if a.version != "v1" && crate::crd::of(scope.resource).is_none() {
                 crate::registry::conversion::convert(
                     &mut value,
                     a.kind,

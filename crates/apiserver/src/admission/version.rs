@@ -5,11 +5,8 @@ use std::borrow::Cow;
 use apimachinery::{codec, gvk::GroupVersionKind, managed_fields, status::Status};
 use tree::Value;
 
-use crate::{
-    custom,
-    registry::{conversion, generic::Scope, scale},
-    storage,
-};
+use crate::registry::{conversion, generic::Scope, scale};
+use crate::{crd, storage};
 
 /// Converts the request's new or old object to `kind`. `Null` stays `Null`. In a scale request the object
 /// here is the workload, and its Scale is returned.
@@ -38,7 +35,7 @@ pub async fn shown<'v>(
 /// Whether a mutated object is still of `kind`. A built-in object need not state it: a hook that builds its
 /// patch by diffing against its own struct may remove `kind` and `apiVersion`.
 pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> bool {
-    let is_custom = custom::of(scope.resource).is_some() && !is_scale(scope);
+    let is_custom = crd::of(scope.resource).is_some() && !is_scale(scope);
     let says = |field: &str, expect: &str| match changed[field].as_str().unwrap_or_default() {
         "" => !is_custom,
         given => given == expect,
@@ -74,7 +71,7 @@ async fn converted(
     to: &GroupVersionKind,
 ) -> Result<Value, Status> {
     let api_version = to.group_version().to_string();
-    if custom::of(scope.resource).is_some() {
+    if crd::of(scope.resource).is_some() {
         object = scope.server.shown_in(scope.resource, object, &api_version).await?;
     } else {
         conversion::convert(&mut object, &to.kind, (&from.group, &from.version), (&to.group, &to.version));
@@ -89,9 +86,9 @@ fn settled(scope: &Scope<'_>, mut object: Value, kind: &GroupVersionKind) -> Res
     let own = match kind.kind == scope.resource.kind {
         true if has_other_version(scope, kind) => {
             found = scope.server.catalog.by_kind(&kind.group, &kind.version, &kind.kind);
-            found.as_deref().and_then(custom::of)
+            found.as_deref().and_then(crd::of)
         }
-        true => custom::of(scope.resource),
+        true => crd::of(scope.resource),
         false => None,
     };
     if let Some(custom) = own {

@@ -2,8 +2,7 @@
 //! becomes available and then once a minute, so that no client waits. The documents are untrusted: they are
 //! limited in size and read field by field.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, header};
@@ -11,10 +10,11 @@ use tokio::time::timeout;
 use tree::Value;
 
 use super::{Remote, Service, discovery, openapi};
+use crate::body::body;
 use crate::connection::{Address, Server};
 use crate::request::UserInfo;
 use crate::response;
-use crate::server::{ApiServer, body};
+use crate::server::ApiServer;
 
 /// Timeout for fetching one document.
 pub(super) const DISCOVERY: Duration = Duration::from_secs(5);

@@ -1,7 +1,6 @@
 //! Proxies requests to extension servers (upstream's `handler_proxy.go`).
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use apimachinery::percent;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
@@ -11,16 +10,17 @@ use streaming::splice;
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
-use super::resolve;
-use super::service::Reference;
-use super::{Aggregator, Service};
+use super::{Aggregator, Service, resolve, service::Reference};
+use crate::body::{Body, BoxError, body};
 use crate::connection::{Address, Server};
-use crate::proxy::backend::{clean_request, clean_response, is_upgrade};
-use crate::proxy::location::escape;
-use crate::proxy::service::locate;
+use crate::proxy::{
+    backend::{clean_request, clean_response, is_upgrade},
+    location::escape,
+    service::locate,
+};
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
-use crate::server::{ApiServer, Body, BoxError, Upgrade, body};
+use crate::server::{ApiServer, Upgrade};
 use crate::storage::scan;
 
 /// Discovery has a short timeout, because every client fetches all of it.

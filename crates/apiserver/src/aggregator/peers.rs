@@ -9,9 +9,11 @@
 //! peer's resources are remembered as long as its Lease exists: a 404 would tell the garbage collector that
 //! the objects are gone.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use client::Backoff;
@@ -21,14 +23,18 @@ use rustls::client::ResolvesClientCert;
 use tokio_util::sync::DropGuard;
 use tree::{List, Value, json};
 
-use super::documents::{self, Question};
-use super::merge::{self, items, name_of_group, text};
-use super::registration::GroupVersion;
-use super::{discovery, follow};
+use super::{
+    discovery,
+    documents::{self, Question},
+    follow,
+    merge::{self, items, name_of_group, text},
+    registration::GroupVersion,
+};
+use crate::body::Body;
 use crate::bootstrap::presence;
 use crate::connection::{Address, Server, Way, trust::Trust};
 use crate::request::{Query, RequestInfo, UserInfo};
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
 
 pub const GATE: &str = "UnknownVersionInteroperabilityProxy";
 

@@ -13,31 +13,38 @@ mod recorded;
 mod sink;
 mod webhook;
 
-use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
 
-use apimachinery::clock::Clock;
-use apimachinery::status::Status;
-use apimachinery::time::format_micro;
+use apimachinery::{clock::Clock, status::Status, time::format_micro};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{Request, Response};
 use tokio::sync::oneshot;
-use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 use tree::Value;
 
-use self::event::{Begun, Event};
+use self::{
+    event::{Begun, Event},
+    policy::{Stage, Wanted},
+    recorded::recorded,
+};
+use crate::authentication::impersonation::Impersonation;
+use crate::body::Body;
+use crate::request::{RequestInfo, UserInfo};
+
 pub use self::log_file::{AuditLog, Rotation};
 pub use self::policy::{Level, Policy};
-use self::policy::{Stage, Wanted};
-use self::recorded::recorded;
 pub use self::sink::{Entry, Mode, Sink};
 pub use self::webhook::{Batches, deliver};
-use crate::authentication::impersonation::Impersonation;
-use crate::request::{RequestInfo, UserInfo};
-use crate::server::Body;
 
 /// Maximum size in bytes of a response that is held back until its event is written.
 const HELD_BACK: usize = 1 << 20;
@@ -300,7 +307,7 @@ impl Trail {
             let _ = kept.await;
         }
         match whole {
-            Ok(bytes) => Response::from_parts(parts, crate::server::body(bytes)),
+            Ok(bytes) => Response::from_parts(parts, crate::body::body(bytes)),
             Err(_) => crate::response::text(502, "the response was interrupted"),
         }
     }

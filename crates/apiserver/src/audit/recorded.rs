@@ -1,13 +1,15 @@
 //! A body wrapper that captures the bytes, and reports them when the body ends.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 
-use crate::server::{Body, BoxError};
+use crate::body::{Body, BoxError};
 
 /// A longer body is not recorded at all.
 const LARGEST: usize = 64 << 20;

@@ -19,22 +19,27 @@ mod system;
 mod trust;
 mod writes;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use client::Backoff;
 use etcd::{KeyRange, Watch, WatchStream};
-use futures::FutureExt as _;
-use futures::future::{join_all, select_all};
+use futures::{
+    FutureExt as _,
+    future::{join_all, select_all},
+};
 use http::Method;
 use tokio::time::{Instant, sleep_until};
 use tree::{List, Value, json};
 
-use self::reconcile::Change;
-use self::writes::{apply, write, write_to};
+use self::{
+    reconcile::Change,
+    writes::{apply, write, write_to},
+};
 use crate::aggregator::peers;
 use crate::registry::core::service::{addresses, repair};
 use crate::server::{ApiServer, features::Gates};
@@ -144,7 +149,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     tokio::spawn(aggregator);
     peers::meet(server).await;
     tokio::spawn(peers::keep(server.clone()));
-    tokio::spawn(crate::custom::controller::keep(server.clone()));
+    tokio::spawn(crate::crd::controller::keep(server.clone()));
     if server.gates.enabled(elections::GATE) {
         tokio::spawn(elections::keep(server.clone()));
     }

@@ -2,22 +2,23 @@
 //! version in a StorageVersion, so that a migrator can tell whether all servers agree. The controller manager
 //! removes the entries of servers that are gone.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
-use api::apiserverinternal::v1alpha1::{ServerStorageVersion, StorageVersionStatus};
-use api::meta::v1::Time;
-use apimachinery::gvk;
-use apimachinery::schema::Resource;
-use apimachinery::status::Status;
+use api::{
+    apiserverinternal::v1alpha1::{ServerStorageVersion, StorageVersionStatus},
+    meta::v1::Time,
+};
+use apimachinery::{gvk, schema::Resource, status::Status};
 use futures::future::join_all;
 use http::Method;
 use jiff::Timestamp;
 use tree::{Value, json};
 
 use super::{ensure, presence, reconcile, writes::write_to};
-use crate::custom;
+use crate::crd;
 use crate::request::{RequestInfo, UserInfo};
 use crate::server::{ApiServer, Served};
 
@@ -114,7 +115,7 @@ async fn publish_one(
 pub fn hold_back(resource: &Resource, info: &RequestInfo, user: &UserInfo) -> Result<(), Status> {
     let stores = matches!(&*info.verb, "create" | "update" | "patch")
         && resource.storage.is_some()
-        && custom::of(resource).is_none();
+        && crd::of(resource).is_none();
     let is_needed = match (&*info.api_group, &*info.resource) {
         (GROUP, _) => true,
         ("coordination.k8s.io", "leases") => info.namespace == "kube-system",

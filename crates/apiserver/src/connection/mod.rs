@@ -13,27 +13,28 @@ mod socket;
 pub mod trust;
 pub mod wire;
 
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use http_plumbing::client::{Dials, Http1, Pool, RETRIES, Seat, is_turned_away};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
+use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::ClientConfig;
-use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, sign::CertifiedKey};
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::socket::{abstract_socket, grpc, unary};
 use self::trust::Trust;
+use crate::body::{Body, BoxError, body};
+
+pub(crate) use self::socket::{abstract_socket, grpc, unary};
 pub use self::wire::{Address, Way};
-use crate::server::{Body, BoxError, body};
 
 /// A connection is pinged after this much idle time, and closed if no reply comes within the timeout below.
 const SILENCE: Duration = Duration::from_secs(30);

@@ -5,10 +5,9 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use tree::{List, Value, json};
 
 use super::etag;
-use crate::custom;
+use crate::body::Body;
 use crate::negotiation::{Format, Output};
-use crate::response;
-use crate::server::Body;
+use crate::{crd, response};
 
 /// The response, or 304 if the client's ETag matches.
 pub fn answer(document: &Value, format: Format, headers: &HeaderMap) -> Response<Body> {
@@ -85,7 +84,7 @@ fn strings(list: &[Name]) -> Value {
 
 /// For built-in kinds, including subresources, a group and version equal to the parent's are omitted.
 fn kind(r: &Resource, group: &str, version: &str, kind: &str) -> Value {
-    let (group, version) = if (group, version) == (&*r.group, &*r.version) && custom::of(r).is_none() {
+    let (group, version) = if (group, version) == (&*r.group, &*r.version) && crd::of(r).is_none() {
         ("", "")
     } else {
         (group, version)
@@ -99,7 +98,7 @@ fn entry(r: &Resource) -> Value {
         "responseKind": kind(r, &r.group, &r.version, &r.kind),
         "scope": if r.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": &*r.singular,
-        "verbs": strings(&custom::shown_verbs(r)),
+        "verbs": strings(&crd::shown_verbs(r)),
     });
     if !r.short_names.is_empty() {
         out["shortNames"] = strings(&r.short_names);

@@ -1,11 +1,13 @@
 //! Unaggregated discovery, with one document per group and version: `APIVersions`, `APIGroupList`, `APIGroup`
 //! and `APIResourceList`.
 
-use apimachinery::gvk::api_version;
-use apimachinery::schema::{Resource, ResourceRef, Subresource};
+use apimachinery::{
+    gvk::api_version,
+    schema::{Resource, ResourceRef, Subresource},
+};
 use tree::{List, Map, Value, json};
 
-use crate::custom;
+use crate::crd;
 use crate::server::ApiServer;
 
 /// `/api`
@@ -58,7 +60,7 @@ pub fn resources(served: &[ResourceRef], group: &str, version: &str) -> Option<V
         list.push((resource.plural.to_string(), resource_entry(resource)));
         for sub in &resource.subresources {
             // A custom resource's subresources keep their order: status, then scale.
-            let place = if custom::of(resource).is_some() { "" } else { &*sub.name };
+            let place = if crd::of(resource).is_some() { "" } else { &*sub.name };
             list.push((format!("{}/{place}", resource.plural), subresource_entry(resource, sub)));
         }
     }
@@ -88,7 +90,7 @@ fn resource_entry(r: &Resource) -> Value {
     out.insert("singularName".into(), (&*r.singular).into());
     out.insert("namespaced".into(), r.namespaced.into());
     out.insert("kind".into(), (&*r.kind).into());
-    out.insert("verbs".into(), strings(&custom::shown_verbs(r)));
+    out.insert("verbs".into(), strings(&crd::shown_verbs(r)));
     if !r.short_names.is_empty() {
         out.insert("shortNames".into(), strings(&r.short_names));
     }

@@ -12,11 +12,11 @@ use sha2::{Digest, Sha512};
 use tree::{Value, json};
 
 use crate::authentication::issuer;
-use crate::health;
+use crate::body::Body;
 use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
-use crate::response;
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
+use crate::{health, response};
 
 /// `/` and `/version` are always indented, because scripts extract lines with `grep`.
 const INDENTED: Output = Output { pretty: true, ..Output::JSON };

@@ -11,18 +11,16 @@ use tree::{Value, json};
 use super::{
     Call,
     body::Expected,
-    options::{FieldValidation, WriteOptions},
     patched::{fits, settle},
 };
-use crate::{
-    custom,
-    registry::{
-        generic::{Outcome, Warnings},
-        managed_fields::AppliedTo,
-        meta, strategy,
-    },
-    storage::{LastApplied, keeps_written},
+use crate::crd;
+use crate::options::{FieldValidation, WriteOptions};
+use crate::registry::{
+    generic::{Outcome, Warnings},
+    managed_fields::AppliedTo,
+    meta, strategy,
 };
+use crate::storage::{LastApplied, keeps_written};
 
 /// Returns the outcome, and whether the object was created.
 pub(super) async fn apply(
@@ -55,7 +53,7 @@ pub(super) async fn apply(
         }
         let mut defaulted = &last.defaulted;
         if changed {
-            settle(custom::of(call.resource), expected, &mut object, defaulted)?;
+            settle(crd::of(call.resource), expected, &mut object, defaulted)?;
             let spec = strategy::of(call.resource).pod_spec.and_then(|pointer| object.pointer(pointer));
             defaulted = spec.unwrap_or(&Value::Null);
         }

@@ -10,14 +10,13 @@ use apimachinery::{
 use bytes::Bytes;
 use tree::{List, Value};
 
-use super::{Call, options::FieldValidation};
-use crate::{
-    custom::{self, Custom},
-    negotiation::{self, Format},
-    registry::generic::Warnings,
-    response,
-    server::Body,
-};
+use super::Call;
+use crate::body::Body;
+use crate::crd::{self, Custom};
+use crate::negotiation::{self, Format};
+use crate::options::FieldValidation;
+use crate::registry::generic::Warnings;
+use crate::response;
 
 /// The kind that a body must have.
 #[derive(Clone, Copy)]
@@ -68,7 +67,7 @@ impl Call<'_> {
         validation: FieldValidation,
     ) -> Result<Value, Status> {
         let format = negotiation::input(&self.headers)?;
-        if let Some(custom) = custom::of(self.resource).filter(|_| expected.is_of(self.resource)) {
+        if let Some(custom) = crd::of(self.resource).filter(|_| expected.is_of(self.resource)) {
             let value = decode_custom(custom, bytes, format, expected, validation, &self.warnings)?;
             self.trail.iter().for_each(|trail| trail.decoded(&value));
             return Ok(value);

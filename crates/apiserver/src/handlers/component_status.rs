@@ -11,17 +11,15 @@ use tree::{List, Value, json};
 
 use super::{
     Call,
-    options::ListOptions,
     table::{self, Shown},
     transform::{self, ListMeta},
 };
-use crate::{
-    connection::{Address, Way, once, trust::Trust},
-    health,
-    negotiation::{self, Transform},
-    response,
-    server::{ApiServer, Body, body},
-};
+use crate::body::{Body, body};
+use crate::connection::{Address, Way, once, trust::Trust};
+use crate::negotiation::{self, Transform};
+use crate::options::ListOptions;
+use crate::server::ApiServer;
+use crate::{health, response};
 
 const ETCD: &str = "etcd-0";
 /// The local `/healthz` ports of the components, used unless they run in this process.

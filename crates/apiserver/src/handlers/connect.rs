@@ -7,15 +7,12 @@ use http::{HeaderValue, Request, Response, header};
 use tree::{Value, json};
 
 use super::Call;
-use crate::{
-    authorization,
-    connection::Address,
-    proxy::{Route, backend::is_upgrade, location, log_options},
-    request::{Operation, Options, Query},
-    response,
-    server::{Body, Upgrade},
-    streaming,
-};
+use crate::body::Body;
+use crate::connection::Address;
+use crate::proxy::{Route, backend::is_upgrade, location, log_options};
+use crate::request::{Operation, Options, Query};
+use crate::server::Upgrade;
+use crate::{authorization, response, streaming};
 
 pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<Response<Body>, Status> {
     if call.query.get("dryRun").is_some() {
@@ -144,7 +141,7 @@ async fn log(call: &Call<'_>, route: &Route, mut request: Request<Body>) -> Resu
     let upgrade = is_websocket.then(|| Upgrade::of(request.extensions_mut()));
     // No header is forwarded in either direction: a node must not see cookies, or serve a page under this
     // server's origin.
-    let request = Request::new(crate::server::body(""));
+    let request = Request::new(crate::body::body(""));
     let (kubelets, unverified) = (&call.server.kubelets, call.query.flag("insecureSkipTLSVerifyBackend"));
     let unverified = unverified.then(|| kubelets.unverified());
     let mut answer = unverified.as_ref().unwrap_or(kubelets).forward(route, request).await?;

@@ -3,8 +3,11 @@
 use apimachinery::status::Status;
 use http::Response;
 
-use super::{Call, body, options::WriteOptions};
-use crate::{negotiation, registry, registry::meta, server::Body};
+use super::{Call, body};
+use crate::body::Body;
+use crate::negotiation;
+use crate::options::WriteOptions;
+use crate::registry::{self, meta};
 
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = match call.resource.storage {

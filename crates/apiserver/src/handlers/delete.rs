@@ -7,19 +7,14 @@ use http::Response;
 use tree::Value;
 
 use super::{
-    Call, body,
-    body::Expected,
+    Call,
+    body::{self, Expected},
     list,
-    options::{DeleteOptions, FieldValidation, ListOptions, Match},
 };
-use crate::{
-    negotiation,
-    registry::{generic::Scope, strategy},
-    server::Body,
-    storage,
-};
-
-use crate::registry::deletion::AT_ONCE;
+use crate::body::Body;
+use crate::options::{DeleteOptions, FieldValidation, ListOptions, Match};
+use crate::registry::{deletion::AT_ONCE, generic::Scope, strategy};
+use crate::{negotiation, storage};
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;

@@ -8,12 +8,9 @@ use etcd::{Event, EventKind, KeyValue};
 use tree::{Value, json};
 
 use super::{table, transform};
-use crate::{
-    custom,
-    negotiation::{Format, Output, Transform},
-    response,
-    storage::{self, Selection, Storage, codec, encoding::Form, splice},
-};
+use crate::negotiation::{Format, Output, Transform};
+use crate::storage::{self, Selection, Storage, codec, encoding::Form, splice};
+use crate::{crd, response};
 
 /// The output format of one watch.
 #[derive(Clone, Copy)]
@@ -151,7 +148,7 @@ impl View {
             "metadata": metadata,
         });
         // Fill in the other fields as Go writes an empty object. This cannot fail for so small a value.
-        if custom::of(&self.resource).is_none() {
+        if crd::of(&self.resource).is_none() {
             let _ = codec::normalize(self.resource.object, &mut object);
         }
         self.made("BOOKMARK", object)

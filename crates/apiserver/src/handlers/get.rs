@@ -4,7 +4,7 @@ use apimachinery::{field, status::Status};
 use http::Response;
 
 use super::Call;
-use crate::server::Body;
+use crate::body::Body;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let output = call.output()?;

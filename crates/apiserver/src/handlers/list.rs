@@ -20,20 +20,21 @@ use tokio_util::sync::DropGuard;
 use super::{
     Call,
     layout::Layout,
-    options::ListOptions,
     table::{self, Shown},
     transform::ListMeta,
 };
-use crate::{
-    custom,
-    negotiation::{Format, Output, Transform},
-    registry::strategy,
-    response::{self, Gzip},
-    server::{Body, BoxError, flow},
-    storage::{
-        ItemReader, METADATA_ONLY, Rows, Selection, list::Listing, metadata_only, splice, splice::Message,
-    },
+use crate::body::{Body, BoxError};
+use crate::negotiation::{Format, Output, Transform};
+use crate::options::ListOptions;
+use crate::registry::strategy;
+use crate::response::{self, Gzip};
+use crate::storage::{
+    ItemReader, METADATA_ONLY, Rows, Selection,
+    list::Listing,
+    metadata_only,
+    splice::{self, Message},
 };
+use crate::{crd, flowcontrol};
 
 /// Size of one response chunk. A large list is never in memory as a whole.
 const CHUNK: usize = 128 * 1024;
@@ -59,7 +60,7 @@ pub(super) async fn find(
     options: &ListOptions,
 ) -> Result<Listing, Status> {
     let storage = &call.server.storage;
-    if !custom::needs_webhook(call.resource) {
+    if !crd::needs_webhook(call.resource) {
         return storage.list(call.resource, call.namespace(), name, options).await;
     }
     // Selectors apply to the converted objects, so they are evaluated after conversion. Such a list is not
@@ -123,7 +124,7 @@ pub(super) fn respond(
     if gzip {
         response::set_gzip(response.headers_mut());
     }
-    body._busy = Some(flow::busy(&mut response));
+    body._busy = Some(flowcontrol::busy(&mut response));
     *response.body_mut() = body.boxed_unsync();
     Ok(response)
 }
@@ -235,13 +236,13 @@ impl ListBody {
         let of_meta = |version: &str| format!("meta.k8s.io/{version}");
         let (kind, api_version, metadata_only) = match &self.shape {
             // Upstream has no struct for these lists, so their keys are sorted.
-            Shape::Json if custom::of(resource).is_some() => {
-                let (kind, metadata) = (custom::list_kind(resource), meta.of_custom_objects());
+            Shape::Json if crd::of(resource).is_some() => {
+                let (kind, metadata) = (crd::list_kind(resource), meta.of_custom_objects());
                 self.end = format!("],\"kind\":\"{kind}\",\"metadata\":{metadata}}}\n").into();
                 return Ok(format!(r#"{{"apiVersion":"{}","items":["#, resource.api_version()).into());
             }
             Shape::Json => {
-                let kind = custom::list_kind(resource);
+                let kind = crd::list_kind(resource);
                 return Ok(json(&kind, &resource.api_version(), "\"items\""));
             }
             Shape::Metadata(version) => {
@@ -377,7 +378,7 @@ impl ListBody {
             // Upstream's items carry their kind here, unlike those of other lists.
             Shape::Metadata(version) => metadata_only(frame, version, out),
             // So do custom objects.
-            _ if custom::of(self.reader.resource()).is_some() => out.extend_from_slice(&frame.object()),
+            _ if crd::of(self.reader.resource()).is_some() => out.extend_from_slice(&frame.object()),
             _ => {
                 out.push(b'{');
                 out.extend_from_slice(frame.item());

@@ -10,7 +10,6 @@ mod frames;
 mod get;
 mod layout;
 mod list;
-pub mod options;
 mod patch;
 mod patched;
 mod proxied;
@@ -33,18 +32,15 @@ use apimachinery::{
 use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 
-use crate::{
-    apart, audit, bootstrap, custom, negotiation,
-    registry::{
-        deprecation::Deprecation,
-        generic::{Scope, Warnings},
-        owners_versions::Versions,
-    },
-    request::{Query, RequestInfo, UserInfo},
-    response,
-    server::{ApiServer, Body, Upgrade},
-    streaming,
+use crate::body::Body;
+use crate::registry::{
+    deprecation::Deprecation,
+    generic::{Scope, Warnings},
+    owners_versions::Versions,
 };
+use crate::request::{Query, RequestInfo, UserInfo};
+use crate::server::{ApiServer, Upgrade};
+use crate::{apart, audit, bootstrap, crd, negotiation, response, streaming};
 
 /// A resource request, without its body.
 pub(crate) struct Call<'a> {
@@ -71,7 +67,7 @@ impl Call<'_> {
 
     /// Negotiates the format of a response that has the resource's objects.
     fn output(&self) -> Result<negotiation::Output, Status> {
-        match custom::of(self.resource) {
+        match crd::of(self.resource) {
             Some(_) => negotiation::custom(&self.headers, self.query),
             None => negotiation::output(&self.headers, self.query),
         }
@@ -147,7 +143,7 @@ pub(crate) async fn resource(
     request: Request<Body>,
     deadline: Option<Instant>,
 ) -> Result<Response<Body>, Status> {
-    let subresource = match custom::of(resource) {
+    let subresource = match crd::of(resource) {
         None => route::built_in(resource, info, &request)?,
         Some(_) if route::is_in_scope(resource, info) => route::custom(resource, info)?,
         Some(_) => return Ok(response::not_found()),

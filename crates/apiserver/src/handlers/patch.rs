@@ -2,8 +2,8 @@
 //! Messages follow upstream's `handlers/patch.go`.
 
 use apimachinery::{
-    codec, field,
-    field::Path,
+    codec,
+    field::{self, Path},
     managed_fields,
     patch::{json, merge, strategic},
     status::Status,
@@ -13,17 +13,15 @@ use http::{Response, header};
 use tree::{List, Value, json};
 
 use super::{
-    Call, body,
-    body::Expected,
-    options::{FieldValidation, WriteOptions},
+    Call,
+    body::{self, Expected},
     patched::{fits, settle},
 };
-use crate::{
-    custom::{self, Custom},
-    negotiation,
-    registry::{generic::Warnings, meta},
-    server::Body,
-};
+use crate::body::Body;
+use crate::crd::{self, Custom};
+use crate::negotiation;
+use crate::options::{FieldValidation, WriteOptions};
+use crate::registry::{generic::Warnings, meta};
 
 const MEDIA_TYPES: [&str; 4] = [
     "application/json-patch+json",
@@ -48,7 +46,7 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
         let change = |old: Option<&Value>| {
             let old = old.ok_or_else(|| call.not_found())?;
             let validation = options.field_validation;
-            let custom = custom::of(call.resource);
+            let custom = crd::of(call.resource);
             fits(call, apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?)
         };
         call.scope().update(&options, &change).await?
@@ -81,7 +79,7 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     match MEDIA_TYPES.iter().position(|t| *t == given) {
         Some(0) => Ok(PatchType::Json),
         Some(1) => Ok(PatchType::Merge),
-        Some(2) if custom::of(call.resource).is_some() => {
+        Some(2) if crd::of(call.resource).is_some() => {
             Err(negotiation::unsupported_media_type(&[MEDIA_TYPES[0], MEDIA_TYPES[1], MEDIA_TYPES[3]]))
         }
         Some(2) => Ok(PatchType::Strategic),

@@ -4,10 +4,8 @@ use apimachinery::status::Status;
 use tree::Value;
 
 use super::{Call, body::Expected};
-use crate::{
-    custom::Custom,
-    registry::{conversion, meta},
-};
+use crate::crd::Custom;
+use crate::registry::{conversion, meta};
 
 /// Applies defaults to a patched object. For `done`, see [`kinds::defaults::apply_after`].
 pub(super) fn settle(

@@ -12,15 +12,12 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
 use super::Call;
-use crate::{
-    connection,
-    proxy::{
-        Route, rewrite,
-        target::{self, Target},
-    },
-    registry, response,
-    server::{Body, BoxError, body},
+use crate::body::{Body, BoxError, body};
+use crate::proxy::{
+    Route, rewrite,
+    target::{self, Target},
 };
+use crate::{connection, registry, response};
 
 /// Links are not rewritten in pages larger than this.
 const LARGEST_PAGE: usize = 16 << 20;

@@ -8,14 +8,11 @@ use http::Response;
 use tree::Value;
 
 use super::{Call, table, transform};
-use crate::{
-    custom,
-    negotiation::{Format, Output, Transform},
-    registry::generic::Outcome,
-    response,
-    server::Body,
-    storage::{codec, metadata_only},
-};
+use crate::body::Body;
+use crate::negotiation::{Format, Output, Transform};
+use crate::registry::generic::Outcome;
+use crate::storage::{codec, metadata_only};
+use crate::{crd, response};
 
 impl Call<'_> {
     pub(super) fn respond(
@@ -72,7 +69,7 @@ impl Call<'_> {
                 let mut json = Vec::new();
                 match api_type(&value) {
                     Some(ty) => codec::write_json(ty, &value, &mut json),
-                    None if custom::of(self.resource).is_some() => custom::write(&value, &mut json),
+                    None if crd::of(self.resource).is_some() => crd::write(&value, &mut json),
                     None => codec::write_json(self.resource.object, &value, &mut json),
                 }
                 response::json_text(code, json.into(), output)

@@ -7,7 +7,9 @@ use apimachinery::{
 };
 use http::{Method, Request};
 
-use crate::{negotiation, request::RequestInfo, response, server::Body};
+use crate::body::Body;
+use crate::request::RequestInfo;
+use crate::{negotiation, response};
 
 /// Routes a request for a built-in kind, and returns its subresource.
 pub(super) fn built_in<'a>(

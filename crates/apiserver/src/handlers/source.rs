@@ -15,7 +15,8 @@ use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{custom, server::ApiServer};
+use crate::crd;
+use crate::server::ApiServer;
 
 /// How many batches are converted ahead of the watcher.
 const AHEAD: usize = 16;
@@ -39,7 +40,7 @@ pub(super) enum Source {
 
 impl Source {
     pub(super) fn new(server: &Arc<ApiServer>, resource: &ResourceRef, stream: WatchStream) -> Self {
-        if !custom::needs_webhook(resource) {
+        if !crd::needs_webhook(resource) {
             return Self::Store(stream);
         }
         let (sender, batches) = mpsc::channel(AHEAD);

@@ -4,12 +4,11 @@ use apimachinery::status::Status;
 use http::Response;
 use tree::Value;
 
-use super::{Call, body, options::WriteOptions, patch};
-use crate::{
-    negotiation::{self, Output},
-    registry::{self, generic::Outcome, meta, scale},
-    server::Body,
-};
+use super::{Call, body, patch};
+use crate::body::Body;
+use crate::negotiation::{self, Output};
+use crate::options::WriteOptions;
+use crate::registry::{self, generic::Outcome, meta, scale};
 
 /// POST to `pods/binding`, `pods/eviction`, `serviceaccounts/token`.
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {

@@ -2,16 +2,22 @@
 
 use std::cmp::Ordering;
 
-use apimachinery::{field, field::Path, managed_fields, schema::ResourceRef, status::Status};
+use apimachinery::{
+    field::{self, Path},
+    managed_fields,
+    schema::ResourceRef,
+    status::Status,
+};
 use jiff::{SignedDuration, Timestamp};
 use kinds::columns::Columns;
 use tree::{List, Value, json};
 
 use super::transform::{ListMeta, metadata};
-use crate::{
-    custom,
-    request::Query,
-    storage::{encoding::Frame, encoding::Row, metadata_only},
+use crate::crd;
+use crate::request::Query;
+use crate::storage::{
+    encoding::{Frame, Row},
+    metadata_only,
 };
 
 /// `TableOptions`.
@@ -53,7 +59,7 @@ pub(super) enum Shown {
 
 impl Shown {
     pub(super) fn of(resource: &ResourceRef) -> Self {
-        match custom::of(resource) {
+        match crd::of(resource) {
             Some(_) => Self::Custom(resource.clone()),
             None => Self::BuiltIn(kinds::columns::columns(&resource.group, &resource.kind)),
         }
@@ -61,15 +67,15 @@ impl Shown {
 
     /// The columns for a response whose kind differs from the resource's.
     pub(super) fn of_other(resource: &ResourceRef, kind: &str) -> Self {
-        match custom::of(resource) {
+        match crd::of(resource) {
             Some(_) if kind == "Scale" => Self::BuiltIn(&kinds::columns::CUSTOM_SCALE),
             _ => Self::BuiltIn(kinds::columns::columns(&resource.group, kind)),
         }
     }
 
-    fn custom(&self) -> Option<&custom::Compiled> {
+    fn custom(&self) -> Option<&crd::Compiled> {
         match self {
-            Self::Custom(resource) => custom::of(resource).map(custom::Custom::compiled),
+            Self::Custom(resource) => crd::of(resource).map(crd::Custom::compiled),
             Self::BuiltIn(_) => None,
         }
     }

@@ -3,8 +3,10 @@
 use apimachinery::status::Status;
 use http::Response;
 
-use super::{Call, body, options::WriteOptions};
-use crate::{registry::meta, server::Body};
+use super::{Call, body};
+use crate::body::Body;
+use crate::options::WriteOptions;
+use crate::registry::meta;
 
 pub(super) async fn update(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;

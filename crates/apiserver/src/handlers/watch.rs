@@ -25,20 +25,18 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use super::{
     Call,
     frames::{View, too_old},
-    options::ListOptions,
     source::{Fault, Source},
 };
-use crate::{
-    custom,
-    negotiation::{self, Format},
-    registry::strategy,
-    response,
-    server::{Body, BoxError, Place, flow},
-    storage::{
-        self,
-        encoding::{LONG, holding},
-    },
+use crate::body::{Body, BoxError};
+use crate::negotiation::{self, Format};
+use crate::options::ListOptions;
+use crate::registry::strategy;
+use crate::server::Place;
+use crate::storage::{
+    self,
+    encoding::{LONG, holding},
 };
+use crate::{crd, flowcontrol, response};
 
 /// The approximate interval between bookmarks on an idle watch.
 const BOOKMARK: Duration = Duration::from_secs(60);
@@ -53,7 +51,7 @@ const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let began = Instant::now();
-    let output = match custom::of(call.resource) {
+    let output = match crd::of(call.resource) {
         Some(_) => negotiation::custom_stream(&call.headers)?,
         None => negotiation::stream(&call.headers)?,
     };
@@ -98,7 +96,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let body = WatchBody {
         view,
         out,
-        busy: (initial.len() > FEW).then(|| flow::busy(&mut response)),
+        busy: (initial.len() > FEW).then(|| flowcontrol::busy(&mut response)),
         initial: initial.into_iter(),
         initial_end,
         stream: (!ended).then(|| {
@@ -119,7 +117,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
 
 /// The token that ends a watch early: on server shutdown, or when a custom resource's CRD changes.
 fn end_of(call: &Call<'_>) -> CancellationToken {
-    let custom = custom::of(call.resource);
+    let custom = crd::of(call.resource);
     custom.map_or_else(|| call.server.shutdown.clone(), |custom| custom.definition.current.clone())
 }
 

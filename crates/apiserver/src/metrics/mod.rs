@@ -15,32 +15,35 @@ mod tally;
 mod waits;
 pub mod webhooks;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+};
 
 use apimachinery::schema::Resource;
 use exposition::{Samples, classic, process};
 use http::{Request, Response};
-use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
+use prometheus_client::{
+    encoding::text::encode,
+    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
+    registry::Registry,
+};
+
+use self::series::Series;
+use crate::authentication::Sender;
+use crate::body::Body;
+use crate::request::{Query, RequestInfo};
+use crate::response;
+use crate::server::ApiServer;
 
 pub use self::key_fetches::KeyFetches;
 pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
 pub use self::requests::{Measured, NotLetIn, Terminated, finish, in_flight, start};
-use self::series::Series;
 pub use self::series::forget_gone;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 pub use self::waits::{Wait, Waiting, latencies, with_waits};
-use crate::authentication::Sender;
-use crate::request::{Query, RequestInfo};
-use crate::response;
-use crate::server::{ApiServer, Body};
 
 type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;

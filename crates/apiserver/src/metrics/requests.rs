@@ -3,23 +3,28 @@
 //! A series lives as long as its resource, and any client can request any path. So a name that a client
 //! invented never becomes a label.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 use apimachinery::schema::ResourceRef;
 use bytes::Bytes;
 use http::{HeaderMap, Response, header};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
-use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
-use prometheus_client::registry::Registry;
+use prometheus_client::{
+    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
+    registry::Registry,
+};
 use tokio::time::Instant;
 
 use super::{Labels, Series};
+use crate::body::Body;
 use crate::request::{Query, RequestInfo};
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
 
 /// Upstream's buckets, in seconds and in bytes.
 pub(super) const SECONDS: [f64; 23] = [

@@ -9,16 +9,17 @@
 mod objects;
 mod scrape;
 
-use apimachinery::status::Status;
-use apimachinery::{fields, labels};
+use apimachinery::{fields, labels, status::Status};
 use http::{Request, Response};
 use tree::{Value, json};
 
-pub use self::scrape::Scrapes;
+use crate::body::Body;
 use crate::negotiation::{self, Output, Transform};
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::{ApiServer, Body};
+use crate::server::ApiServer;
+
+pub use self::scrape::Scrapes;
 
 pub const GROUP: &str = "metrics.k8s.io";
 pub const VERSION: &str = "v1beta1";

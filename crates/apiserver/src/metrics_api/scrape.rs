@@ -1,24 +1,28 @@
 //! Scrapes kubelets on demand, at most once every 15 seconds each.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use http::{Request, header};
 use tokio::time::{Instant, timeout};
 use tree::{List, Value};
 
-use super::objects::{self, Summary};
-use super::{GROUP, Selection};
+use super::{
+    GROUP, Selection,
+    objects::{self, Summary},
+};
+use crate::body::body;
 use crate::connection::Address;
 use crate::flights::Flights;
 use crate::proxy::{Backend, Route, location};
 use crate::response;
-use crate::server::{ApiServer, body};
+use crate::server::ApiServer;
 
 /// How long a result is cached, including a failure.
 const GOOD: Duration = Duration::from_secs(15);

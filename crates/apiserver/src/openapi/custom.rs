@@ -1,16 +1,14 @@
 //! OpenAPI for custom resources: a CRD's schema, plus the fields that every resource has (upstream's
 //! `apiextensions-apiserver/pkg/controller/openapi/{builder,v2}`).
 
-use std::collections::BTreeSet;
-
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use api::Descriptions;
 use apimachinery::schema::Resource;
 use tree::{Map, Value, json};
 
 use super::{gvk, reference, schemas::ANY_KIND};
-use crate::custom;
+use crate::crd;
 
 pub const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 pub const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -23,7 +21,7 @@ pub fn name(resource: &Resource, kind: &str) -> String {
 
 /// The schemas of a custom resource: of its objects and of their lists. Nothing for built-in ones.
 pub fn schemas(resource: &Resource) -> Vec<(String, Value)> {
-    let Some(custom) = custom::of(resource) else { return Vec::new() };
+    let Some(custom) = crd::of(resource) else { return Vec::new() };
     let list = &custom.definition.list_kind;
     let mut said = custom.definition.said(custom.version);
     let selectable = said["selectableFields"].take();

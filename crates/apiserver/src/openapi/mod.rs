@@ -15,23 +15,24 @@ mod v2;
 mod v2_paths;
 mod v3_protobuf;
 
-use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read as _, Write as _},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
 
 use apimachinery::schema::{Resource, ResourceRef};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use sha2::{Digest, Sha256};
 use tree::{Map, Value, json};
 
 use crate::aggregator::openapi::Specification;
+use crate::body::Body;
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::{ApiServer, Body, Served};
+use crate::server::{ApiServer, Served};
 
 /// The cache size in compressed bytes: enough for the core group and two or three others.
 const KEPT: usize = 512 << 10;
@@ -126,7 +127,7 @@ impl Documents {
             hex(&hash.finalize())
         });
         let mut hash = Sha256::new().chain_update(fingerprint).chain_update(path);
-        for custom in definitions.filter_map(|resource| crate::custom::of(resource)) {
+        for custom in definitions.filter_map(|resource| crate::crd::of(resource)) {
             hash.update(&*custom.definition.name);
             hash.update(custom.definition.revision().to_le_bytes());
         }

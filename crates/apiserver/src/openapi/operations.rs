@@ -5,9 +5,8 @@ use std::borrow::Cow;
 use apimachinery::schema::{Resource, TypeId};
 use tree::{Map, Value, json};
 
-use super::schemas::PATCH;
-use super::{camel, camel_group, capital, gvk, parameters, reference, tag};
-use crate::custom;
+use super::{camel, camel_group, capital, gvk, parameters, reference, schemas::PATCH, tag};
+use crate::crd;
 
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
@@ -109,7 +108,7 @@ impl About<'_> {
     /// Upstream describes custom resources with different code than built-in ones, and generated clients
     /// depend on the differences.
     fn is_custom(&self) -> bool {
-        custom::of(self.resource).is_some()
+        crd::of(self.resource).is_some()
     }
 
     /// The supported media types among these. Custom resources have no protobuf.

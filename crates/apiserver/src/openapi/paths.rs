@@ -6,10 +6,13 @@ use std::borrow::Cow;
 use apimachinery::schema::{Resource, Subresource};
 use tree::{Map, Value, json};
 
-use super::operations::{About, MEDIA_TYPES, content, type_name};
-use super::parameters::{self, PRETTY, hoist, in_path};
-use super::{camel_group, capital, reference, tag};
-use crate::custom;
+use super::{
+    camel_group, capital,
+    operations::{About, MEDIA_TYPES, content, type_name},
+    parameters::{self, PRETTY, hoist, in_path},
+    reference, tag,
+};
+use crate::crd;
 
 const RESOURCE_LIST: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
 
@@ -18,7 +21,7 @@ pub fn all<'a>(resources: &'a [&'a Resource]) -> impl Iterator<Item = (String, V
     let mut last = None;
     resources.iter().flat_map(move |r| {
         let version = (&*r.group, &*r.version);
-        let begins = last.replace(version) != Some(version) && custom::of(r).is_none();
+        let begins = last.replace(version) != Some(version) && crd::of(r).is_none();
         begins.then(|| of_version(r)).into_iter().chain(of(r))
     })
 }
@@ -51,14 +54,14 @@ fn base(r: &Resource) -> String {
 
 /// The name of the type of a resource's objects.
 fn object_type(r: &Resource) -> Cow<'static, str> {
-    match custom::of(r) {
+    match crd::of(r) {
         Some(_) => super::custom::name(r, &r.kind).into(),
         None => type_name(r.object),
     }
 }
 
 fn list_type(r: &Resource) -> Option<Cow<'static, str>> {
-    match custom::of(r) {
+    match crd::of(r) {
         Some(custom) => Some(super::custom::name(r, &custom.definition.list_kind).into()),
         None => r.list.map(type_name),
     }
@@ -116,7 +119,7 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
     for sub in &r.subresources {
         out.subresource(&format!("{base}{collection}/{{name}}/{}", sub.name), sub, scoped);
     }
-    if watches && custom::of(r).is_none() {
+    if watches && crd::of(r).is_none() {
         let get = |operation: Value| Map::from_iter([("get".to_owned(), operation)]);
         let many = about(format!("{scoped}{}List", r.kind));
         let place = In { namespaced: r.namespaced, ..In::default() };
@@ -175,7 +178,7 @@ impl Paths<'_> {
     fn subresource(&mut self, path: &str, sub: &Subresource, scoped: &str) {
         let r = self.resource;
         // All operations of a custom resource carry its kind, even those on its scale.
-        let kind = match custom::of(r) {
+        let kind = match crd::of(r) {
             Some(_) => (&*r.group, &*r.version, &*r.kind),
             None => (&*sub.kind.group, &*sub.kind.version, &*sub.kind.kind),
         };
@@ -183,7 +186,7 @@ impl Paths<'_> {
             resource: r,
             kind,
             // The status of a custom resource takes the whole object.
-            body: match sub.kind.kind == r.kind && custom::of(r).is_some() {
+            body: match sub.kind.kind == r.kind && crd::of(r).is_some() {
                 true => Some(object_type(r)),
                 false => sub.object.map(type_name),
             },

@@ -1,15 +1,16 @@
 //! OpenAPI schemas of types. The structure comes from the field plan, and the descriptions from k8s-openapi.
 
-use std::collections::BTreeSet;
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use api::{Description, Descriptions};
 use apimachinery::schema::{Field, ListType, Resource, Shape, Type, TypeId};
 use tree::{Map, Value, json};
 
-use super::custom::{LIST_META, OBJECT_META};
-use super::{gvk, reference};
-use crate::custom;
+use super::{
+    custom::{LIST_META, OBJECT_META},
+    gvk, reference,
+};
+use crate::crd;
 
 /// Types that every document has, for delete options and errors.
 const COMMON: [&str; 4] = [
@@ -119,7 +120,7 @@ pub fn built_in(
     let mut reached = Reached::default();
     let common: &[&str] = if resources.is_empty() { &[] } else { &COMMON };
     for resource in resources {
-        if custom::of(resource).is_some() {
+        if crd::of(resource).is_some() {
             let scale = resource.subresource("scale").and_then(|s| s.object);
             let metadata = [OBJECT_META, LIST_META].into_iter().filter_map(|name| api::schema().find(name));
             metadata.chain(scale).for_each(|id| reached.add(id));

@@ -1,21 +1,22 @@
 //! `/openapi/v2`: the whole API in one document, as JSON and as gnostic's protobuf
 //! (`openapiv2/OpenAPIv2.proto`), which kubectl reads. It is generated for each request, one type at a time.
 
-use std::io::{self, Write};
-use std::sync::Arc;
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
 
-use apimachinery::codec::protobuf::put_varint;
-use apimachinery::schema::Resource;
+use apimachinery::{codec::protobuf::put_varint, schema::Resource};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
+use flate2::{Compression, write::GzEncoder};
 use http::{HeaderMap, HeaderValue, Response, header};
 use tree::{Map, Value, json};
 
 use super::{VERSION, others, paths, schemas, v2_paths};
 use crate::aggregator::openapi::Specification;
+use crate::body::Body;
 use crate::response;
-use crate::server::{ApiServer, Body, Served};
+use crate::server::{ApiServer, Served};
 
 /// The media type that clients request, which is invalid, and the one in the response.
 const ASKED: [&str; 2] = ["application/com.github.proto-openapi.spec.v2@v1.0+protobuf", PROTOBUF];

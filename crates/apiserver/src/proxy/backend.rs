@@ -1,7 +1,6 @@
 //! Forwards a request to a node or a pod, and relays the response.
 
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use apimachinery::{field::quote, status::Status};
 use bytes::Bytes;
@@ -11,11 +10,10 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use streaming::{Upgraded, splice, websocket};
 
+use crate::body::Body;
 use crate::connection::{self, Address, Way, trust::Trust, wire::Stream};
-use crate::{
-    response,
-    server::{Body, Upgrade},
-};
+use crate::response;
+use crate::server::Upgrade;
 
 /// Size limit for a kubelet's error response.
 const LARGEST_ERROR: usize = 64 << 10;
@@ -119,7 +117,7 @@ impl Backend {
             };
             splice::serve(client, TokioIo::new(node)).await;
         });
-        Ok(response.map(|_| crate::server::body(Bytes::new())))
+        Ok(response.map(|_| crate::body::body(Bytes::new())))
     }
 
     /// Like upstream's proxies, returns the transport's error unchanged.
@@ -148,7 +146,7 @@ impl Backend {
         for protocol in protocols {
             request = request.header(streaming::PROTOCOL_VERSION, *protocol);
         }
-        let request = request.body(crate::server::body(Bytes::new())).map_err(|e| e.to_string())?;
+        let request = request.body(crate::body::body(Bytes::new())).map_err(|e| e.to_string())?;
         self.send(route, request).await
     }
 

@@ -5,11 +5,9 @@ use apiextensions::status;
 use jiff::Timestamp;
 use tree::Value;
 
-use crate::{
-    custom::controller::FINALIZER,
-    handlers::options::DeleteOptions,
-    registry::{deletion::Deletion, meta},
-};
+use super::{deletion::Deletion, meta};
+use crate::crd::controller::FINALIZER;
+use crate::options::DeleteOptions;
 
 pub fn deletion(old: &Value, _: &DeleteOptions, now: Timestamp) -> Option<Deletion> {
     if meta::is_being_deleted(old) {

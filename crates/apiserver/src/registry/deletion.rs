@@ -10,11 +10,9 @@ use super::{
     old::Old,
     strategy,
 };
-use crate::{
-    handlers::options::DeleteOptions,
-    request::{Operation, Options},
-    storage,
-};
+use crate::options::DeleteOptions;
+use crate::request::{Operation, Options};
+use crate::storage;
 
 /// How many objects of a collection are deleted concurrently, so that they share one disk sync.
 pub const AT_ONCE: usize = 64;

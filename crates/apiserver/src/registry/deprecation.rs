@@ -2,7 +2,7 @@
 
 use apimachinery::schema::Resource;
 
-use crate::custom;
+use crate::crd;
 
 pub struct Deprecation {
     /// The warning for every request.
@@ -13,7 +13,7 @@ pub struct Deprecation {
 
 impl Deprecation {
     pub fn of(resource: &Resource) -> Option<Self> {
-        if let Some(custom) = custom::of(resource) {
+        if let Some(custom) = crd::of(resource) {
             return Some(Self { warning: custom.facts().warning.as_deref()?.to_owned(), removal: None });
         }
         let (since, removal, successor) = match (&*resource.group, &*resource.version, &*resource.kind) {

@@ -24,15 +24,15 @@ use tokio::time::Instant;
 use tree::Value;
 
 use super::{conversion, hooks, meta, old::Old, owners_versions::Versions, privileged, strategy};
-use crate::{
-    admission::{self, policy::conversions::Conversions},
-    admission::{image_policy_webhook, namespace_auto_provision, namespace_lifecycle},
-    apart, audit, custom,
-    handlers::options::WriteOptions,
-    request::{AdmissionAttributes, Operation, Options, UserInfo},
-    server::ApiServer,
-    storage::{self, Known},
+use crate::admission::{
+    self, image_policy_webhook, namespace_auto_provision, namespace_lifecycle,
+    policy::conversions::Conversions,
 };
+use crate::options::WriteOptions;
+use crate::request::{AdmissionAttributes, Operation, Options, UserInfo};
+use crate::server::ApiServer;
+use crate::storage::{self, WriteCache};
+use crate::{apart, audit, crd};
 
 /// How many generated names are tried before giving up (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
@@ -50,7 +50,7 @@ const ACCOUNT_WAIT: Duration = Duration::from_secs(1);
 pub struct Warnings {
     texts: Mutex<Vec<String>>,
     /// Whether the result depends on more than the request, the object and its namespace: see
-    /// [`super::repeated`].
+    /// [`super::noop_apply`].
     depends: AtomicBool,
 }
 
@@ -258,7 +258,7 @@ impl Scope<'_> {
     /// The equivalent resources in other versions and groups.
     pub fn equivalents(&self) -> Vec<admission::matching::Equivalent> {
         let (of, subresource) = (self.resource, self.subresource);
-        if custom::of(of).is_some() {
+        if crd::of(of).is_some() {
             let all = self.server.catalog.all();
             return admission::matching::equivalents(all.iter().map(|r| &**r), of, subresource);
         }
@@ -395,7 +395,7 @@ impl Scope<'_> {
 
     /// Rejects a create if the CRD is terminating, or was deleted after the request started.
     fn check_definition(&self, name: &str) -> Result<(), Status> {
-        let Some(custom) = custom::of(self.resource) else { return Ok(()) };
+        let Some(custom) = crd::of(self.resource) else { return Ok(()) };
         let (group, plural) = (&self.resource.group, &self.resource.plural);
         let now = self.server.catalog.defined(group, plural);
         if now.is_some_and(|now| !now.terminating && now.is_same_object(&custom.definition)) {
@@ -478,7 +478,7 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &object, None);
         let mut faults = strategy::validate_create(self.resource, self.server, &object);
-        let found = Known { passed: faults.passed.take(), ..Known::default() };
+        let found = WriteCache { passed: faults.passed.take(), ..WriteCache::default() };
         errors.extend(faults);
         self.check_privileged(&object, &mut errors);
         if errors.is_empty() && meta::name(&object).len() > LONGEST_NAME {
@@ -592,7 +592,7 @@ impl Scope<'_> {
                 }
             };
             let old = self.old(&kv).await?;
-            let new = match owners == Owners::Given && custom::needs_webhook(self.resource) {
+            let new = match owners == Owners::Given && crd::needs_webhook(self.resource) {
                 true => apart(|| self.apply_converting(&old.object, change)).await?,
                 false => change(Some(&old.object))?,
             };
@@ -662,7 +662,7 @@ impl Scope<'_> {
         meta::match_namespace(&mut new, namespace)?;
         self.deduplicate_owners(&mut new, false);
         // Before the strategy runs, as in a create.
-        if owners == Owners::Recorded && custom::needs_webhook(self.resource) {
+        if owners == Owners::Recorded && crd::needs_webhook(self.resource) {
             new = apart(|| self.manage_converting(&old, new, options)).await;
         } else if owners == Owners::Recorded {
             self.manage_fields(Some(&old), &mut new, options);
@@ -684,7 +684,7 @@ impl Scope<'_> {
         }
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let kind = (self.resource, self.subresource);
-        let Known { passed, warned, .. } = self.server.storage.known(self.resource, kv);
+        let WriteCache { passed, warned, .. } = self.server.storage.known(self.resource, kv);
         let mut faults = strategy::validate_update(kind, self.server, &new, &old, passed, self.warnings);
         let passed = faults.passed.take();
         errors.extend(faults);
@@ -693,7 +693,7 @@ impl Scope<'_> {
             return Err(self.invalid(meta::name(&new), &errors));
         }
         let warned = strategy::warnings_of_update(kind, &new, &old, warned, self.warnings);
-        let found = Known { passed, warned, applied: None };
+        let found = WriteCache { passed, warned, applied: None };
         if managed_fields::equal_but_for_times(&new, &old) {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
         }

@@ -15,7 +15,9 @@ use apimachinery::{
 use tree::Value;
 
 use super::{conversion, generic::Scope, meta, scale};
-use crate::{custom, handlers::options::WriteOptions, server::Served};
+use crate::crd;
+use crate::options::WriteOptions;
+use crate::server::Served;
 
 const SCALE_VERSION: &str = "autoscaling/v1";
 
@@ -73,7 +75,7 @@ fn version<'a>(
     api_version: &'a str,
 ) -> Option<(TypeId, (&'a str, &'a str))> {
     let (group, version) = gvk::split(api_version).ok()?;
-    if let Some(custom) = custom::of(resource) {
+    if let Some(custom) = crd::of(resource) {
         let definition = &custom.definition;
         let at = definition.position(version)?;
         return (group == resource.group).then(|| (definition.types().of(at).1, (group, version)));
@@ -85,7 +87,7 @@ fn version<'a>(
 /// The path of the replicas in such a version: see [`owners_of_scale::Place`].
 fn place<'a>(served: &Served, resource: &'a Resource, api_version: &str) -> Option<Vec<&'a str>> {
     let (_, (_, name)) = version(served, resource, api_version)?;
-    let Some(custom) = custom::of(resource) else { return Some(owners_of_scale::REPLICAS.to_vec()) };
+    let Some(custom) = crd::of(resource) else { return Some(owners_of_scale::REPLICAS.to_vec()) };
     let paths = custom.definition.compiled(custom.definition.position(name)?).scale.as_ref();
     Some(paths.map(|paths| paths.place()).unwrap_or_default())
 }
@@ -115,7 +117,7 @@ impl Scope<'_> {
     /// Runs `work` with the field manager for this write.
     pub(super) fn with_writer<T>(&self, options: &WriteOptions, work: impl FnOnce(&Writer<'_>) -> T) -> T {
         let convert = |object: &Value, from: &str, to: &str| convert(self, object, from, to);
-        let (schema, ty) = custom::schema_of(self.resource);
+        let (schema, ty) = crd::schema_of(self.resource);
         work(&Writer {
             schema,
             ty,
@@ -245,7 +247,7 @@ impl Scope<'_> {
         let place = |name: &str| place(&self.server.served, self.resource, name);
         let mut wanted = wanted.clone();
         // For a PUT, the UID is checked later, with a different message.
-        if self.verb == "patch" && custom::of(self.resource).is_some() {
+        if self.verb == "patch" && crd::of(self.resource).is_some() {
             // Upstream ignores the UID in the patched Scale of a custom object.
             meta::set(&mut wanted, "uid", None);
         } else if self.verb == "patch" {
@@ -265,7 +267,7 @@ impl Scope<'_> {
 impl Scope<'_> {
     /// Normalizes an applied object.
     fn conform(&self, mut object: Value, live: Option<&Value>, config: &Value) -> Result<Value, Status> {
-        let Some(custom) = custom::of(self.resource) else {
+        let Some(custom) = crd::of(self.resource) else {
             return conform(self.resource.object, object, live, config);
         };
         custom.coerce_with(&mut object, Nulls::Untyped).map_err(Status::bad_request)?;

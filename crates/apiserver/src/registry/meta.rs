@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
 use tree::{List, Map, Text, Value, json};
 
-use crate::handlers::options::DeleteOptions;
+use crate::options::DeleteOptions;
 
 pub use kinds::object_meta::{FOREGROUND, ORPHAN};
 

@@ -16,10 +16,10 @@ pub(crate) mod deprecation;
 pub mod generic;
 pub mod managed_fields;
 pub mod meta;
+pub mod noop_apply;
 mod old;
 pub mod owners_versions;
 mod privileged;
-pub mod repeated;
 pub mod resource;
 pub mod scale;
 pub mod strategy;
@@ -33,17 +33,16 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tree::Value;
 
-pub(crate) use self::old::Defaulted;
 use self::{
     core::service::Reservation,
     deletion::Deletion,
     generic::{Outcome, Scope},
 };
-use crate::{
-    handlers::options::{DeleteOptions, WriteOptions},
-    server::ApiServer,
-    storage::Beside,
-};
+use crate::options::{DeleteOptions, WriteOptions};
+use crate::server::ApiServer;
+use crate::storage::Beside;
+
+pub(crate) use self::old::Defaulted;
 
 /// The kind-specific steps of the write path.
 pub struct Hooks {

@@ -17,11 +17,9 @@ use super::{
     generic::{Change, Scope},
     hooks,
 };
-use crate::{
-    custom,
-    handlers::options::WriteOptions,
-    storage::{self, Known},
-};
+use crate::crd;
+use crate::options::WriteOptions;
+use crate::storage::{self, WriteCache};
 
 /// A stored object, in the resource's version.
 pub(super) struct Old {
@@ -47,7 +45,7 @@ impl Scope<'_> {
         let kv = self.server.in_version(self.resource, kv.clone()).await?;
         let (stored, written_lately) = self.server.storage.recall(self.resource, &kv)?;
         // A cached object got its defaults when it was written, and a custom object when it was decoded.
-        let has_defaults = written_lately || custom::of(self.resource).is_some();
+        let has_defaults = written_lately || crd::of(self.resource).is_some();
         let object = if has_defaults { stored.clone() } else { self.with_defaults(&stored) };
         Ok(Old { object, stored })
     }
@@ -68,7 +66,7 @@ impl Scope<'_> {
         kv: &KeyValue,
         object: Value,
         replaced: Option<&Arc<KeyValue>>,
-        found: Known,
+        found: WriteCache,
     ) {
         if cfg!(debug_assertions) && storage::keeps_written(self.resource) {
             assert_eq!(self.with_defaults(&object), object, "a written object lacks a default");
@@ -107,7 +105,7 @@ impl Scope<'_> {
         let Ok(written) = self.server.storage.put(self.resource, key, value, kv.mod_revision).await? else {
             return Ok(None);
         };
-        self.note_written(&written, new, Some(kv), Known::default());
+        self.note_written(&written, new, Some(kv), WriteCache::default());
         Ok(Some(written.mod_revision))
     }
 }

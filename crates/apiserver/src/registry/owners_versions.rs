@@ -14,7 +14,7 @@ use super::{
     generic::{Change, Scope},
     meta,
 };
-use crate::handlers::options::WriteOptions;
+use crate::options::WriteOptions;
 
 /// Limits on the conversions of one write, by count and by bytes. A write needs up to four per version that
 /// has managers, and keeps them all. A CRD may have thousands of versions, and its webhook controls the

@@ -10,7 +10,7 @@ use apimachinery::{
 use tree::{Value, json};
 
 use super::meta;
-use crate::custom;
+use crate::crd;
 
 /// Sentinel for a custom object without replicas, to detect a patch that does not set them either.
 const UNSAID: i64 = i32::MIN as i64;
@@ -19,7 +19,7 @@ const MOST_NAMES: usize = 100;
 
 /// The Scale of a workload, or of a custom object with a scale subresource.
 pub fn of(resource: &Resource, object: &Value) -> Value {
-    if let Some(paths) = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
+    if let Some(paths) = crd::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
         let (wanted, there, selector) = paths.read(object);
         return build(object, wanted, there, &selector);
     }
@@ -49,12 +49,12 @@ pub fn to_change(resource: &Resource, object: &Value) -> Value {
 
 /// The field names in the path of the desired replicas.
 fn place(resource: &Resource) -> Vec<&str> {
-    let paths = custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref());
+    let paths = crd::of(resource).and_then(|custom| custom.compiled().scale.as_ref());
     paths.map_or_else(|| apimachinery::managed_fields::scale::REPLICAS.to_vec(), |paths| paths.place())
 }
 
 fn missing<'a>(resource: &'a Resource, object: &Value) -> Option<&'a str> {
-    custom::of(resource)?.compiled().scale.as_ref()?.missing(object)
+    crd::of(resource)?.compiled().scale.as_ref()?.missing(object)
 }
 
 fn selector(object: &Value) -> String {
@@ -101,7 +101,7 @@ pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value
         return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
     }
     let mut errors = ErrorList::new();
-    if custom::of(resource).is_none() {
+    if crd::of(resource).is_none() {
         let (metadata, path) = (&scale["metadata"], Path::new("metadata"));
         kinds::object_meta::validate(metadata, true, kinds::strategy::subdomain, &path, &mut errors);
     }
@@ -117,7 +117,7 @@ pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value
         return Err(Status::request_entity_too_large("specReplicasPath is nested too deeply"));
     }
     let mut object = object.clone();
-    match custom::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
+    match crd::of(resource).and_then(|custom| custom.compiled().scale.as_ref()) {
         Some(paths) => paths.write(&mut object, replicas),
         None => object["spec"]["replicas"] = json!(replicas),
     }

@@ -1,15 +1,19 @@
 //! Wraps `kinds::strategy` with the preparation and validation steps that all kinds share.
 
-use std::collections::BTreeSet;
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
 use super::{conversion, generic::Warnings, meta, validate_meta};
+use crate::crd;
 use crate::server::{ApiServer, features::Gates};
-use crate::{custom, storage::Warned};
+use crate::storage::Warned;
 
 /// The strategy of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
@@ -24,7 +28,7 @@ pub fn of(resource: &Resource) -> &'static Strategy {
         },
         ..kinds::strategy::GENERIC
     };
-    if custom::of(resource).is_some() {
+    if crd::of(resource).is_some() {
         return &CUSTOM;
     }
     kinds::strategy(&resource.group, &resource.kind)
@@ -88,7 +92,7 @@ fn reset_status(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     if object.as_object_mut().and_then(|fields| fields.remove("status")).is_none() {
         return Ok(());
     }
-    if custom::of(resource).is_some() {
+    if crd::of(resource).is_some() {
         return Ok(());
     }
     let mut probe = json!({});
@@ -167,7 +171,7 @@ pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) 
     let strategy = with(resource, &server.gates);
     let mut errors = ErrorList::new();
     validate_meta::validate(resource, object, strategy.name, &mut errors);
-    if let Some(custom) = custom::of(resource) {
+    if let Some(custom) = crd::of(resource) {
         custom.validate(object, &server.metrics.rules, &mut errors);
     }
     (strategy.validate)(&for_rules(resource, object), &mut errors);
@@ -189,7 +193,7 @@ pub fn validate_update(
     // The name was validated on create, under the rules of that time.
     validate_meta::validate(resource, new, |_, _| Vec::new(), &mut errors);
     validate_meta::validate_update(new, old, &mut errors);
-    if let Some(custom) = custom::of(resource) {
+    if let Some(custom) = crd::of(resource) {
         let tolerated = custom.validate_update(new, old, subresource, &server.metrics.rules, &mut errors);
         tolerated.into_iter().for_each(|warning| warnings.add(warning));
     }
@@ -200,7 +204,7 @@ pub fn validate_update(
 
 /// Collects the warnings for a new object.
 pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value, all: &Warnings) {
-    if custom::of(resource).is_some() {
+    if crd::of(resource).is_some() {
         finalizers(object, None, all);
     }
     for warning in (of(resource).warnings)(&for_rules(resource, object), None, subresource) {
@@ -217,7 +221,7 @@ pub fn warnings_of_update(
     earlier: Option<Arc<Warned>>,
     all: &Warnings,
 ) -> Option<Arc<Warned>> {
-    if custom::of(resource).is_some() {
+    if crd::of(resource).is_some() {
         finalizers(new, Some(old), all);
     }
     let strategy = of(resource);
@@ -283,7 +287,7 @@ pub fn selectable_fields(resource: &Resource, object: &Value) -> BTreeMap<String
             ((*field).to_owned(), text.unwrap_or_else(|| (*absent).to_owned()))
         })
         .collect();
-    for (field, path) in custom::of(resource).iter().flat_map(|custom| &custom.compiled().selectable) {
+    for (field, path) in crd::of(resource).iter().flat_map(|custom| &custom.compiled().selectable) {
         let text = match path.find(object).first() {
             None | Some(Value::Null) => String::new(),
             Some(Value::String(text)) => text.to_string(),
@@ -325,13 +329,13 @@ fn alias(resource: &Resource, field: &str) -> Option<&'static str> {
 
 fn check_fields(resource: &Resource, selector: &Selector) -> Result<(), Status> {
     let selectable = of(resource).selectable;
-    let own = custom::of(resource).map(|custom| custom.compiled().selectable.as_slice()).unwrap_or_default();
+    let own = crd::of(resource).map(|custom| custom.compiled().selectable.as_slice()).unwrap_or_default();
     for term in selector.terms() {
         let known = match &*term.field {
             "metadata.name" => true,
             // Cluster-scoped kinds that list their fields do not support this one.
             "metadata.namespace" => {
-                resource.namespaced || selectable.is_empty() && custom::of(resource).is_none()
+                resource.namespaced || selectable.is_empty() && crd::of(resource).is_none()
             }
             field => {
                 selectable.iter().any(|(name, ..)| *name == field)
@@ -340,7 +344,7 @@ fn check_fields(resource: &Resource, selector: &Selector) -> Result<(), Status> 
             }
         };
         if !known {
-            return Err(Status::bad_request(if !own.is_empty() || custom::of(resource).is_some() {
+            return Err(Status::bad_request(if !own.is_empty() || crd::of(resource).is_some() {
                 format!("field label not supported: {}", term.field)
             } else if selectable.is_empty() {
                 format!(

@@ -19,8 +19,11 @@ use http::{HeaderValue, Response, header};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::{Body, Peer};
-use crate::{negotiation::Output, request::RequestInfo, response};
+use super::Peer;
+use crate::body::Body;
+use crate::negotiation::Output;
+use crate::request::RequestInfo;
+use crate::response;
 
 /// The longest interval between closing two watches, so that a few watches do not use the whole grace period.
 const LONGEST_STEP: Duration = Duration::from_millis(5);

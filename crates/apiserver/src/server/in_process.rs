@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::{Client, Transport, TransportError};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 
-use super::{ApiServer, Body, Peer, body};
+use super::{ApiServer, Peer};
+use crate::body::{Body, body};
 use crate::request::UserInfo;
 
 struct InProcess {

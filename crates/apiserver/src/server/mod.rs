@@ -3,13 +3,10 @@
 //! [`ApiServer::handle`] (in `pipeline`) is the whole way of a request; [`serve`] feeds it from connections.
 
 mod conduct;
-mod drain;
 mod ending;
 pub mod features;
-pub mod flow;
 pub mod headers;
 mod in_process;
-mod line;
 mod listener;
 mod pipeline;
 mod served;
@@ -32,40 +29,25 @@ use apimachinery::{
     clock::{Clock, Entropy},
     schema::ResourceRef,
 };
-use bytes::Bytes;
 use client::LeaderConfig;
 use etcd::Store;
 use futures::future::BoxFuture;
-use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::drain::drained;
+use crate::aggregator::peers::{self, Peers};
+use crate::body::Body;
+use crate::connection::{Address, egress::Egress};
+use crate::encryption::Encryption;
+use crate::proxy::Backend;
+use crate::registry::core::service::{Allocators, Cidr};
+use crate::request::UserInfo;
+use crate::storage::Storage;
+use crate::{admission, audit, authentication, authorization};
+
 pub(crate) use self::ending::Place;
-pub(crate) use self::line::line;
 pub use self::listener::serve;
 pub use self::served::{Error as ServedError, Served};
 pub(crate) use self::upgrade::{Connection, Upgrade};
-use crate::{
-    admission,
-    aggregator::peers::{self, Peers},
-    audit, authentication, authorization,
-    connection::{Address, egress::Egress},
-    encryption::Encryption,
-    proxy::Backend,
-    registry::core::service::{Allocators, Cidr},
-    request::UserInfo,
-    storage::Storage,
-};
-
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Bodies in both directions.
-pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-
-/// A body of known bytes.
-pub fn body(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
-}
 
 /// What the transport knows about the client.
 #[derive(Clone, Debug)]
@@ -235,7 +217,7 @@ pub struct ApiServer {
     pub terminating: AtomicBool,
     /// The post-start hooks of `bootstrap::run` that have finished.
     hooks: Mutex<BTreeSet<String>>,
-    pub flow: flow::FlowControl,
+    pub flow: crate::flowcontrol::FlowControl,
     audit_ids: audit::ids::AuditIds,
     pub(crate) auditor: Option<Arc<audit::Auditor>>,
     pub settings: Settings,
@@ -250,10 +232,10 @@ pub struct ApiServer {
     /// The cached kubelet statistics.
     pub scrapes: crate::metrics_api::Scrapes,
     /// The custom resources.
-    pub catalog: crate::custom::Catalog,
+    pub catalog: crate::crd::Catalog,
     /// Calls webhooks.
     pub webhooks: crate::webhook::Client,
-    pub(crate) conversions: crate::custom::Conversions,
+    pub(crate) conversions: crate::crd::Conversions,
 }
 
 /// The plain values of [`Config`].
@@ -303,9 +285,9 @@ impl ApiServer {
         let shutdown = CancellationToken::new();
         let has_metrics = config.metrics_api;
         let server = Arc::new(Self {
-            conversions: crate::custom::Conversions::default(),
+            conversions: crate::crd::Conversions::default(),
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
-            catalog: crate::custom::Catalog::new(storage.store(), shutdown.clone()),
+            catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
             storage,
             started: clock.now(),
             clock,
@@ -326,7 +308,11 @@ impl ApiServer {
             owes_versions: AtomicBool::new(config.gates.enabled(crate::bootstrap::storage_versions::GATE)),
             terminating: AtomicBool::new(false),
             hooks: Mutex::default(),
-            flow: flow::FlowControl::new(config.fair, config.max_in_flight, config.request_timeout),
+            flow: crate::flowcontrol::FlowControl::new(
+                config.fair,
+                config.max_in_flight,
+                config.request_timeout,
+            ),
             metrics,
             openapi: crate::openapi::Documents::new(config.served.clone()),
             aggregator: crate::aggregator::Aggregator::new(

@@ -9,15 +9,15 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
-use super::{ApiServer, Body, Peer, conduct::Stranger, flow, headers};
+use super::{ApiServer, Peer, conduct::Stranger, headers};
+use crate::authentication::{self, Remark, Sender};
+use crate::body::Body;
+use crate::proxy::backend;
+use crate::registry::generic::Scope;
+use crate::request::{Query, RequestInfo, UserInfo};
 use crate::{
-    aggregator, apart, audit,
-    authentication::{self, Remark, Sender},
-    authorization, discovery, handlers, health, metrics, metrics_api, negotiation, openapi,
-    proxy::backend,
-    registry::generic::Scope,
-    request::{Query, RequestInfo, UserInfo},
-    response, storage, zpages,
+    aggregator, apart, audit, authorization, discovery, flowcontrol, handlers, health, metrics, metrics_api,
+    negotiation, openapi, response, storage, zpages,
 };
 
 /// How long token authentication waits for the store to catch up with other servers' writes.
@@ -165,7 +165,7 @@ impl ApiServer {
         };
         let admitted = match self.flow.admit(self, &user, info, query, arrived.patience).await {
             Ok(admitted) => admitted,
-            Err((admitted, _)) => return Ok(terminated(flow::refused(&admitted))),
+            Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
         };
         let _in_flight = metrics::in_flight(self, info);
         // Pinned in place: each move would copy the future, and need its size again.
@@ -240,7 +240,7 @@ impl ApiServer {
             .or_else(|| discovery::handle(self, info, query, &request))
             .or_else(|| openapi::handle(self, info, query, &request))
             .or_else(|| zpages::handle(self, info, query, request.headers()))
-            .or_else(|| flow::handle(self, info, query));
+            .or_else(|| flowcontrol::handle(self, info, query));
         match special {
             Some(answer) => Ok(answer),
             // Upstream would have tried its routes for this path.
@@ -414,7 +414,7 @@ impl ApiServer {
             .uri(path)
             .header(header::CONTENT_TYPE, content_type)
             .header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT)
-            .body(super::body(bytes))
+            .body(crate::body::body(bytes))
             .map_err(Status::internal)?;
         let response = self.handle(Peer::Identity(user.into()), request).await;
         let code = response.status();

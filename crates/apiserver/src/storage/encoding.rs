@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tree::Value;
 
 use super::{
-    Known,
+    WriteCache,
     compact::{metadata_in, version_in},
 };
 
@@ -238,7 +238,7 @@ pub struct Cell {
 struct Written {
     /// The decoded object, for the next write.
     object: Value,
-    known: Known,
+    known: WriteCache,
     /// The previous revision, whose JSON speeds up encoding this one. It lives while the store has it among
     /// its recent events.
     replaced: Option<Weak<KeyValue>>,
@@ -304,13 +304,13 @@ pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
 
 /// Drops the data that was kept for the next write, which has now happened. Returns the write cache, which
 /// passes to the new revision.
-pub fn overwritten(kv: &KeyValue) -> Option<Known> {
+pub fn overwritten(kv: &KeyValue) -> Option<WriteCache> {
     let written = lock(&kv.derived.get::<Cell>()?.written).take();
     written.map(|written| written.known)
 }
 
 /// Reads or modifies the write cache of a recently written revision, under its lock.
-pub fn known<T>(kv: &KeyValue, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
+pub fn known<T>(kv: &KeyValue, look: impl FnOnce(&mut WriteCache) -> T) -> Option<T> {
     lock(&kv.derived.get::<Cell>()?.written).as_mut().map(|written| look(&mut written.known))
 }
 
@@ -498,7 +498,7 @@ impl Encodings {
         self: &Arc<Self>,
         kv: &KeyValue,
         object: Value,
-        known: Known,
+        known: WriteCache,
         replaced: Option<&Arc<KeyValue>>,
     ) {
         let (cell, now) = (self.cell(kv), Instant::now());
@@ -654,7 +654,7 @@ mod tests {
     fn a_version_finds_the_json_of_the_one_before_without_keeping_it() {
         let (encodings, before, now) =
             (Encodings::new(4000), Arc::new(KeyValue::default()), KeyValue::default());
-        encodings.note_written(&now, Value::Null, Known::default(), Some(&before));
+        encodings.note_written(&now, Value::Null, WriteCache::default(), Some(&before));
         assert!(replaced(&now).is_none());
         let json = encodings.frame(&before, 0, || frame(r#""metadata":{}}"#)).unwrap();
         assert_eq!(replaced(&now).map(|(_, made)| made.frame.bytes()), Some(json.bytes()));

@@ -3,9 +3,11 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use apimachinery::codec::protobuf::{Head, Layout, Transcoded};
-use apimachinery::schema::Resource;
-use apimachinery::status::Status;
+use apimachinery::{
+    codec::protobuf::{Head, Layout, Transcoded},
+    schema::Resource,
+    status::Status,
+};
 use bytes::Bytes;
 use etcd::KeyValue;
 use tree::Value;
@@ -17,7 +19,8 @@ use super::{
     splice::{self, Message},
     unreadable,
 };
-use crate::{custom, registry::strategy};
+use crate::crd;
+use crate::registry::strategy;
 
 impl Storage {
     /// The JSON of a stored object in the resource's version, cached for the next reader.
@@ -58,12 +61,12 @@ impl Storage {
 
     fn make(&self, resource: &Resource, kv: &KeyValue, event: &str) -> Result<Made, encoding::Error> {
         let api_version = resource.api_version();
-        if custom::of(resource).is_some() {
+        if crd::of(resource).is_some() {
             let head = format!("\"apiVersion\":\"{api_version}\",\"kind\":\"{}\",", resource.kind);
             return Frame::build(event, &head, |out| {
                 let object = self.decode(resource, kv).map_err(|s| encoding::Error::Decode(s.message))?;
                 out.reserve(kv.value.len() + 64);
-                custom::write(&object, out);
+                crd::write(&object, out);
                 Ok(Layout::default())
             });
         }
@@ -102,7 +105,7 @@ impl Storage {
             return Ok(Cow::Borrowed(raw));
         }
         let mut value = decode(resource, &kv.value)?;
-        let ty = match custom::of(resource) {
+        let ty = match crd::of(resource) {
             None => resource.object,
             // Only the metadata of a custom object has a protobuf form.
             Some(_) => {
@@ -252,5 +255,5 @@ pub(super) const STORED_VERSION: u64 = 0;
 /// resources share the objects.
 pub(super) fn kept_as(resource: &Resource) -> Option<u64> {
     let plain = resource.storage.as_ref().is_some_and(|at| is_plain(resource, at));
-    plain.then_some(STORED_VERSION).or_else(|| custom::of(resource).map(|custom| custom.tag))
+    plain.then_some(STORED_VERSION).or_else(|| crd::of(resource).map(|custom| custom.tag))
 }

@@ -10,7 +10,7 @@ use etcd::{KeyRange, KeyValue, Range, Selected};
 use tokio::time::timeout;
 
 use super::{Selection, Storage, continue_token, store_error};
-use crate::handlers::options::{ListOptions, Match};
+use crate::options::{ListOptions, Match};
 
 /// How long a read waits for a future revision.
 const WAIT: Duration = Duration::from_secs(3);

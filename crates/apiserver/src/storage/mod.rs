@@ -16,7 +16,6 @@ mod frames;
 mod items;
 mod json;
 mod keys;
-mod known;
 mod leases;
 pub mod list;
 mod retired;
@@ -25,13 +24,13 @@ mod seen;
 mod selection;
 pub mod splice;
 mod version;
+mod write_cache;
 mod writes;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use apimachinery::codec::{Encoding, is_readable};
 use apimachinery::{
-    codec::protobuf,
+    codec::{Encoding, is_readable, protobuf},
     field, gvk,
     schema::{Resource, Storage as Location, TypeId},
     status::Status,
@@ -41,20 +40,18 @@ use etcd::{KeyValue, Store};
 use tree::{List, Value};
 
 use self::{encoding::Encodings, keys::prefix_string, version::Written};
-use crate::{
-    custom,
-    encryption::{self, Encryption, Era},
-    metrics::StoreTimes,
-    registry::{Defaulted, conversion, meta, strategy},
-};
+use crate::crd;
+use crate::encryption::{self, Encryption, Era};
+use crate::metrics::StoreTimes;
+use crate::registry::{Defaulted, conversion, meta, strategy};
 
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     items::{ItemReader, Rows},
     keys::{ROOT, key, name_in, prefix, range},
-    known::{Known, LastApplied, Warned},
     seen::Seen,
     selection::Selection,
+    write_cache::{LastApplied, Warned, WriteCache},
     writes::Beside,
 };
 
@@ -251,7 +248,7 @@ impl Storage {
         kv: &KeyValue,
         object: Defaulted,
         replaced: Option<&Arc<KeyValue>>,
-        found: Known,
+        found: WriteCache,
     ) {
         let known = found.or(replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default());
         if keeps_written(resource) {
@@ -267,11 +264,11 @@ impl Storage {
     }
 
     /// The write cache of a revision; empty unless it was written recently.
-    pub fn known(&self, resource: &Resource, kv: &KeyValue) -> Known {
+    pub fn known(&self, resource: &Resource, kv: &KeyValue) -> WriteCache {
         encoding::known(kv, |known| known.clone()).filter(|_| keeps_written(resource)).unwrap_or_default()
     }
 
-    /// Sets [`Known::applied`] on a recently written revision.
+    /// Sets [`WriteCache::applied`] on a recently written revision.
     pub fn note_applied(&self, kv: &KeyValue, applied: Arc<LastApplied>) {
         // The previous value is dropped after the lock is released.
         drop(encoding::known(kv, |known| known.applied.replace(applied)));
@@ -343,7 +340,7 @@ fn is_plain(resource: &Resource, at: &Location) -> bool {
 /// Whether a resource uses the write cache. Its values must equal what is stored, with no conversion and no
 /// CRD that may change. Objects that expire are excluded, since they are rarely written twice.
 pub(crate) fn keeps_written(resource: &Resource) -> bool {
-    custom::of(resource).is_none()
+    crd::of(resource).is_none()
         && !crate::registry::hooks(resource).expires
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))
 }
@@ -354,7 +351,7 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     if let Some(why) = encryption::why_unreadable(value) {
         return Err(broken(why));
     }
-    if let Some(custom) = custom::of(resource) {
+    if let Some(custom) = crd::of(resource) {
         return custom.decode(value);
     }
     let at = resource.storage.as_ref().ok_or_else(|| broken("this resource is not stored".into()))?;
@@ -386,7 +383,7 @@ pub fn encode_after(
     replaced: Option<Replaced<'_>>,
 ) -> Result<Bytes, Status> {
     meta::set(object, "resourceVersion", None);
-    if let Some(custom) = custom::of(resource) {
+    if let Some(custom) = crd::of(resource) {
         return custom.encode(object);
     }
     let at = resource.storage.as_ref().ok_or_else(|| Status::internal("this resource is not stored"))?;
@@ -448,7 +445,7 @@ fn keep_unchanged(
 pub fn check_readable(resource: &Resource, object: &Value, length: usize) -> Result<(), Status> {
     /// A smaller value cannot have too many elements, and the protobuf encoder has checked its depth.
     const LONG: usize = 128 << 10;
-    let is_good = match (custom::of(resource), length >= LONG) {
+    let is_good = match (crd::of(resource), length >= LONG) {
         (None, false) => true,
         (None, true) => is_readable(object, Encoding::Protobuf),
         (Some(_), false) => is_readable(object, Encoding::Json),

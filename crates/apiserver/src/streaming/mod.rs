@@ -24,12 +24,12 @@ use streaming::{
     websocket::{self, Message},
 };
 
+use crate::body::{Body, body};
+use crate::proxy::{Backend, Route, backend};
+use crate::response;
+use crate::server::{ApiServer, Connection, Upgrade};
+
 pub(crate) use self::watch::watch;
-use crate::{
-    proxy::{Backend, Route, backend},
-    response,
-    server::{ApiServer, Body, Connection, Upgrade, body},
-};
 
 /// The subprotocols for logs, as in upstream's `wsstream`.
 const READER_PROTOCOLS: [&str; 3] = ["", "binary.k8s.io", BASE64];

@@ -7,10 +7,9 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use streaming::websocket::{self, Message};
 
 use super::take_over;
-use crate::{
-    negotiation::Format,
-    server::{Body, Upgrade, body},
-};
+use crate::body::{Body, body};
+use crate::negotiation::Format;
+use crate::server::Upgrade;
 
 /// Streams a watch over WebSocket. `answer` is the watch's HTTP response.
 pub(crate) fn watch(

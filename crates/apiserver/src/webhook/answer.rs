@@ -4,7 +4,8 @@ use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode, Uri, Version, header};
 use http_body_util::BodyExt as _;
 
-use crate::{connection, server::Body};
+use crate::body::Body;
+use crate::connection;
 
 /// Reads the whole body, up to `largest` bytes.
 pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Response<Bytes>, String> {
@@ -59,7 +60,7 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
 
     use super::{Bytes, Response, Version, moved_to, whole};
-    use crate::server::BoxError;
+    use crate::body::BoxError;
 
     #[test]
     fn redirects_stay_at_their_server() {

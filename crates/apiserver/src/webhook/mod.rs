@@ -28,13 +28,11 @@ use tokio::time::Instant;
 use tree::{Value, json};
 
 use self::credentials::{Credential, Credentials};
-use crate::{
-    apart,
-    connection::{Address, Server, egress::Egress, trust::Trust},
-    proxy::service,
-    server::{Body, body},
-    storage::Storage,
-};
+use crate::apart;
+use crate::body::{Body, body};
+use crate::connection::{Address, Server, egress::Egress, trust::Trust};
+use crate::proxy::service;
+use crate::storage::Storage;
 
 /// Why a webhook call failed.
 #[derive(Debug, thiserror::Error)]

@@ -5,14 +5,12 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use apimachinery::gvk::GroupVersionKind;
-use apimachinery::status::Status;
+use apimachinery::{gvk::GroupVersionKind, status::Status};
 use tree::Value;
 
-use super::super::version;
-use super::super::{AdmissionAttributes, reinvocation::Rounds};
 use super::{mutating, validating};
-use crate::custom;
+use crate::admission::{AdmissionAttributes, reinvocation::Rounds, version};
+use crate::crd;
 use crate::registry::generic::Scope;
 
 /// The direction of a conversion.
@@ -99,7 +97,7 @@ pub async fn mutate(
     rounds: &mut Rounds,
 ) -> Result<(), Status> {
     let conversions = Conversions::default();
-    if !custom::needs_webhook(scope.resource) {
+    if !crd::needs_webhook(scope.resource) {
         return scope.view(&conversions, |view| mutating::mutate(view, a, object, rounds));
     }
     loop {
@@ -115,7 +113,7 @@ pub async fn mutate(
 /// Converts in advance the objects that validating policies will need.
 pub async fn foreseen(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Conversions {
     let conversions = Conversions::default();
-    if custom::needs_webhook(scope.resource) {
+    if crd::needs_webhook(scope.resource) {
         scope.view(&conversions, |view| validating::foresee(view, a, object));
         crate::apart(|| conversions.make(scope)).await;
     }

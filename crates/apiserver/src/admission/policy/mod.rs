@@ -13,23 +13,31 @@ mod params;
 mod patch;
 pub mod validating;
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
-use apimachinery::gvk::{self, GroupVersionKind, GroupVersionResource};
-use apimachinery::schema::{Resource, ResourceRef, Schema, TypeId};
-use apimachinery::status::Status;
+use apimachinery::{
+    gvk::{self, GroupVersionKind, GroupVersionResource},
+    schema::{Resource, ResourceRef, Schema, TypeId},
+    status::Status,
+};
 use arc_swap::ArcSwap;
 use tree::Value;
 
 use self::conversions::{Conversions, Missing, To};
-use super::expression::{Composition, Deciding, MatchConditions};
-use super::matching::{self, Criteria, Equivalent, Facts, Match};
-use super::{AdmissionAttributes, View};
+use super::{
+    AdmissionAttributes, View,
+    expression::{Composition, Deciding, MatchConditions},
+    matching::{self, Criteria, Equivalent, Facts, Match},
+};
 use crate::authorization::{self, Decision, Set};
-use crate::custom;
+use crate::crd;
 use crate::registry::{conversion, scale};
 use crate::request::UserInfo;
 use crate::storage::Storage;
@@ -433,7 +441,7 @@ impl<'a> Request<'a> {
 
     /// Whether this match needs a conversion webhook.
     fn asks_webhook(&self, found: &Match) -> bool {
-        matches!(found, Match::As(_)) && self.around.resource.is_some_and(custom::needs_webhook)
+        matches!(found, Match::As(_)) && self.around.resource.is_some_and(crd::needs_webhook)
     }
 
     /// Converts a mutated object from [`Request::shown`] back to the request's version.
@@ -534,12 +542,12 @@ impl Target<'_> {
     }
 
     /// The objects' custom resource, unless the subresource has its own kind.
-    fn custom(&self) -> Option<&custom::Custom> {
-        custom::of(self.resource()).filter(|_| matches!(self.subresource, "" | "status"))
+    fn custom(&self) -> Option<&crd::Custom> {
+        crd::of(self.resource()).filter(|_| matches!(self.subresource, "" | "status"))
     }
 
     fn types(&self) -> Option<(&Schema, TypeId)> {
-        let (schema, ty) = custom::schema_of(self.resource());
+        let (schema, ty) = crd::schema_of(self.resource());
         match self.subresource {
             "" => Some((schema, ty)),
             _ if self.custom().is_some() => Some((schema, ty)),

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use apimachinery::labels::Selector;
-use apimachinery::schema::ResourceRef;
+use apimachinery::{labels::Selector, schema::ResourceRef};
 use tree::Value;
 
 use super::{Request, text};
-use crate::custom;
+use crate::crd;
 
 /// `paramRef`.
 pub(super) struct Reference {
@@ -61,15 +60,13 @@ impl Request<'_> {
             ("", None) => return Err("one of name or selector must be provided".into()),
             ("", Some(Err(why))) => return Err(why.clone()),
             ("", Some(Ok(selector))) => {
-                let all = match custom::of(kind) {
+                let all = match crd::of(kind) {
                     None => storage.kept_all(kind, namespace),
                     Some(_) => storage.read_all(kind, namespace).into_iter().map(Arc::new).collect(),
                 };
                 all.into_iter().filter(|object| selector.matches_object(object)).collect()
             }
-            (name, _) if custom::of(kind).is_none() => {
-                storage.kept(kind, namespace, name).into_iter().collect()
-            }
+            (name, _) if crd::of(kind).is_none() => storage.kept(kind, namespace, name).into_iter().collect(),
             // The cache would not follow a change of the CRD.
             (name, _) => match storage.read(kind, namespace, name) {
                 Ok(found) => found.into_iter().map(Arc::new).collect(),

@@ -9,11 +9,9 @@ use std::collections::BTreeMap;
 use apimachinery::status::Status;
 use tree::{Map, Value, json};
 
-use crate::{
-    handlers::options::WriteOptions,
-    registry::{generic::Scope, meta},
-    request::{Operation, UserInfo},
-};
+use super::{generic::Scope, meta};
+use crate::options::WriteOptions;
+use crate::request::{Operation, UserInfo};
 
 /// Handles a create in `authentication.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {

@@ -8,12 +8,10 @@ use apimachinery::{
 use jiff::SignedDuration;
 use tree::{Value, json};
 
-use crate::{
-    authentication::service_account::{Bound, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS},
-    handlers::options::WriteOptions,
-    registry::{generic::Scope, meta},
-    request::Operation,
-};
+use crate::authentication::service_account::{Bound, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS};
+use crate::options::WriteOptions;
+use crate::registry::{generic::Scope, meta};
+use crate::request::Operation;
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";

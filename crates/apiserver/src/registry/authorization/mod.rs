@@ -3,17 +3,18 @@
 
 pub mod escalation;
 
-use apimachinery::fields::{self, escape};
-use apimachinery::labels::{self, Operator, Requirement};
-use apimachinery::{field::ErrorList, status::Status};
+use apimachinery::{
+    field::ErrorList,
+    fields::{self, escape},
+    labels::{self, Operator, Requirement},
+    status::Status,
+};
 use tree::{Value, json};
 
-use crate::{
-    authorization::{Attributes, Decision},
-    handlers::options::WriteOptions,
-    registry::{generic::Scope, meta, strategy},
-    request::{Operation, UserInfo},
-};
+use super::{generic::Scope, meta, strategy};
+use crate::authorization::{Attributes, Decision};
+use crate::options::WriteOptions;
+use crate::request::{Operation, UserInfo};
 
 /// Handles a create in `authorization.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {

@@ -16,11 +16,9 @@ use jiff::Timestamp;
 use tree::{Value, json};
 
 use super::pod::set_condition;
-use crate::{
-    handlers::options::{DeleteOptions, WriteOptions},
-    registry::{generic::Scope, meta},
-    request::Operation,
-};
+use crate::options::{DeleteOptions, WriteOptions};
+use crate::registry::{generic::Scope, meta};
+use crate::request::Operation;
 
 /// The `Retry-After` value, in seconds.
 const RETRY: u32 = 10;

@@ -6,10 +6,8 @@ use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
 use tree::{Value, json};
 
-use crate::{
-    handlers::options::DeleteOptions,
-    registry::{deletion::Deletion, meta},
-};
+use crate::options::DeleteOptions;
+use crate::registry::{deletion::Deletion, meta};
 
 /// Whether `spec.finalizers` is empty.
 pub fn is_finalized(namespace: &Value) -> bool {

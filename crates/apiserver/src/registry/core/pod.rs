@@ -7,12 +7,10 @@ use apimachinery::{
 use jiff::Timestamp;
 use tree::{Value, json};
 
-use crate::{
-    handlers::options::WriteOptions,
-    registry::{generic::Scope, meta},
-    request::Operation,
-    storage,
-};
+use crate::options::WriteOptions;
+use crate::registry::{generic::Scope, meta};
+use crate::request::Operation;
+use crate::storage;
 
 /// A pod's grace period in seconds (upstream's `CheckGracefulDelete`). It is zero if the pod is unscheduled
 /// or has finished.

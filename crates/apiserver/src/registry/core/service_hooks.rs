@@ -6,8 +6,10 @@ use futures::future::BoxFuture;
 use tree::Value;
 
 use super::service::{Reservation, addresses};
+use crate::options::DeleteOptions;
 use crate::registry::{generic::Scope, meta};
-use crate::{handlers::options::DeleteOptions, server::ApiServer, storage};
+use crate::server::ApiServer;
+use crate::storage;
 
 pub use super::service::addresses::beside_write;
 

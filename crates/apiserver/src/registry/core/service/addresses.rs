@@ -8,12 +8,10 @@ use bytes::Bytes;
 use tree::{Value, json};
 
 use super::{Addresses, Cidr, Reservation, family, held_addresses, held_ports, node_ports};
-use crate::{
-    handlers::options::WriteOptions,
-    registry::{generic::Scope, meta},
-    server::ApiServer,
-    storage::{self, Beside},
-};
+use crate::options::WriteOptions;
+use crate::registry::{generic::Scope, meta};
+use crate::server::ApiServer;
+use crate::storage::{self, Beside};
 
 /// The `managed-by` label value of the IPAddresses that this server creates and deletes.
 pub const MANAGED_BY: &str = "ipallocator.k8s.io";

@@ -16,7 +16,8 @@ use super::{
     generic::{Outcome, Scope},
     hooks,
 };
-use crate::{custom, handlers::options::WriteOptions};
+use crate::crd;
+use crate::options::WriteOptions;
 
 /// The resources that configure dynamic admission. None of their objects may have changed.
 const RULES: [&str; 6] = [
@@ -48,7 +49,7 @@ impl Scope<'_> {
     ) -> Option<Repeated<'a>> {
         let storage = &self.server.storage;
         let anew = hooks(self.resource).looks_around
-            || custom::needs_webhook(self.resource)
+            || crd::needs_webhook(self.resource)
             || storage.is_stale(object);
         (!anew).then(|| Repeated { options, config, came: storage.store().published(), object })
     }
@@ -78,7 +79,7 @@ impl Scope<'_> {
     /// since then matters only if it was read.
     fn hash(&self, Repeated { options, config, came, .. }: &Repeated<'_>) -> Option<[u8; 32]> {
         let around = self.around().filter(|around| around.iter().all(|revision| revision <= came))?;
-        let version = (self.resource.api_version(), custom::of(self.resource).map(|custom| custom.tag));
+        let version = (self.resource.api_version(), crd::of(self.resource).map(|custom| custom.tag));
         // Debug output quotes strings, so different inputs cannot collide.
         let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
         // ring's SHA-256 is much faster than `sha2`'s on CPUs without SHA extensions.

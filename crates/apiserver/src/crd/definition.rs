@@ -21,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{Compiled, Custom, types::Types};
-use crate::{registry::meta, storage};
+use crate::registry::meta;
+use crate::storage;
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];

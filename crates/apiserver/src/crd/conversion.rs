@@ -5,23 +5,25 @@
 
 use std::sync::Arc;
 
-use apimachinery::{codec::json, gvk, schema::Resource, status::Status};
+use apimachinery::{
+    codec::json,
+    field::{ErrorList, Path, aggregate},
+    gvk,
+    schema::Resource,
+    status::Status,
+};
 use bytes::Bytes;
 use etcd::{Batch, Event, KeyValue};
 use tokio::time::Instant;
 use tree::{Value, json};
 
 use super::{Custom, definition::Conversion, object, of};
-use apimachinery::field::{ErrorList, Path, aggregate};
-
-use crate::{
-    apart,
-    flights::Errands,
-    metrics::conversions::Failure,
-    registry::meta,
-    server::ApiServer,
-    webhook::{Limits, credentials::Credentials},
-};
+use crate::apart;
+use crate::flights::Errands;
+use crate::metrics::conversions::Failure;
+use crate::registry::meta;
+use crate::server::ApiServer;
+use crate::webhook::{Limits, credentials::Credentials};
 
 /// Timeout and response size limit of a conversion.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

@@ -4,8 +4,8 @@
 use jiff::Timestamp;
 
 use super::Levels;
+use crate::flowcontrol::dump::heads;
 use crate::request::{RequestInfo, UserInfo};
-use crate::server::flow::dump::heads;
 
 /// The fifth column keeps upstream's spelling.
 const COLUMNS: [&str; 10] = [

@@ -1,8 +1,10 @@
 //! A body that consists of text and a trailing newline. The text is usually a slice of a cached buffer, which
 //! has no newline at that position.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};

@@ -20,23 +20,30 @@ mod levels;
 mod queues;
 mod retry;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use tree::Value;
 
-pub use self::busy::busy;
-use self::classify::Rules;
-pub use self::levels::Refusal;
-use self::levels::{Claim, Levels, Seat};
-use super::Body;
+use self::{
+    classify::Rules,
+    levels::{Claim, Levels, Seat},
+};
 use crate::authorization::{Attributes, PRIVILEGED_GROUP, Set};
+use crate::body::Body;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
+
+pub use self::busy::busy;
+pub use self::levels::Refusal;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -128,7 +135,7 @@ impl FlowControl {
     /// The server is overloaded.
     pub async fn admit(
         &self,
-        server: &super::ApiServer,
+        server: &crate::server::ApiServer,
         user: &UserInfo,
         info: &RequestInfo,
         query: &Query,
@@ -243,7 +250,11 @@ impl FlowControl {
 }
 
 /// Handles `/debug/api_priority_and_fairness/…`; `None` for other paths.
-pub fn handle(server: &super::ApiServer, info: &RequestInfo, query: &Query) -> Option<Response<Body>> {
+pub fn handle(
+    server: &crate::server::ApiServer,
+    info: &RequestInfo,
+    query: &Query,
+) -> Option<Response<Body>> {
     let what = info.path.strip_prefix(dump::PREFIX)?;
     let levels = server.flow.fair.then_some(&server.flow.levels)?;
     let with_details = query.get("includeRequestDetails").is_some_and(|value| !value.is_empty());

@@ -4,13 +4,10 @@
 //! order of work done, which is seats times duration. Virtual time measures that work in seat-microseconds.
 //! Requests that were never queued are not counted.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use sha2::{Digest as _, Sha256};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::classify::Queuing;
 

@@ -14,7 +14,6 @@ use apimachinery::{
     schema::{Resource, ResourceRef},
 };
 use etcd::{EventKind, KeyRange, KeyValue, Range, Store, Watch, WatchStream};
-
 use tokio_util::sync::CancellationToken;
 
 use super::Definition;

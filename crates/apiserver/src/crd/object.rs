@@ -1,7 +1,10 @@
 //! Decoding and encoding of custom objects: unstructured JSON, coerced to the CRD's schema (upstream's
 //! `schemaCoercingDecoder` in `customresource_handler.go`).
 
-use apiextensions::structural::{defaults, defaults::Nulls, metadata, prune};
+use apiextensions::structural::{
+    defaults::{self, Nulls},
+    metadata, prune,
+};
 use apimachinery::{
     codec::{MAX_DEPTH, json, normal, whole},
     field::Path,

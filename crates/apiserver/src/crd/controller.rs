@@ -17,11 +17,16 @@ use futures::StreamExt as _;
 use http::Method;
 use tree::Value;
 
-use crate::handlers::options::DeleteOptions;
-use crate::registry::deletion::AT_ONCE;
-use crate::registry::generic::{Scope, Warnings};
-use crate::registry::owners_versions::Versions;
-use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
+use crate::options::DeleteOptions;
+use crate::registry::{
+    deletion::AT_ONCE,
+    generic::{Scope, Warnings},
+    meta,
+    owners_versions::Versions,
+};
+use crate::request::UserInfo;
+use crate::server::ApiServer;
+use crate::storage;
 
 /// The finalizer that keeps a CRD until its objects are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

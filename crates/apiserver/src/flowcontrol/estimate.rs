@@ -3,8 +3,10 @@
 //!
 //! A write takes no extra seats for its watchers, since an event is encoded once for all of them.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 use crate::request::{Query, RequestInfo};
 use crate::server::ApiServer;

@@ -12,17 +12,17 @@ use tree::Value;
 /// Only built-in kinds have them (`keeps_written`): [`Configured`] is valid for one schema, and a CRD's
 /// schema can change.
 #[derive(Clone, Default)]
-pub struct Known {
+pub struct WriteCache {
     /// See [`apimachinery::field::ErrorList::unless_passed`].
     pub passed: Option<Value>,
     pub warned: Option<Arc<Warned>>,
     pub applied: Option<Arc<LastApplied>>,
 }
 
-impl Known {
+impl WriteCache {
     /// Fills the missing entries from `before`.
-    pub(super) fn or(self, before: Known) -> Known {
-        Known {
+    pub(super) fn or(self, before: WriteCache) -> WriteCache {
+        WriteCache {
             passed: self.passed.or(before.passed),
             warned: self.warned.or(before.warned),
             applied: self.applied.or(before.applied),

@@ -6,16 +6,22 @@
 mod metrics;
 mod waiting;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
-use super::classify::{Level, Limited};
-use super::dump::heads;
-use super::queues::{Queues, Turn, Waiter};
+use super::{
+    classify::{Level, Limited},
+    dump::heads,
+    queues::{Queues, Turn, Waiter},
+};
 use crate::metrics::{Wait, Waiting};
 use crate::request::{RequestInfo, UserInfo};
 

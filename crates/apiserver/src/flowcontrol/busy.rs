@@ -4,10 +4,12 @@
 //! **Invariant:** a large response keeps its seats until it is read, even if it is already in memory. Nothing
 //! else limits how many of them a client can leave there.
 
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use bytes::{Buf as _, Bytes};
 use http::Response;
@@ -17,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Admitted;
-use crate::server::{Body, BoxError};
+use crate::body::{Body, BoxError};
 
 /// After this time the client is the bottleneck, not the server, so a watch releases its seats.
 const LONGEST: Duration = Duration::from_secs(10);

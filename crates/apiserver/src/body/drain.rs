@@ -1,9 +1,11 @@
 //! Drains unread request bodies. Dropping one resets the HTTP/2 stream, and clients such as curl then report
 //! the reset instead of the response. So the rest of the body is read for a short time and discarded.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::{Buf as _, Bytes};
 use http_body::{Body as _, Frame, SizeHint};
