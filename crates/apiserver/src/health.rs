@@ -1,13 +1,13 @@
 //! The health endpoints `/livez`, `/readyz` and `/healthz`, and their named checks (upstream's
 //! `apiserver/pkg/server/healthz`).
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Response, header};
 
 use crate::body::Body;
 use crate::request::{Query, RequestInfo};
-use crate::server::ApiServer;
+use crate::state::{ApiServer, store_health::etcd};
 use crate::{bootstrap, response};
 
 /// A health check, which returns the reason if it fails.
@@ -15,18 +15,6 @@ type Check = fn(&ApiServer) -> Result<(), String>;
 
 fn good(_: &ApiServer) -> Result<(), String> {
     Ok(())
-}
-
-/// Timeout for an external etcd (`--etcd-healthcheck-timeout`).
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// Checks that the store, embedded or external, serves linearizable reads. Write failures show up in the
-/// writes themselves.
-pub async fn etcd(server: &ApiServer) -> Result<(), String> {
-    let asked = tokio::time::timeout(PATIENCE, server.storage.store().linearizable()).await;
-    asked
-        .map_err(|_| "error getting data from etcd: context deadline exceeded".to_owned())?
-        .map_err(|e| e.to_string())
 }
 
 /// A server that is catching up with etcd is not ready, but it is alive: a restart would only leave it more

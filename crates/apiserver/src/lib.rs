@@ -1,6 +1,6 @@
 //! The API server: one resource engine for all kinds, over the store.
 //!
-//! Start at [`server::ApiServer::handle`]: a request goes through plain calls in a visible order, authenticate →
+//! Start at [`crate::state::ApiServer::handle`]: a request goes through plain calls in a visible order, authenticate →
 //! authorize → dispatch → handler. `handlers` has one file per verb, [`registry::generic`] is the write path of
 //! every kind, [`registry`] the rules that need storage, [`storage`] the keys, bytes and encodings, [`proxy`] the
 //! way to the nodes.
@@ -26,20 +26,29 @@
 )]
 
 pub mod admission;
+pub mod admission_attributes;
 pub mod aggregator;
+pub mod allocator;
+pub mod apiservices;
 pub mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod body;
 pub mod bootstrap;
+pub mod browser_headers;
+mod config_file;
 pub mod connection;
+pub mod continue_token;
+pub mod conversion;
 pub mod crd;
 pub mod discovery;
 pub mod encryption;
+pub mod feature_gates;
 mod flights;
 pub mod flowcontrol;
 mod handlers;
 pub mod health;
+pub mod meta;
 pub mod metrics;
 pub mod metrics_api;
 pub mod negotiation;
@@ -50,9 +59,16 @@ pub mod registry;
 pub mod remote;
 pub mod request;
 pub mod response;
+pub mod runtime_config;
+pub mod scale;
 pub mod server;
+pub mod state;
 pub mod storage;
+pub mod store_format;
+pub mod strategy;
 mod streaming;
+mod synced_revision;
+mod upgrade;
 pub mod webhook;
 mod zpages;
 

@@ -284,7 +284,7 @@ impl ListOptions {
         invalid("ListOptions", errors)?;
         let continue_token = if watch { "" } else { continue_token };
         if !continue_token.is_empty() {
-            crate::storage::continue_token::decode(continue_token)?;
+            crate::continue_token::decode(continue_token)?;
             if !matches!(version, "" | "0") {
                 return Err(Status::bad_request(
                     "specifying resource version is not allowed when using continue",

@@ -1,8 +1,7 @@
 //! HTTP client for external services that the administrator configures: authentication and authorization
 //! webhooks, and token issuers.
 
-use std::path::Path;
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use apimachinery::{percent, time::format_duration};
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tree::Value;
 
 use crate::connection::Way;
-use crate::webhook::answer::moved_to;
+use crate::response::with_causes;
 
 /// Response size limit.
 const LARGEST: usize = 4 << 20;
@@ -254,7 +253,7 @@ fn with_clean_path(url: &str) -> String {
     let url = url.split('?').next().unwrap_or_default();
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let Some((host, path)) = rest.split_once('/') else { return url.to_owned() };
-    format!("{scheme}://{host}/{}", crate::proxy::target::cleaned(path).trim_matches('/'))
+    format!("{scheme}://{host}/{}", crate::request::cleaned(path).trim_matches('/'))
 }
 
 /// Adds the `timeout` parameter that webhooks receive.
@@ -288,7 +287,7 @@ fn redirected(from: &str, location: &str) -> Option<String> {
         Some('/') => "",
         Some(_) => own.trim_end_matches(|letter| letter != '/'),
     };
-    Some(format!("{origin}{}{query}", crate::proxy::target::cleaned(&format!("/{base}{path}"))))
+    Some(format!("{origin}{}{query}", crate::request::cleaned(&format!("/{base}{path}"))))
 }
 
 /// Whether a failure is worth a retry.
@@ -302,15 +301,25 @@ fn may_pass(failure: &Error) -> bool {
     }
 }
 
-/// Formats an error and its causes on one line.
-pub fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text = format!("{text}: {next}");
-        cause = next.source();
+/// The path and query of a redirect within the server `scheme://authority`, as Flask and FastAPI send for
+/// routes that end in a slash. Redirects to other servers are not followed.
+pub(crate) fn moved_to(answer: &Response<Bytes>, scheme: &str, authority: &str) -> Option<String> {
+    if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
+        return None;
     }
-    text
+    let location = answer.headers().get(header::LOCATION)?.to_str().ok()?;
+    let uri: Uri = location.parse().ok()?;
+    let is_same = match uri.authority() {
+        Some(named) => {
+            uri.scheme_str() == Some(scheme)
+                && named
+                    .as_str()
+                    .trim_end_matches(":443")
+                    .eq_ignore_ascii_case(authority.trim_end_matches(":443"))
+        }
+        None => location.starts_with('/') && !location.starts_with("//"),
+    };
+    uri.path_and_query().filter(|_| is_same).map(ToString::to_string)
 }
 
 #[cfg(test)]
@@ -362,7 +371,7 @@ mod tests {
     fn mute() -> (Endpoint, Story) {
         const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
-        let config = rustls::ServerConfig::builder_with_provider(crate::server::tls::provider());
+        let config = rustls::ServerConfig::builder_with_provider(crate::connection::trust::provider());
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let mut config =
             config.with_single_cert(vec![made.cert.der().clone()], made.signing_key.into()).unwrap();

@@ -1,11 +1,10 @@
 //! Request attributes that are known before the body is read: [`RequestInfo`] from the path (as in upstream's
 //! `endpoints/request/requestinfo.go`), [`Query`] from the query string, and the client's [`UserInfo`].
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use apimachinery::percent;
-
-use crate::options::{DeleteOptions, WriteOptions};
+use tree::{Map, Value, json};
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -211,77 +210,49 @@ impl Query {
     }
 }
 
-/// The operation that admission plugins see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Create,
-    Update,
-    Delete,
-    Connect,
-}
-
-/// What admission plugins see besides the object itself.
+/// What the transport knows about the client.
 #[derive(Clone, Debug)]
-pub struct AdmissionAttributes<'a> {
-    pub operation: Operation,
-    pub user: &'a UserInfo,
-    pub group: &'a str,
-    pub version: &'a str,
-    /// Kind of the object in the request: `Scale` for `deployments/scale`.
-    pub kind: &'a str,
-    pub resource: &'a str,
-    pub subresource: &'a str,
-    pub namespace: &'a str,
-    /// Empty on a create with generateName, until the name is made.
-    pub name: &'a str,
-    /// The stored object, on update and delete.
-    pub old: Option<&'a tree::Value>,
-    pub dry_run: bool,
-    pub options: Options<'a>,
+pub enum Peer {
+    /// Over TLS. The certificates are what the client sent, leaf first, in DER and *not verified*: that is the
+    /// authenticator's part.
+    Tls { address: SocketAddr, certificates: Arc<[Vec<u8>]> },
+    /// An in-process client, with an identity from the wiring. Authorization and admission apply as usual.
+    Identity(Arc<UserInfo>),
+    /// In this process or a test, without an identity: only headers can authenticate it.
+    Plain,
 }
 
-/// The request's options, as policies and webhooks see them.
-#[derive(Clone, Copy, Debug)]
-pub enum Options<'a> {
-    Write(&'a WriteOptions),
-    Delete(&'a DeleteOptions),
-    /// CONNECT has no options.
-    None,
-}
-
-impl<'a> From<&'a WriteOptions> for Options<'a> {
-    fn from(options: &'a WriteOptions) -> Self {
-        Options::Write(options)
+/// `UserInfo` of `authentication.k8s.io`.
+pub fn user_info(user: &UserInfo) -> Value {
+    let mut out = Map::new();
+    if !user.name.is_empty() {
+        out.insert("username".into(), user.name.as_str().into());
     }
-}
-
-impl<'a> From<&'a DeleteOptions> for Options<'a> {
-    fn from(options: &'a DeleteOptions) -> Self {
-        Options::Delete(options)
+    if !user.uid.is_empty() {
+        out.insert("uid".into(), user.uid.as_str().into());
     }
+    if !user.groups.is_empty() {
+        out.insert("groups".into(), user.groups.clone().into());
+    }
+    if !user.extra.is_empty() {
+        let extra: BTreeMap<&str, &Vec<String>> = user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect();
+        out.insert("extra".into(), json!(extra));
+    }
+    Value::Object(out)
 }
 
-impl Options<'_> {
-    /// Whether this is a dry run.
-    pub fn dry_run(self) -> bool {
-        match self {
-            Options::Write(options) => options.dry_run,
-            Options::Delete(options) => options.dry_run,
-            Options::None => false,
+/// Removes `.`, `..` and empty segments, but keeps a trailing slash.
+pub fn cleaned(path: &str) -> String {
+    let mut kept = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(kept.pop()),
+            name => kept.push(name),
         }
     }
-
-    /// `CreateOptions`, `UpdateOptions` (of a patch, too) or `DeleteOptions` of `meta.k8s.io/v1`; `Null` for none.
-    pub fn describe(self, operation: Operation) -> tree::Value {
-        match self {
-            Options::Write(options) => options.describe(match operation {
-                Operation::Create => "CreateOptions",
-                _ => "UpdateOptions",
-            }),
-            Options::Delete(options) => options.describe(),
-            Options::None => tree::Value::Null,
-        }
-    }
+    let ends = path.ends_with('/') || kept.is_empty() && !path.is_empty();
+    kept.into_iter().flat_map(|name| ["/", name]).chain(ends.then_some("/")).collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use tree::Value;
 
 use crate::body::{Body, body, line};
 use crate::negotiation::{Format, Output};
-use crate::storage;
+use crate::store_format;
 
 /// Bodies of at least this size are compressed if the client accepts gzip (upstream's
 /// `defaultGzipThresholdBytes`).
@@ -34,9 +34,8 @@ pub async fn read(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut all: Vec<u8> = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|e| {
-            Status::bad_request(format!("reading the request body: {}", crate::remote::with_causes(&*e)))
-        })?;
+        let frame = frame
+            .map_err(|e| Status::bad_request(format!("reading the request body: {}", with_causes(&*e))))?;
         let Ok(data) = frame.into_data() else { continue };
         if first.len() + all.len() + data.len() > limit {
             return Err(Status::request_entity_too_large(format_args!("limit is {limit}")));
@@ -124,7 +123,7 @@ pub fn value(code: u16, value: &Value, output: Output) -> Response<Body> {
 pub fn write_json(value: &Value, out: &mut Vec<u8>) {
     // The oldest discovery documents have no apiVersion.
     let (api_version, kind) = (value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str());
-    match kind.and_then(|kind| storage::type_of(api_version, kind)) {
+    match kind.and_then(|kind| store_format::type_of(api_version, kind)) {
         Some(ty) => json::write(api::schema(), ty, value, out),
         None => json::write_value(value, out),
     }
@@ -154,8 +153,8 @@ pub fn yaml(text: &[u8]) -> Option<Vec<u8>> {
 /// Encodes an object or list in upstream's protobuf envelope; `None` if it has no protobuf form.
 pub fn protobuf(value: &Value) -> Option<Bytes> {
     let (api_version, kind) = (value["apiVersion"].as_str()?, value["kind"].as_str()?);
-    let ty = storage::type_of(api_version, kind)?;
-    storage::codec::encode(ty, api_version, kind, value).ok()
+    let ty = store_format::type_of(api_version, kind)?;
+    store_format::codec::encode(ty, api_version, kind, value).ok()
 }
 
 /// Whether the client accepts gzip.
@@ -312,6 +311,17 @@ pub fn indent(json: &[u8], mut depth: usize) -> Vec<u8> {
         }
     }
     out
+}
+
+/// Formats an error and its causes on one line.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(next) = cause {
+        text = format!("{text}: {next}");
+        cause = next.source();
+    }
+    text
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::body::Body;
 use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 const COMPONENT: &str = "apiserver";
 const GROUP: &str = "config.k8s.io";

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
 use apiserver::body::body;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::{Config, Peer};
+use apiserver::server::Config;
 use http::Request;
 use http_body_util::BodyExt;
 use tree::{Value, json};

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use apimachinery::clock::Entropy;
 use apiserver::authentication;
 use apiserver::body::body;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Config, Peer};
+use apiserver::server::{ApiServer, Config};
 use futures::future::join_all;
 use http::Request;
 use tree::{List, Map, Value, json};
@@ -339,7 +340,8 @@ async fn pod_security() {
 #[tokio::test]
 async fn a_claim_in_a_beta_version_counts_against_a_quota() {
     let mut config = crate::access::config(true);
-    config.served = apiserver::server::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    config.served =
+        apiserver::runtime_config::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     quota(&w, "q", json!({"hard": {"gpu.deviceclass.resource.k8s.io/devices": "1"}})).await;

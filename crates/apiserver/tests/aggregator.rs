@@ -12,9 +12,10 @@ use apiserver::aggregator;
 use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::body::Body;
 use apiserver::connection::{Address, Server, Way, trust::Trust};
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
 use apiserver::response;
-use apiserver::server::{Peer, tls};
+use apiserver::server::tls;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -37,6 +38,8 @@ use tree::{Value, json};
 use crate::access;
 use crate::frames::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
 use crate::world::{Answer, Events, World};
+use apiserver::apiservices;
+use apiserver::connection::trust;
 
 const V1: &str = "/apis/ext.test/v1";
 const THINGS: &str = "/apis/ext.test/v1/namespaces/default/things";
@@ -229,7 +232,7 @@ impl Extension {
     async fn with(mut config: apiserver::server::Config) -> Self {
         let (authority, front_proxy) = (Signer::new(), Signer::new());
         let identity = SingleCertAndKey::from(front_proxy.sign("front-proxy-client", &[]));
-        config.aggregator = aggregator::Config { identity: Some(Arc::new(identity)), ..Default::default() };
+        config.aggregator = apiservices::Config { identity: Some(Arc::new(identity)), ..Default::default() };
         config.request_timeout = Duration::from_secs(3);
         let names = Names {
             group: vec!["X-Groups".into()],
@@ -243,8 +246,9 @@ impl Extension {
 
         let mut roots = RootCertStore::empty();
         roots.add(front_proxy.certificate.clone()).unwrap();
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider()).build();
-        let mut server = ServerConfig::builder_with_provider(tls::provider())
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), trust::provider()).build();
+        let mut server = ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_client_cert_verifier(verifier.unwrap())
@@ -762,7 +766,7 @@ async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>,
 
 async fn listening(protocol: &str) -> (TlsAcceptor, TcpListener, Address) {
     let (chain, key) = crate::tls::Authority::new().certificate();
-    let mut config = ServerConfig::builder_with_provider(tls::provider())
+    let mut config = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

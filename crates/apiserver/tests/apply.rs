@@ -1,12 +1,8 @@
 //! Tests of server-side apply and managed fields, based on upstream's `test/integration/apiserver/apply`.
 
-use apiserver::{
-    registry::{
-        generic::{Scope, Warnings},
-        owners_versions::Versions,
-    },
-    request::UserInfo,
-};
+use apiserver::request::UserInfo;
+use apiserver::state::manager_conversions::Versions;
+use apiserver::state::scope::{Scope, Warnings};
 use tree::{List, Value, json};
 
 use crate::world::{Answer, World};
@@ -360,7 +356,8 @@ async fn lists_and_subresources() {
 #[tokio::test]
 async fn owners_in_a_version_that_was_turned_on() {
     let mut config = crate::access::config(true);
-    config.served = apiserver::server::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    config.served =
+        apiserver::runtime_config::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let world = World::with(config);
     apiserver::bootstrap::run(&world.server).await.unwrap();
     for (version, code) in [("v1beta1", 201), ("v1", 409)] {

@@ -2,7 +2,7 @@
 //! a client encodes it.
 
 use apiserver::request::UserInfo;
-use apiserver::server::Served;
+use apiserver::runtime_config::Served;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;

@@ -12,6 +12,7 @@ use rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::tls::Authority;
+use apiserver::connection::trust;
 
 const AUTHORITY: &[u8] = include_bytes!("../src/authentication/testdata/v1-authority.pem");
 /// From `openssl x509 -req`, for a year from 2026-12-25.
@@ -129,7 +130,7 @@ fn a_chain_that_is_known_ends_with_its_authorities() {
 }
 
 fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Arc<SingleCertAndKey> {
-    let key = tls::provider().key_provider.load_private_key(key).unwrap();
+    let key = trust::provider().key_provider.load_private_key(key).unwrap();
     Arc::new(CertifiedKey::new(chain, key).into())
 }
 
@@ -141,11 +142,11 @@ async fn version_1_needs_its_key_in_a_handshake() {
     );
     for version in [&TLS12, &TLS13] {
         for (key, good) in [(PrivateKeyDer::from_pem_slice(KEY).unwrap(), true), (other.clone_key(), false)] {
-            let config = ClientConfig::builder_with_provider(tls::provider())
+            let config = ClientConfig::builder_with_provider(trust::provider())
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .dangerous()
-                .with_custom_certificate_verifier(tls::any_server())
+                .with_custom_certificate_verifier(trust::any_server())
                 .with_client_cert_resolver(shown(vec![CertificateDer::from_pem_slice(CLIENT).unwrap()], key));
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect =
@@ -237,11 +238,11 @@ async fn a_handshake_names_the_authorities_that_count_now() {
     let two = [one.clone(), Verifier::new(Authority::new().pem().as_bytes()).unwrap().subjects()].concat();
     for (named, expect) in [(one.clone(), 1), (two, 2), (vec![one[0].clone(); 5000], 0)] {
         let told = Arc::new(Told::default());
-        let config = ClientConfig::builder_with_provider(tls::provider())
+        let config = ClientConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(tls::any_server())
+            .with_custom_certificate_verifier(trust::any_server())
             .with_client_cert_resolver(told.clone());
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
@@ -268,7 +269,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(tls::any_server())
+            .with_custom_certificate_verifier(trust::any_server())
             .with_no_client_auth();
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =

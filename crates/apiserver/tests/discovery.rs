@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use apiserver::body::body;
-use apiserver::server::{Peer, Served, features::Gates};
+use apiserver::feature_gates::Gates;
+use apiserver::request::Peer;
+use apiserver::runtime_config::Served;
 use http::Request;
 use http_body_util::BodyExt as _;
 use tree::{Value, json};

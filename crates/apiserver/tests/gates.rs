@@ -1,6 +1,8 @@
 //! Tests of what feature gates add beyond the resources that `--runtime-config` serves.
 
-use apiserver::server::{Config, Served, features::Gates};
+use apiserver::feature_gates::Gates;
+use apiserver::runtime_config::Served;
+use apiserver::server::Config;
 use tree::{Value, json};
 
 use crate::bootstrap::until;

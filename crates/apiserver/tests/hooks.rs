@@ -23,6 +23,7 @@ use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
 
 use crate::frames::say_only;
+use apiserver::connection::trust;
 
 /// The reply to a review: a `response` without its UID, or a misbehaviour.
 pub enum Reply {
@@ -78,7 +79,7 @@ impl Hooks {
         answer: Arc<Answer>,
     ) -> Self {
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
+        let mut config = ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

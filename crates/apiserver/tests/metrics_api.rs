@@ -19,6 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
 
 use crate::{access, tls::Authority, world::World};
+use apiserver::connection::trust;
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
@@ -30,7 +31,7 @@ fn used(name: &str, cpu: u64, memory: u64) -> Value {
 /// A kubelet with two pods, and its request counter.
 async fn kubelet(authority: &Authority) -> (u16, Arc<AtomicUsize>) {
     let (chain, key) = authority.certificate();
-    let config = ServerConfig::builder_with_provider(tls::provider())
+    let config = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

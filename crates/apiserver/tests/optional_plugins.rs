@@ -247,8 +247,9 @@ async fn an_owner_of_a_custom_kind_may_be_blocked() {
 #[tokio::test]
 async fn a_gang_has_its_template_and_keeps_its_size() {
     let mut config = crate::access::config(true);
-    config.gates = apiserver::server::features::Gates::parse("GenericWorkload=true").unwrap();
-    config.served = apiserver::server::Served::parse("scheduling.k8s.io/v1alpha2", &config.gates).unwrap();
+    config.gates = apiserver::feature_gates::Gates::parse("GenericWorkload=true").unwrap();
+    config.served =
+        apiserver::runtime_config::Served::parse("scheduling.k8s.io/v1alpha2", &config.gates).unwrap();
     let mut w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     let path = |plural: &str| format!("/apis/scheduling.k8s.io/v1alpha2/namespaces/default/{plural}");

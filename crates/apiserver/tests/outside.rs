@@ -12,7 +12,8 @@ use apiserver::authorization::{Asked, Mode, webhook};
 use apiserver::body::body;
 use apiserver::connection::egress::{self, Egress};
 use apiserver::remote::{Endpoint, Reach};
-use apiserver::server::{Config, Peer, tls};
+use apiserver::request::Peer;
+use apiserver::server::{Config, tls};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Request, Response};
@@ -30,6 +31,7 @@ use tree::{List, Value, json};
 use crate::metrics::sum;
 use crate::tls::Authority;
 use crate::world::{Answer, World};
+use apiserver::connection::trust;
 
 /// The mock server's responses, and the requests that it received.
 #[derive(Default)]
@@ -52,7 +54,7 @@ impl Outside {
     pub async fn new() -> Self {
         let authority = Authority::new();
         let (chain, key) = authority.certificate();
-        let config = rustls::ServerConfig::builder_with_provider(tls::provider())
+        let config = rustls::ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

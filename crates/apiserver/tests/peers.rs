@@ -4,12 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use apiserver::aggregator::peers::GATE;
+use apiserver::apiservices::peers::GATE;
 use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::body::body;
 use apiserver::connection::Address;
+use apiserver::feature_gates::Gates;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Config, Peer, Served, features::Gates, serve, tls};
+use apiserver::runtime_config::Served;
+use apiserver::server::{ApiServer, Config, serve, tls};
 use http::Request;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpListener;

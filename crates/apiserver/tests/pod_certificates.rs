@@ -1,7 +1,8 @@
 //! Tests of pod certificates (KEP-4317), from the pod's volume to the signer's response.
 
+use apiserver::feature_gates::Gates;
 use apiserver::request::UserInfo;
-use apiserver::server::{Served, features::Gates};
+use apiserver::runtime_config::Served;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;

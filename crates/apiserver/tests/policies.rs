@@ -2,8 +2,8 @@
 //! (`test/integration/apiserver/cel`, `plugin/policy/*/`).
 
 use apiserver::body::body;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::Peer;
 use http::Request;
 use http_body_util::BodyExt as _;
 use tree::{Value, json};
@@ -569,7 +569,7 @@ async fn order() {
 #[tokio::test]
 async fn custom_kinds() {
     let w = World::new().await;
-    tokio::spawn(apiserver::crd::controller::keep(w.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::keep(w.server.clone()));
     for (plural, kind, scope) in [("widgets", "Widget", "Namespaced"), ("limits", "Limit", "Cluster")] {
         let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "n": {"type": "integer", "default": 7}}});
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {

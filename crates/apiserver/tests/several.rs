@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver::body::body;
-use apiserver::server::Peer;
+use apiserver::request::Peer;
 use etcd::mirror::{self, Mirror};
 use etcd::server::{self, Server, Tokens, Work};
 use futures::FutureExt as _;

@@ -2,12 +2,9 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use apiserver::{
-    authentication,
-    request::UserInfo,
-    response,
-    server::{Config, Peer, tls},
-};
+use apiserver::request::{Peer, UserInfo};
+use apiserver::server::{Config, tls};
+use apiserver::{authentication, response};
 use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
@@ -33,6 +30,7 @@ use tokio_tungstenite::{
 use tree::{Value, json};
 
 use crate::{tls::Authority, world::World};
+use apiserver::connection::trust;
 
 const EXEC: &str = "/api/v1/namespaces/default/pods/p/exec";
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
@@ -94,7 +92,7 @@ impl Streams {
     async fn new() -> Self {
         let authority = Authority::new();
         let (chain, key) = authority.certificate();
-        let config = ServerConfig::builder_with_provider(tls::provider())
+        let config = ServerConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
 use crate::{access, world::World};
+use apiserver::connection::trust;
 
 pub struct Authority {
     pub issuer: CertifiedIssuer<'static, KeyPair>,
@@ -51,7 +52,7 @@ impl Authority {
     pub fn client(&self, alpn: &[&str]) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
-        let mut config = ClientConfig::builder_with_provider(tls::provider())
+        let mut config = ClientConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
@@ -77,7 +78,7 @@ pub fn request(method: &str, path: &str) -> http::request::Builder {
 /// A kubelet that logs one line, echoes exec input, and rejects attach.
 async fn kubelet(authority: &Authority) -> SocketAddr {
     let (chain, key) = authority.certificate();
-    let config = ServerConfig::builder_with_provider(tls::provider())
+    let config = ServerConfig::builder_with_provider(trust::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

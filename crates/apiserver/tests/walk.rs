@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use apiserver::authorization::Attributes;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::Peer;
 use http::Request;
 use tree::json;
 

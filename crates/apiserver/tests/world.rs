@@ -12,8 +12,9 @@ use std::{
 use apimachinery::clock::{Clock, Entropy};
 use apiserver::authentication;
 use apiserver::body::{Body, body};
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Config, Peer};
+use apiserver::server::{ApiServer, Config};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
 use jiff::Timestamp;

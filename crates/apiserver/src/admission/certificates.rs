@@ -2,8 +2,7 @@
 //! and the client signer cannot be asked for a certificate of the administrators' group (upstream
 //! `plugin/pkg/admission/certificates`).
 
-use apimachinery::field::quote;
-use apimachinery::status::Status;
+use apimachinery::{field::quote, status::Status};
 use base64::Engine as _;
 use kinds::certificates::Subject;
 use tree::{List, Value};
@@ -40,7 +39,7 @@ pub fn attest(view: &View<'_>, a: &AdmissionAttributes<'_>, bundle: &Value) -> R
     if !writes || !is_about(a, GROUP, "clustertrustbundles", a.subresource) || signer.is_empty() {
         return Ok(());
     }
-    if a.old.is_some_and(|old| crate::registry::authorization::escalation::only_owners_change(bundle, old)) {
+    if a.old.is_some_and(|old| crate::meta::only_owners_change(bundle, old)) {
         return Ok(());
     }
     may(view, a, bundle, ("attest", "attest for"), signer)

@@ -2,9 +2,7 @@
 //! `AdmissionConfiguration` with one configuration per plugin, inline or in another file (upstream
 //! `apiserver/pkg/admission/config.go`).
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::Arc;
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use kinds::quota::Limited;
 use serde::Deserialize;
@@ -14,6 +12,7 @@ use super::{
     event_rate_limit, image_policy_webhook, names, pod_node_selector, pod_security,
     pod_toleration_restriction, resource_quota, webhook,
 };
+use crate::config_file::parse;
 use crate::webhook::credentials::Credentials;
 
 /// The settings of the plugins.
@@ -231,11 +230,6 @@ fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> 
         return Err(format!("kubeConfigFile: Invalid value: {path:?}: must be an absolute file path"));
     }
     Credentials::read(&open(path)?, file.parent().unwrap_or(file))
-}
-
-/// Parses YAML or JSON and drops null fields.
-pub(crate) fn parse(text: &str) -> Result<Value, String> {
-    apimachinery::codec::yaml::settings(text).map_err(|e| e.to_string())
 }
 
 fn check(given: &Value, group: &str, versions: &[&str], kind: &str) -> Result<(), String> {

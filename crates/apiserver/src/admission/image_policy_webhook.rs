@@ -1,9 +1,7 @@
 //! The ImagePolicyWebhook plugin sends a pod's images to a backend in an ImageReview (upstream
 //! `plugin/pkg/admission/imagepolicy`). Off by default.
 
-use std::fmt;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{fmt, path::PathBuf, time::Duration};
 
 use apimachinery::status::Status;
 use serde::Deserialize;
@@ -12,8 +10,8 @@ use tree::{List, Map, Value, json};
 use super::{AdmissionAttributes, Operation, forbidden, is_about, is_pod, items};
 use crate::authentication::Cache;
 use crate::connection::Way;
-use crate::registry::generic::Scope;
 use crate::remote::Endpoint;
+use crate::state::scope::Scope;
 
 pub const NAME: &str = "ImagePolicyWebhook";
 /// The top-level key of the plugin's configuration.

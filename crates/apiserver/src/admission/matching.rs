@@ -15,7 +15,7 @@ use apimachinery::{
 };
 use tree::Value;
 
-use crate::request::{AdmissionAttributes, Operation};
+use crate::admission_attributes::{AdmissionAttributes, Operation};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 /// Admission configuration is exempt from admission hooks, so that a broken configuration can always be

@@ -46,18 +46,16 @@ mod tolerations;
 pub mod version;
 pub mod webhook;
 
-use std::collections::BTreeMap;
-use std::ops::RangeBounds;
-use std::sync::Arc;
+use std::{collections::BTreeMap, ops::RangeBounds, sync::Arc};
 
-use apimachinery::clock::Entropy;
-use apimachinery::status::Status;
+use apimachinery::{clock::Entropy, status::Status};
 use tree::{Map, Value};
 
-pub use self::times::{Step, Stopwatch};
 use crate::authorization;
-use crate::registry::generic::Scope;
-pub use crate::request::{AdmissionAttributes, Operation, Options};
+use crate::state::scope::Scope;
+
+pub use self::times::{Step, Stopwatch};
+pub use crate::admission_attributes::{AdmissionAttributes, Operation, Options};
 
 /// Looks an object up by group, resource, namespace and name.
 type Find<'a, T> = &'a (dyn Fn(&str, &str, &str, &str) -> Option<T> + Send + Sync);
@@ -85,7 +83,7 @@ pub struct View<'a> {
     pub warn: &'a (dyn Fn(String) + Send + Sync),
     pub entropy: &'a dyn Entropy,
     pub configuration: &'a configuration::Configuration,
-    pub gates: &'a crate::server::features::Gates,
+    pub gates: &'a crate::feature_gates::Gates,
     /// The metrics of Pod Security.
     pub judged: &'a crate::metrics::PodSecurity,
     /// Additional inputs for policies.

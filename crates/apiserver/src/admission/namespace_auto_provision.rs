@@ -5,8 +5,10 @@ use apimachinery::status::Status;
 use tree::{List, Value, json};
 
 use super::{AdmissionAttributes, Operation, forbidden};
-use crate::bootstrap::{ensure_all, reconcile};
-use crate::registry::generic::Scope;
+use crate::state::{
+    loopback::{self, ensure_all},
+    scope::Scope,
+};
 
 pub const NAME: &str = "NamespaceAutoProvision";
 
@@ -22,6 +24,6 @@ pub async fn provide(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Va
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": a.namespace}});
     // Boxed, because this is a nested request.
     let made: futures::future::BoxFuture<'_, _> =
-        Box::pin(ensure_all(scope.server, List::from_iter([namespace]), reconcile::leave));
+        Box::pin(ensure_all(scope.server, List::from_iter([namespace]), loopback::leave));
     made.await.map_err(|status| forbidden(a, object, status.message))
 }

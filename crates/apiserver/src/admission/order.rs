@@ -1,8 +1,7 @@
 //! Tests that plugins run in upstream's order. Asynchronous plugins are not called from the list, so the list
 //! alone proves nothing: the test sends a request and reads the order from the stopwatch.
 
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::{cell::RefCell, sync::Arc};
 
 use apimachinery::clock::{Clock, Entropy};
 use etcd::{Store, disk::SimDisk};
@@ -11,7 +10,8 @@ use tree::json;
 
 use super::{Chain, Step, always_deny, configuration::Configuration, names, namespace_auto_provision};
 use crate::request::UserInfo;
-use crate::server::{ApiServer, Config};
+use crate::server::Config;
+use crate::state::ApiServer;
 
 /// `AllOrderedPlugins` of `pkg/kubeapiserver/options/plugins.go`. `d`: on by default, `m`: mutates, `v`: validates.
 const UPSTREAM: &[(&str, &str)] = &[

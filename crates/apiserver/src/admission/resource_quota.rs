@@ -25,8 +25,12 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{AdmissionAttributes, Operation, forbidden};
-use crate::registry::{core::resource_quota::write_used, generic::Scope};
-use crate::server::ApiServer;
+use crate::request::UserInfo;
+use crate::state::{
+    ApiServer,
+    manager_conversions::Versions,
+    scope::{Scope, Warnings},
+};
 
 pub const NAME: &str = "ResourceQuota";
 /// Maximum attempts for a batch when a quota write conflicts.
@@ -112,12 +116,7 @@ impl Ledger {
             // Usage is computed from the `v1` form.
             let mut value = value.clone();
             if a.version != "v1" && crate::crd::of(scope.resource).is_none() {
-                crate::registry::conversion::convert(
-                    &mut value,
-                    a.kind,
-                    (a.group, a.version),
-                    (a.group, "v1"),
-                );
+                crate::conversion::convert(&mut value, a.kind, (a.group, a.version), (a.group, "v1"));
                 value["apiVersion"] = apimachinery::gvk::api_version(a.group, "v1").into();
             }
             let object =
@@ -326,6 +325,45 @@ impl Book {
 
     async fn write(&self, kv: &Arc<KeyValue>, quota: &Quota) -> Result<(), Status> {
         write_used(&self.server, self.quotas, &self.namespace, (kv, &quota.name), quota.used_value()).await
+    }
+}
+
+/// Writes `status.used` as the loopback client would, if the quota has not changed since it was read.
+///
+/// # Errors
+/// 409 on a concurrent write.
+pub async fn write_used(
+    server: &Arc<ApiServer>,
+    quotas: &'static Resource,
+    namespace: &str,
+    (kv, name): (&Arc<KeyValue>, &str),
+    used: Value,
+) -> Result<(), Status> {
+    let user = UserInfo::loopback();
+    let (warnings, versions) = (Warnings::default(), Versions::default());
+    let own = Scope {
+        server,
+        user: &user,
+        user_agent: "kube-apiserver",
+        verb: "update",
+        resource: quotas,
+        subresource: "status",
+        kind: "ResourceQuota",
+        namespace,
+        name,
+        warnings: &warnings,
+        versions: &versions,
+        trail: None,
+        deadline: None,
+    };
+    let change = |quota: Option<&Value>| -> Result<Value, Status> {
+        let mut quota = quota.ok_or_else(|| own.not_found())?.clone();
+        quota["status"]["used"] = used.clone();
+        Ok(quota)
+    };
+    match own.amend(kv, false, &change).await? {
+        Some(_) => Ok(()),
+        None => Err(Status::modified(&quotas.group, &quotas.plural, name)),
     }
 }
 

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use apimachinery::{codec, gvk::GroupVersionKind, managed_fields, status::Status};
 use tree::Value;
 
-use crate::registry::{conversion, generic::Scope, scale};
-use crate::{crd, storage};
+use crate::state::scope::Scope;
+use crate::{conversion, crd, scale, store_format};
 
 /// Converts the request's new or old object to `kind`. `Null` stays `Null`. In a scale request the object
 /// here is the workload, and its Scale is returned.
@@ -102,7 +102,7 @@ fn settled(scope: &Scope<'_>, mut object: Value, kind: &GroupVersionKind) -> Res
     let mut object = decoded.value;
     conversion::agree(&kind.group, &kind.kind, &mut object);
     kinds::defaults::apply(ty, &mut object);
-    storage::codec::set_type_meta(&mut object, &kind.group_version().to_string(), &kind.kind);
+    store_format::codec::set_type_meta(&mut object, &kind.group_version().to_string(), &kind.kind);
     Ok(object)
 }
 

@@ -5,7 +5,7 @@ use apimachinery::field::quote;
 use tree::{Value, json};
 
 use super::resolve::is_ready;
-use super::service::{Reference, condition};
+use crate::apiservices::service::{Reference, condition};
 
 /// The desired `Available` condition.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,9 +7,11 @@ use apimachinery::gvk::api_version;
 use etcd::Store;
 use tree::{Map, Value, json};
 
-use super::Aggregator;
 use super::merge::text;
-use super::service::{CUSTOM_PRIORITY, Place, by_version, group_rank, priority};
+use crate::apiservices::{
+    Aggregator,
+    service::{CUSTOM_PRIORITY, Place, by_version, group_rank, priority},
+};
 use crate::metrics_api;
 
 /// A group version that is not in the resource tables.

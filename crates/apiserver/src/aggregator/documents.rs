@@ -9,12 +9,13 @@ use http::{HeaderMap, HeaderValue, Request, header};
 use tokio::time::timeout;
 use tree::Value;
 
-use super::{Remote, Service, discovery, openapi};
+use super::discovery;
+use crate::apiservices::{Remote, Service, openapi};
 use crate::body::body;
 use crate::connection::{Address, Server};
 use crate::request::UserInfo;
 use crate::response;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 /// Timeout for fetching one document.
 pub(super) const DISCOVERY: Duration = Duration::from_secs(5);
@@ -25,21 +26,6 @@ const LARGEST_SPECIFICATION: usize = 64 << 20;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
-
-/// The cached documents.
-#[derive(Default)]
-pub(crate) struct Documents {
-    /// The version's entry in the aggregated form, `{"version", "resources"}`.
-    pub discovery: Option<Value>,
-    /// Whether the last discovery fetch succeeded.
-    pub fresh: bool,
-    discovery_tag: String,
-    /// The URL of its OpenAPI v3 document, which identifies the contents.
-    pub newer: Option<String>,
-    /// Its part of an OpenAPI v2 document.
-    pub older: Option<Arc<openapi::Specification>>,
-    older_tag: String,
-}
 
 /// A response.
 pub(super) struct Got {

@@ -2,28 +2,28 @@
 //! `autoregister`, `apiservice-status-*-available-controller`). They are event-driven, except that extension
 //! servers are probed every 30 seconds, as upstream does.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use apimachinery::status::Status;
 use etcd::{Watch, WatchStream};
-use futures::future::select_all;
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, future::select_all, stream::FuturesUnordered};
 use http::Method;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::{List, Value, json};
 
-use super::availability::{Verdict, obstacle, with_verdict};
-use super::documents::{self, Question, ask};
-use super::forward::behind;
-use super::registration::{self, Step};
-use super::service::{Description, MANAGED, OWN_GROUP, Reference};
-use super::{Remote, Service};
-use crate::bootstrap;
+use super::{
+    availability::{Verdict, obstacle, with_verdict},
+    documents::{self, Question, ask},
+    forward::behind,
+    registration::{self, Step},
+};
+use crate::apiservices::{
+    Remote, Service,
+    service::{Description, MANAGED, OWN_GROUP, Reference},
+};
 use crate::request::UserInfo;
-use crate::server::ApiServer;
+use crate::state::{ApiServer, loopback};
 
 /// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
             settled(write(server, Method::DELETE, &of.name, "", Some(&only)).await)?;
         }
     }
-    bootstrap::ensure_all(server, wanted, registration::put_right).await
+    loopback::ensure_all(server, wanted, registration::put_right).await
 }
 
 /// The task that follows APIServices from now on.

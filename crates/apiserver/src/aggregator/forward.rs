@@ -10,7 +10,8 @@ use streaming::splice;
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
-use super::{Aggregator, Service, resolve, service::Reference};
+use super::resolve;
+use crate::apiservices::{Aggregator, Service, service::Reference};
 use crate::body::{Body, BoxError, body};
 use crate::connection::{Address, Server};
 use crate::proxy::{
@@ -20,8 +21,9 @@ use crate::proxy::{
 };
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
-use crate::server::{ApiServer, Upgrade};
-use crate::storage::scan;
+use crate::state::ApiServer;
+use crate::store_format::scan;
+use crate::upgrade::Upgrade;
 
 /// Discovery has a short timeout, because every client fetches all of it.
 const DISCOVERY: Duration = Duration::from_secs(5);

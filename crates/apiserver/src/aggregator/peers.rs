@@ -11,7 +11,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,7 +19,6 @@ use apimachinery::status::Status;
 use client::Backoff;
 use etcd::{Watch, WatchStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
-use rustls::client::ResolvesClientCert;
 use tokio_util::sync::DropGuard;
 use tree::{List, Value, json};
 
@@ -28,20 +27,15 @@ use super::{
     documents::{self, Question},
     follow,
     merge::{self, items, name_of_group, text},
-    registration::GroupVersion,
 };
+use crate::apiservices::{peers::Peers, service::GroupVersion};
 use crate::body::Body;
-use crate::bootstrap::presence;
-use crate::connection::{Address, Server, Way, trust::Trust};
+use crate::connection::Address;
 use crate::request::{Query, RequestInfo, UserInfo};
-use crate::server::ApiServer;
-
-pub const GATE: &str = "UnknownVersionInteroperabilityProxy";
+use crate::state::{ApiServer, identity};
 
 /// Marks a proxied request. A client that sets it only prevents its own request from being proxied.
 const PASSED_ON: &str = "x-kubernetes-peer-proxied";
-/// The name in every API server's certificate, whatever its address.
-const NAME: &str = "kubernetes.default.svc";
 /// A server that does not know this profile returns only its local discovery anyway.
 const OWN_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList;profile=nopeer,\
     application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -51,63 +45,12 @@ const LONGEST_RETRY: Duration = Duration::from_secs(4);
 /// Refresh interval for a peer that responds: it may have listed a custom resource just as that was deleted.
 const FRESH: Duration = Duration::from_secs(300);
 
-/// The configuration of the peer proxy.
-#[derive(Clone, Debug, Default)]
-pub struct Config {
-    /// `--peer-ca-file`, PEM. Without it, peers can reach this server, but it does not contact them.
-    pub authority: Option<String>,
-    /// `--peer-advertise-ip` and `--peer-advertise-port`: the address for peers, if it differs from that for
-    /// clients.
-    pub advertise: Option<Address>,
-}
-
-/// The address that this server advertises to peers.
-pub(crate) fn own_address(config: &crate::server::Config) -> Option<Address> {
-    let of_clients = config.advertise.map(|(ip, port)| Address { host: ip.to_string(), port });
-    config.peers.advertise.clone().or(of_clients).filter(|_| config.gates.enabled(GATE))
-}
-
-/// The transport to the peers, and the resources that they serve.
-pub struct Peers {
-    way: Way,
-    identity: Option<Arc<dyn ResolvesClientCert>>,
-    connections: Mutex<Arc<Server>>,
-    /// By the name of its Lease, a peer's built-in groups in the aggregated form; the core group too.
-    served: Mutex<BTreeMap<String, List>>,
-}
-
-fn connections(way: &Way, authority: &str, identity: Option<Arc<dyn ResolvesClientCert>>) -> Arc<Server> {
-    let trust = Trust { authorities: authority.as_bytes(), anybody: false, identity };
-    Arc::new(Server::new(way.clone(), NAME.to_owned(), &trust, true))
-}
-
 impl Peers {
-    /// `None` if the peer proxy is disabled.
-    pub(crate) fn new(config: &crate::server::Config) -> Option<Self> {
-        let authority = config.peers.authority.as_deref()?;
-        let (way, identity) = (config.egress.control_plane.clone(), config.aggregator.identity.clone());
-        let connections = Mutex::new(connections(&way, authority, identity.clone()));
-        Some(Self { way, identity, connections, served: Mutex::default() })
-    }
-
-    /// Replaces the CA that verifies peers.
-    pub fn trust(&self, authority: &str) {
-        *self.connections() = connections(&self.way, authority, self.identity.clone());
-    }
-
-    fn connections(&self) -> MutexGuard<'_, Arc<Server>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn served(&self) -> MutexGuard<'_, BTreeMap<String, List>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds what the peers serve to the `APIGroupDiscoveryList` of `/apis`.
     pub(crate) fn add_to_aggregated(&self, server: &ApiServer, document: &mut Value) {
         let mut all = self.served().clone();
         all.values_mut().for_each(|groups| groups.retain(|group| !name_of_group(group).is_empty()));
-        all.insert(presence::identity(&server.settings.hostname), items(&document["items"]).to_vec().into());
+        all.insert(identity::identity(&server.settings.hostname), items(&document["items"]).to_vec().into());
         let all: Vec<&[Value]> = all.values().map(List::as_slice).collect();
         document["items"] = merge::groups(&all).into();
     }
@@ -131,7 +74,7 @@ impl Peers {
         if names.is_empty() || headers.get(PASSED_ON).is_some_and(|value| value == "true") {
             return Ok(None);
         }
-        let mut there: Vec<Address> = names.iter().filter_map(|name| presence::peer(server, name)).collect();
+        let mut there: Vec<Address> = names.iter().filter_map(|name| identity::peer(server, name)).collect();
         if there.is_empty() {
             return Err(Status::service_unavailable(
                 "no API server that serves this resource can be reached",
@@ -170,7 +113,7 @@ fn has(groups: &[Value], info: &RequestInfo) -> bool {
 /// resources.
 pub(crate) async fn meet(server: &ApiServer) {
     let Some(peers) = &server.peers else { return };
-    let first = presence::others(server).into_keys().map(|name| async move {
+    let first = identity::others(server).into_keys().map(|name| async move {
         if let Ok(groups) = fetch(server, peers, &name).await {
             peers.served().insert(name, groups);
         }
@@ -185,7 +128,7 @@ pub(crate) async fn keep(server: Arc<ApiServer>) {
     let mut asked: BTreeMap<(String, String), DropGuard> = BTreeMap::new();
     let mut stream = watch(&server);
     loop {
-        let others = presence::others(&server);
+        let others = identity::others(&server);
         asked.retain(|(name, holder), _| others.get(name) == Some(holder));
         peers.served().retain(|name, _| others.contains_key(name));
         for other in others {
@@ -206,7 +149,7 @@ pub(crate) async fn keep(server: Arc<ApiServer>) {
 
 fn watch(server: &ApiServer) -> Option<WatchStream> {
     let store = server.storage.store();
-    Some(store.watch(Watch::new(presence::leases()?).start_revision(store.revision() + 1)))
+    Some(store.watch(Watch::new(identity::leases()?).start_revision(store.revision() + 1)))
 }
 
 /// Keeps one peer's discovery up to date.
@@ -236,7 +179,7 @@ async fn learn(server: Arc<ApiServer>, name: String) {
 }
 
 async fn fetch(server: &ApiServer, peers: &Peers, name: &str) -> Result<List, String> {
-    let address = presence::peer(server, name).ok_or("it has no address in the store")?;
+    let address = identity::peer(server, name).ok_or("it has no address in the store")?;
     let connections = peers.connections().clone();
     let user = UserInfo::new("system:apiserver", &["system:authenticated"]);
     let mut shared = not_built_in(server);

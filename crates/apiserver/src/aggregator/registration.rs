@@ -5,16 +5,10 @@ use std::collections::BTreeSet;
 
 use tree::{Value, json};
 
-use super::service::{CUSTOM_PRIORITY, Description, MANAGED, OWN_GROUP, priority};
-use crate::bootstrap::reconcile::Change;
-
-/// A group and a version.
-pub type GroupVersion = (String, String);
-
-/// The name of the APIService of a group and version.
-pub fn name_of(group: &str, version: &str) -> String {
-    format!("{version}.{group}")
-}
+use crate::apiservices::service::{
+    CUSTOM_PRIORITY, Description, GroupVersion, MANAGED, OWN_GROUP, name_of, priority,
+};
+use crate::state::loopback::Change;
 
 /// The APIService of a local group version.
 pub fn object(group: &str, version: &str, (of_group, of_version): (i64, i64), managed: &str) -> Value {

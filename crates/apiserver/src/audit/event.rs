@@ -1,10 +1,8 @@
 //! The `Event` of `audit.k8s.io/v1`, which records one request at one stage.
 
-use std::collections::BTreeMap;
-use std::io::Read as _;
+use std::{collections::BTreeMap, io::Read as _};
 
-use apimachinery::codec::protobuf::envelope;
-use apimachinery::managed_fields;
+use apimachinery::{codec::protobuf::envelope, managed_fields};
 use http::{HeaderMap, header};
 use serde::Serialize;
 use tree::{Value, json};
@@ -12,7 +10,7 @@ use tree::{Value, json};
 use super::policy::{Level, Stage};
 use crate::authentication::impersonation::Impersonation;
 use crate::request::{RequestInfo, UserInfo};
-use crate::storage;
+use crate::store_format;
 
 /// A longer User-Agent is truncated.
 const LONGEST_USER_AGENT: usize = 1024;
@@ -247,9 +245,9 @@ pub(super) fn answer(bytes: &[u8], headers: &HeaderMap, without_managed_fields: 
 pub(super) fn object(bytes: &[u8], without_managed_fields: bool) -> Option<Value> {
     let object = if envelope::is_envelope(bytes) {
         let whole = envelope::unwrap(bytes).ok()?;
-        let ty = storage::type_of(whole.api_version, whole.kind)?;
-        let mut object = storage::codec::decode(ty, whole.raw).ok()?;
-        storage::codec::set_type_meta(&mut object, whole.api_version, whole.kind);
+        let ty = store_format::type_of(whole.api_version, whole.kind)?;
+        let mut object = store_format::codec::decode(ty, whole.raw).ok()?;
+        store_format::codec::set_type_meta(&mut object, whole.api_version, whole.kind);
         object
     } else {
         match apimachinery::codec::json::parse(bytes) {
@@ -315,8 +313,9 @@ mod tests {
         assert_eq!(object(b"kind: Pod\n", true), Some(json!({"kind": "Pod"})));
         assert_eq!(object(b"ok", true), None);
         assert_eq!(object(b"k8s\0nonsense", true), None);
-        let ty = storage::type_of("v1", "ConfigMap").unwrap();
-        let stored = storage::codec::encode(ty, "v1", "ConfigMap", &json!({"metadata": {"name": "c"}}));
+        let ty = crate::store_format::type_of("v1", "ConfigMap").unwrap();
+        let stored =
+            crate::store_format::codec::encode(ty, "v1", "ConfigMap", &json!({"metadata": {"name": "c"}}));
         let read = object(&stored.unwrap(), true).unwrap();
         assert_eq!((&read["kind"], &read["metadata"]["name"]), (&json!("ConfigMap"), &json!("c")));
     }

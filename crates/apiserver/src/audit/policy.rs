@@ -1,12 +1,14 @@
 //! The audit policy (`--audit-policy-file`): which requests are recorded, and at what level. The first
 //! matching rule decides (upstream `apiserver/pkg/audit/policy`).
 
-use apimachinery::field::{Error as Fault, Path, aggregate};
-use apimachinery::names;
-use apimachinery::wildcard::covers;
+use apimachinery::{
+    field::{Error as Fault, Path, aggregate},
+    names,
+    wildcard::covers,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::authentication::configuration::document;
+use crate::config_file::document;
 use crate::request::{RequestInfo, UserInfo};
 
 /// How much of a request is recorded. Each level includes the previous one.

@@ -5,14 +5,16 @@
 
 use std::collections::BTreeSet;
 
-use apimachinery::field::{Error as Fault, Path, aggregate};
-use apimachinery::names;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use apimachinery::{
+    field::{Error as Fault, Path, aggregate},
+    names,
+};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
-use tree::{List, Value};
+use tree::List;
 
 use super::oidc::claims::{Mapper, Rule, Source};
+use crate::config_file::{GROUP, document};
 
 /// The contents of a configuration file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -125,32 +127,6 @@ pub enum Error {
     Syntax(String),
     #[error("invalid authentication configuration: {0}")]
     Invalid(String),
-}
-
-/// The group of configuration files.
-pub(crate) const GROUP: &str = "apiserver.config.k8s.io";
-
-/// Parses a YAML or JSON document of this group and kind. Removes `apiVersion`, `kind` and null fields.
-///
-/// # Errors
-/// If the text is invalid or of another kind.
-pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -> Result<Value, String> {
-    let mut value = crate::admission::configuration::parse(text)?;
-    let object = value.as_object_mut().ok_or_else(|| format!("expected {kind}"))?;
-    let mut take = |key: &str| match object.remove(key) {
-        Some(Value::String(text)) => text,
-        _ => String::new().into(),
-    };
-    let (version, found) = (take("apiVersion"), take("kind"));
-    if found.is_empty() || version.is_empty() {
-        let missing = if found.is_empty() { "Kind" } else { "apiVersion" };
-        return Err(format!("Object '{missing}' is missing in the configuration"));
-    }
-    let known = version.split_once('/').is_some_and(|(g, v)| g == group && versions.contains(&v));
-    if !known || found != kind {
-        return Err(format!("no kind {found:?} is registered for version {version:?}: expected {kind}"));
-    }
-    Ok(value)
 }
 
 impl Configuration {

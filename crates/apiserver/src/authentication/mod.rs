@@ -24,23 +24,26 @@ pub mod token_webhook;
 mod websocket;
 pub mod x509;
 
-use std::collections::HashMap;
-use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::HashMap,
+    ops::Range,
+    sync::{Arc, Mutex, PoisonError},
+};
 
-use apimachinery::field::aggregate_messages;
-use apimachinery::status::Status;
+use apimachinery::{field::aggregate_messages, status::Status};
 use arc_swap::ArcSwap;
 use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
-pub use kinds::jwt;
 use sha2::{Digest, Sha256};
 use tree::Value;
 
-pub use self::remarks::Remark;
 use crate::metrics::{KeyFetches, Wait, Waiting};
+use crate::request::Peer;
+
+pub use kinds::jwt;
+
+pub use self::remarks::Remark;
 pub use crate::request::UserInfo;
-use crate::server::Peer;
 
 pub const ANONYMOUS: &str = "system:anonymous";
 pub const AUTHENTICATED: &str = "system:authenticated";

@@ -3,17 +3,16 @@
 //! messages are upstream's (`apiserver/pkg/apis/apiserver/validation`, `pkg/kubeapiserver/authorizer`), and
 //! all errors are reported.
 
-use std::collections::BTreeSet;
-use std::path::Path as File;
-use std::time::Duration;
+use std::{collections::BTreeSet, path::Path as File, time::Duration};
 
-use apimachinery::field::{Error as Fault, Path, aggregate, aggregate_messages};
-use apimachinery::names;
+use apimachinery::{
+    field::{Error as Fault, Path, aggregate, aggregate_messages},
+    names,
+};
 use serde::{Deserialize, Deserializer};
 
-use super::Mode;
-use super::webhook::Condition;
-use crate::authentication::configuration::{GROUP, document};
+use super::{Mode, webhook::Condition};
+use crate::config_file::{GROUP, document};
 
 /// The contents of a configuration file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]

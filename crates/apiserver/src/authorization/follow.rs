@@ -1,15 +1,18 @@
 //! Keeps the authorizers' caches in sync with the store, by watch. There is no background task: each decision
 //! first applies the writes since the previous one.
 
-use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::HashSet,
+    sync::{Mutex, PoisonError},
+};
 
 use apimachinery::schema::Resource;
 use etcd::{EventKind, KeyRange, Range, Store, Watch, WatchStream};
 use tree::Value;
 
 use super::{Authorizer, Mode};
-use crate::storage::{self, Seen};
+use crate::storage;
+use crate::synced_revision::Seen;
 
 const RBAC: [&str; 4] = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
 const NODE: [(&str, &str, &str); 5] = [

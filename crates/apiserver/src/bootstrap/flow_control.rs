@@ -3,7 +3,7 @@
 
 use tree::{Value, json};
 
-use crate::server::features::boolean;
+use crate::feature_gates::boolean;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";

@@ -9,6 +9,7 @@
 //! **Invariant.** No webhook can keep the server of an existing cluster from starting: rejected writes are
 //! retried.
 
+pub mod crd_controller;
 mod elections;
 pub(crate) mod flow_control;
 pub mod policy;
@@ -17,7 +18,6 @@ pub mod reconcile;
 pub(crate) mod storage_versions;
 mod system;
 mod trust;
-mod writes;
 
 use std::{
     collections::BTreeSet,
@@ -34,18 +34,15 @@ use futures::{
 };
 use http::Method;
 use tokio::time::{Instant, sleep_until};
-use tree::{List, Value, json};
+use tree::json;
 
-use self::{
-    reconcile::Change,
-    writes::{apply, write, write_to},
-};
 use crate::aggregator::peers;
+use crate::feature_gates::Gates;
 use crate::registry::core::service::{addresses, repair};
-use crate::server::{ApiServer, features::Gates};
-
-/// Decides what to do with an existing object: `(existing, expected)`.
-pub(crate) type Reconcile = fn(&Value, &Value) -> Change;
+use crate::state::{
+    ApiServer,
+    loopback::{apply, ensure, ensure_all, write},
+};
 
 /// Initial and maximum retry delay. Jitter can double it.
 const RETRY: Duration = Duration::from_secs(1);
@@ -64,7 +61,7 @@ const HOOKS: [(&str, Option<Duty>, Option<&str>); 31] = [
     ("start-apiextensions-controllers", None, None),
     ("crd-informer-synced", Some(Duty::Catalog), None),
     ("start-system-namespaces-controller", Some(Duty::Namespaces), None),
-    ("peer-endpoint-reconciler-controller", Some(Duty::Objects), Some(peers::GATE)),
+    ("peer-endpoint-reconciler-controller", Some(Duty::Objects), Some(crate::apiservices::peers::GATE)),
     ("start-cluster-authentication-info-controller", Some(Duty::Objects), None),
     ("start-kube-apiserver-coordinated-leader-election-controller", None, Some(elections::GATE)),
     ("start-kube-apiserver-identity-lease-controller", None, None),
@@ -138,7 +135,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         if let Err(status) =
             with_retries(if has_run { 0 } else { FIRST_RETRIES }, || duty.carry_out(server)).await
         {
-            if !has_run || crate::health::etcd(server).await.is_err() {
+            if !has_run || crate::state::store_health::etcd(server).await.is_err() {
                 return Err(status);
             }
             tracing::warn!(error = %status, ?duty, "failed to create the bootstrap objects; retrying");
@@ -149,7 +146,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     tokio::spawn(aggregator);
     peers::meet(server).await;
     tokio::spawn(peers::keep(server.clone()));
-    tokio::spawn(crate::crd::controller::keep(server.clone()));
+    tokio::spawn(crd_controller::keep(server.clone()));
     if server.gates.enabled(elections::GATE) {
         tokio::spawn(elections::keep(server.clone()));
     }
@@ -187,7 +184,7 @@ pub async fn leave(server: &Arc<ApiServer>) -> Result<(), Status> {
 /// Reconciles the objects that must not be deleted or changed. A failure in one part does not block the
 /// others.
 async fn keep(server: &Arc<ApiServer>) -> Result<(), Status> {
-    let namespaces = ensure_all(server, system::namespaces(), reconcile::leave).await;
+    let namespaces = ensure_all(server, system::namespaces(), crate::state::loopback::leave).await;
     namespaces
         .and(keep_service_cidr(server).await)
         .and(keep_endpoints(server).await)
@@ -216,7 +213,7 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
     // other forever.
     let starts =
         !server.has_told_its_port.load(Ordering::Acquire) && !server.terminating.load(Ordering::Acquire);
-    let reconcile = if starts { reconcile::ports } else { reconcile::leave };
+    let reconcile = if starts { reconcile::ports } else { crate::state::loopback::leave };
     match ensure_all(server, system::kubernetes_service(server), reconcile).await {
         // The Service CIDR is being changed. The Service keeps its IP until it is deleted.
         Err(status) if status.code == 422 => {
@@ -262,7 +259,7 @@ impl Duty {
                 server.catalog.catch_up();
                 Ok(())
             }
-            Self::Namespaces => ensure_all(server, system::namespaces(), reconcile::leave).await,
+            Self::Namespaces => ensure_all(server, system::namespaces(), crate::state::loopback::leave).await,
             Self::StorageVersions => storage_versions::publish(server).await,
             Self::Roles => {
                 let (roles, bindings) =
@@ -271,7 +268,9 @@ impl Duty {
                 let bindings = ensure_all(server, bindings, reconcile::binding).await;
                 roles.and(bindings).and(sum_up_roles(server).await)
             }
-            Self::PriorityClasses => ensure_all(server, system::priority_classes(), reconcile::leave).await,
+            Self::PriorityClasses => {
+                ensure_all(server, system::priority_classes(), crate::state::loopback::leave).await
+            }
             Self::FlowControl => keep_flow_control(server).await,
             Self::FlowSchemas => judge_flow_schemas(server).await,
             Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::since).await,
@@ -411,53 +410,6 @@ async fn judge_flow_schemas(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
     }
     Ok(())
-}
-
-/// Creates each object, or updates it as `reconcile` says. The writes are concurrent, so that the store
-/// batches them.
-pub(crate) async fn ensure_all(
-    server: &Arc<ApiServer>,
-    objects: List,
-    reconcile: Reconcile,
-) -> Result<(), Status> {
-    let all = objects.iter().map(|object| ensure(server, None, object, reconcile));
-    join_all(all).await.into_iter().collect()
-}
-
-async fn ensure(
-    server: &Arc<ApiServer>,
-    manager: Option<&str>,
-    expected: &Value,
-    reconcile: Reconcile,
-) -> Result<(), Status> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (api_version, kind) = (text(&expected["apiVersion"]), text(&expected["kind"]));
-    let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-    let Some(resource) = api::resources().by_kind(group, version, &kind) else {
-        return Err(Status::internal(format_args!("no kind {kind} in version {api_version}")));
-    };
-    let namespace = text(&expected["metadata"]["namespace"]);
-    let name = text(&expected["metadata"]["name"]);
-    let create = || write_to(server, resource, "", manager, Method::POST, expected);
-    // Retry on conflicts with concurrent writers.
-    for _ in 0..5 {
-        let result = match server.storage.read(resource, &namespace, &name)? {
-            None => create().await,
-            Some(existing) => match reconcile(&existing, expected) {
-                Change::Nothing => return Ok(()),
-                Change::Update(object) => write_to(server, resource, "", manager, Method::PUT, &object).await,
-                Change::Recreate => match write(server, resource, Method::DELETE, &existing).await {
-                    Ok(()) => create().await,
-                    refused => refused,
-                },
-            },
-        };
-        match result {
-            Err(s) if s.is_conflict() || s.is_already_exists() || s.is_not_found() => {}
-            other => return other,
-        }
-    }
-    Err(Status::internal(format_args!("writing {kind} {name}: too many conflicts")))
 }
 
 #[cfg(test)]

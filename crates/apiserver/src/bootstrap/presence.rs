@@ -6,30 +6,29 @@
 //!
 //! The addresses are attached to a store lease, so they expire 15 seconds after a server crashes.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::{
+    net::IpAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use etcd::{KeyRange, Put, Range};
 use http::Method;
 use jiff::Timestamp;
-use sha2::{Digest, Sha256};
 use tree::{Value, json};
 
-use super::{ensure, reconcile, write};
+use super::{reconcile, write};
 use crate::authentication::legacy_token;
-use crate::connection::Address;
-use crate::registry::meta;
-use crate::server::ApiServer;
-use crate::storage;
+use crate::state::{
+    ApiServer,
+    identity::{IDENTITY, IDENTITY_LABEL, PEERS, identity},
+    loopback::ensure,
+};
+use crate::{meta, storage};
 
 /// Key prefix; the address follows.
 const ADDRESSES: &str = "/registry/masterleases/";
-/// Key prefix; the name of a server's Lease follows.
-const PEERS: &str = "/registry/peerserverleases/";
 /// Seconds after which an address expires unless it is renewed.
 const TTL: i64 = 15;
 const BEAT: Duration = Duration::from_secs(10);
@@ -43,10 +42,6 @@ const PUBLISH: u64 = 60;
 const COLLECT: u64 = 360;
 /// Timeout for deleting the Lease at shutdown, in case the store or a webhook does not respond.
 const RESIGN: Duration = Duration::from_secs(3);
-const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
-const IDENTITY: &str = "kube-apiserver";
-/// The name prefix of a server's Lease.
-const NAME: &str = "apiserver-";
 
 /// The key range of the servers' addresses.
 pub fn range() -> KeyRange {
@@ -66,34 +61,6 @@ pub fn addresses(server: &ApiServer) -> Vec<IpAddr> {
     out
 }
 
-/// The key range of the servers' Leases. It excludes other Leases, which are renewed far more often.
-pub fn leases() -> Option<KeyRange> {
-    let all = storage::prefix(api::resource("coordination.k8s.io", "v1", "leases")?, "kube-system").ok()?;
-    Some(KeyRange::prefix([&all[..], NAME.as_bytes()].concat()))
-}
-
-/// The other servers that have a Lease: the holder identity by Lease name.
-pub fn others(server: &ApiServer) -> BTreeMap<String, String> {
-    let Some(resource) = api::resource("coordination.k8s.io", "v1", "leases") else { return BTreeMap::new() };
-    let own = identity(&server.settings.hostname);
-    let other = |lease: Value| {
-        let (name, holder) = (lease["metadata"]["name"].as_str()?, lease["spec"]["holderIdentity"].as_str()?);
-        let is_other = lease["metadata"]["labels"][IDENTITY_LABEL] == IDENTITY && name != own;
-        is_other.then(|| (name.to_owned(), holder.to_owned()))
-    };
-    server.storage.read_all(resource, "kube-system").into_iter().filter_map(other).collect()
-}
-
-/// The address of the live server with this Lease name. The Lease's annotation is not used, or permission to
-/// write a Lease would allow intercepting other users' requests.
-pub fn peer(server: &ApiServer, name: &str) -> Option<Address> {
-    let kv = server.storage.store().get(format!("{PEERS}{name}").as_bytes())?;
-    let object = storage::decode(api::resource("", "v1", "endpoints")?, &kv.value).ok()?;
-    let subset = &object["subsets"][0];
-    let port = u16::try_from(subset["ports"][0]["port"].as_i64()?).ok()?;
-    Some(Address { host: subset["addresses"][0]["ip"].as_str()?.to_owned(), port })
-}
-
 /// Keeps this server registered as live.
 #[derive(Default)]
 pub struct Presence {
@@ -106,7 +73,7 @@ impl Presence {
     /// rejects both, and a running server is needed to delete objects.
     pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
         if let Err(status) = self.keep_address(server).await {
-            if crate::health::etcd(server).await.is_err() {
+            if crate::state::store_health::etcd(server).await.is_err() {
                 return Err(status);
             }
             tracing::warn!(error = %status, "failed to write this server's address");
@@ -226,30 +193,6 @@ async fn renew(server: &Arc<ApiServer>) -> Result<(), Status> {
             json!({"kubernetes.io/peer-advertise-address": address.authority()});
     }
     ensure(server, None, &lease, reconcile::contain).await
-}
-
-/// `apiserver-` and a hash of the length-prefixed hostname and component name, as upstream computes it.
-pub(crate) fn identity(hostname: &str) -> String {
-    const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-    let mut hash = Sha256::new();
-    for part in [hostname, IDENTITY] {
-        hash.update(u16::try_from(part.len()).unwrap_or(u16::MAX).to_be_bytes());
-        hash.update(part);
-    }
-    let sum = hash.finalize();
-    let mut out = String::from(NAME);
-    let (mut bits, mut count) = (0_u32, 0);
-    for byte in &sum[..16] {
-        bits = bits << 8 | u32::from(*byte);
-        count += 8;
-        while count >= 5 {
-            count -= 5;
-            out.push(LETTERS[(bits >> count & 31) as usize] as char);
-        }
-    }
-    // Pad the remaining bits with zeros.
-    out.push(LETTERS[(bits << (5 - count) & 31) as usize] as char);
-    out
 }
 
 fn lease(hostname: &str, holder: &str, now: Timestamp) -> Value {

@@ -5,24 +5,9 @@
 use apimachinery::labels::Selector;
 use tree::{Map, Value};
 
-use super::flow_control;
-use super::policy::AUTO_UPDATE;
+use super::{flow_control, policy::AUTO_UPDATE};
 use crate::authorization::rbac::{Rule, escalation};
-
-/// The step to take.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Change {
-    Nothing,
-    /// Replace the object with this one.
-    Update(Value),
-    /// An immutable field differs: delete the object and create it again.
-    Recreate,
-}
-
-/// Accepts the existing object as it is.
-pub fn leave(_: &Value, _: &Value) -> Change {
-    Change::Nothing
-}
+use crate::state::loopback::Change;
 
 /// The existing object must contain all expected fields, and may have more.
 pub fn contain(existing: &Value, expected: &Value) -> Change {

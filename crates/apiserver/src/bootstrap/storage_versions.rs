@@ -17,10 +17,13 @@ use http::Method;
 use jiff::Timestamp;
 use tree::{Value, json};
 
-use super::{ensure, presence, reconcile, writes::write_to};
 use crate::crd;
 use crate::request::{RequestInfo, UserInfo};
-use crate::server::{ApiServer, Served};
+use crate::runtime_config::Served;
+use crate::state::{
+    ApiServer, identity,
+    loopback::{self, ensure, write_to},
+};
 
 pub const GATE: &str = "StorageVersionAPI";
 const GROUP: &str = "internal.apiserver.k8s.io";
@@ -74,7 +77,7 @@ pub(super) async fn publish(server: &Arc<ApiServer>) -> Result<(), Status> {
     else {
         return Ok(());
     };
-    let id = presence::identity(&server.settings.hostname);
+    let id = identity::identity(&server.settings.hostname);
     if server.storage.get(leases, "kube-system", &id)?.is_none() {
         return Err(Status::internal(
             "this server has no Lease, so its storage versions would be garbage collected",
@@ -97,7 +100,7 @@ async fn publish_one(
         json!({"apiVersion": versions.api_version(), "kind": "StorageVersion", "metadata": {"name": name}});
     // Retry on conflicts with other servers and the garbage collector.
     for _ in 0..10 {
-        ensure(server, None, &empty, reconcile::leave).await?;
+        ensure(server, None, &empty, loopback::leave).await?;
         let Some(object) = server.storage.read(versions, "", name)? else { continue };
         let Some(new) = plan(&object, own, server.clock.now()).map_err(Status::internal)? else {
             return Ok(());

@@ -1,15 +1,14 @@
 //! The system objects that the server creates for itself.
 
-use std::net::IpAddr;
-use std::sync::atomic::Ordering;
+use std::{net::IpAddr, sync::atomic::Ordering};
 
 use tree::{Value, json};
 
 use super::trust;
-use crate::registry::core::service::Cidr;
+use crate::allocator::Cidr;
+use crate::meta;
 use crate::registry::core::service::addresses::{DEFAULT, cidrs, resources};
-use crate::registry::meta;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
 

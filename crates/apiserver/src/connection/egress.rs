@@ -2,16 +2,20 @@
 //! selects a proxy for each class of outgoing traffic (KEP-1281). Rules and messages follow upstream's
 //! `server/egressselector`.
 
-use std::path::{Path as File, PathBuf};
-use std::sync::Arc;
+use std::{
+    path::{Path as File, PathBuf},
+    sync::Arc,
+};
 
 use apimachinery::field::{Error as Fault, Path, aggregate};
 use http::Uri;
 use serde::Deserialize;
 
-use super::trust::{Trust, identity};
-use super::wire::{Address, At, Proxy, Way};
-use crate::authentication::configuration::document;
+use super::{
+    trust::{Trust, identity},
+    wire::{Address, At, Proxy, Way},
+};
+use crate::config_file::document;
 
 /// The route for each class of outgoing traffic.
 #[derive(Clone, Debug, Default)]

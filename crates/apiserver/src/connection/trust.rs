@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use ::tls::{believing, machines_authorities};
 use rustls::{
-    CertificateError, ClientConfig,
-    client::{ResolvesClientCert, danger::ServerCertVerifier},
+    CertificateError, ClientConfig, ConfigBuilder,
+    client::{ResolvesClientCert, WantsClientCert, danger::ServerCertVerifier},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
-
-use crate::server::tls;
+use tls::AnyServer;
 
 /// How to verify a server, and which client certificate to present.
 #[derive(Clone, Default)]
@@ -30,8 +30,8 @@ impl Trust<'_> {
     /// # Errors
     /// The CA bundle has no certificate, in upstream's wording.
     pub fn config(&self, protocols: &[&[u8]]) -> Result<ClientConfig, String> {
-        let verifier = if self.anybody { tls::any_server() } else { self.verifier()? };
-        let builder = ClientConfig::builder_with_provider(tls::provider())
+        let verifier = if self.anybody { any_server() } else { self.verifier()? };
+        let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| format!("setting up TLS: {e}"))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -122,4 +122,20 @@ pub fn fault(error: &std::io::Error) -> String {
 fn plain(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')
+}
+
+/// The ring provider, shared by everything here that speaks TLS as a client.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(tls::provider())
+}
+
+/// A verifier that accepts any server certificate, as upstream does for kubelets if no CA is configured.
+pub fn any_server() -> Arc<dyn ServerCertVerifier> {
+    Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
+}
+
+/// A client configuration builder that uses [`any_server`]. The caller adds the client certificate.
+pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
 }

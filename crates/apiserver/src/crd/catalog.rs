@@ -17,7 +17,8 @@ use etcd::{EventKind, KeyRange, KeyValue, Range, Store, Watch, WatchStream};
 use tokio_util::sync::CancellationToken;
 
 use super::Definition;
-use crate::storage;
+use crate::store_format::keys;
+use crate::synced_revision;
 
 /// A CRD and the resources of its served versions, in order of preference.
 type Entry = (Arc<Definition>, Vec<Arc<Resource>>);
@@ -31,7 +32,7 @@ pub struct Catalog {
     crds: Option<&'static Resource>,
     /// Cancelled when the server stops.
     shutdown: CancellationToken,
-    seen: storage::Seen,
+    seen: synced_revision::Seen,
     /// Incremented on each change, so that caches derived from all CRDs know when to rebuild.
     generation: AtomicU64,
     stream: Mutex<Option<WatchStream>>,
@@ -45,7 +46,7 @@ impl Catalog {
             shutdown,
             store: store.clone(),
             crds: api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
-            seen: storage::Seen::default(),
+            seen: synced_revision::Seen::default(),
             generation: AtomicU64::new(1),
             stream: Mutex::default(),
             known: RwLock::default(),
@@ -68,7 +69,7 @@ impl Catalog {
     }
 
     /// The resource with this name in its storage version, whether or not that is served.
-    pub(super) fn stored(&self, group: &str, plural: &str) -> Option<Resource> {
+    pub(crate) fn stored(&self, group: &str, plural: &str) -> Option<Resource> {
         let (definition, _) = self.definition(group, plural)?;
         Some(super::definition::record(&definition, definition.storage, &tree::Value::Null))
     }
@@ -133,7 +134,7 @@ impl Catalog {
     }
 
     fn load(&self) -> Option<WatchStream> {
-        let prefix = storage::prefix(self.crds?, "").ok()?;
+        let prefix = keys::prefix(self.crds?, "").ok()?;
         let found = self.store.range(&Range::prefix(prefix.clone())).ok()?;
         // Lookups run concurrently, so a CRD that still exists must never be missing.
         let there: BTreeSet<Key> = found.kvs.iter().filter_map(|kv| key_of(&kv.key)).collect();

@@ -21,8 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::{Compiled, Custom, types::Types};
-use crate::registry::meta;
-use crate::storage;
+use crate::{meta, store_format};
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
@@ -122,7 +121,7 @@ impl Definition {
         before: Option<&Definition>,
         shutdown: &CancellationToken,
     ) -> Option<(Arc<Definition>, Vec<Arc<Resource>>)> {
-        let object = storage::decode(crds, &kv.value).ok()?;
+        let object = store_format::decode_built_in(crds, &kv.value).ok()?;
         let (spec, status) = (&object["spec"], &object["status"]);
         let established = is_true(status, "Established");
         if !established && !is_true(status, "NamesAccepted") {
@@ -231,7 +230,7 @@ impl Definition {
     /// Decodes the stored CRD again. That succeeded when `self` was built.
     fn read_again(&self) -> Value {
         let crds = api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-        crds.and_then(|crds| storage::decode(crds, &self.kv.value).ok()).unwrap_or_default()
+        crds.and_then(|crds| store_format::decode_built_in(crds, &self.kv.value).ok()).unwrap_or_default()
     }
 }
 

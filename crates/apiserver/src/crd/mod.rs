@@ -8,26 +8,25 @@
 //! - [`definition`] is the part of a CRD that is parsed eagerly, and [`compiled`] the part that is compiled
 //!   when a version is first used. Most never are.
 //! - [`object`] decodes and encodes custom objects, and [`validate`] validates them.
-//! - [`controller`] maintains the CRDs' status, and deletes the objects of a terminating CRD.
+//! - [`crate::bootstrap::crd_controller`] maintains the CRDs' status, and deletes the objects of a terminating CRD.
 
 mod catalog;
 mod columns;
 mod compiled;
-pub mod controller;
-mod conversion;
 mod definition;
-mod object;
+pub(crate) mod object;
 mod scale;
 mod types;
 mod validate;
 
 use apimachinery::schema::{Name, Resource, Schema, TypeId};
+use tree::Value;
 
-pub(crate) use self::conversion::Conversions;
+use self::definition::Conversion;
+
 pub use self::{
     catalog::Catalog,
     compiled::Compiled,
-    conversion::needs_webhook,
     definition::{Definition, Version},
     object::write,
 };
@@ -93,4 +92,18 @@ pub(crate) fn metadata_type() -> (&'static Schema, TypeId) {
     let schema = api::schema();
     let found = schema.find("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
     (schema, found.unwrap_or_else(|| unreachable!("the tables hold the type of metadata")))
+}
+
+/// The custom resource and its conversion webhook, if it has one.
+pub(crate) fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
+    let custom = of(resource)?;
+    match &custom.definition.conversion {
+        Conversion::Webhook(webhook) => Some((custom, webhook)),
+        Conversion::None => None,
+    }
+}
+
+/// Whether stored objects of a resource may need a conversion webhook.
+pub fn needs_webhook(resource: &Resource) -> bool {
+    webhook_of(resource).is_some()
 }

@@ -83,7 +83,7 @@ impl Custom {
     /// Reads an object, and applies the defaults of the version that it was stored in, whichever version was
     /// requested (Kubernetes docs, "Extend the Kubernetes API with CustomResourceDefinitions", "Defaulting").
     /// Also returns the index of that version, if the object names one.
-    pub(super) fn read_as_stored(
+    pub(crate) fn read_as_stored(
         &self,
         read: impl Fn() -> Result<Value, Status>,
     ) -> Result<(Value, Option<usize>), Status> {

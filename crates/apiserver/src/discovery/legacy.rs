@@ -8,7 +8,7 @@ use apimachinery::{
 use tree::{List, Map, Value, json};
 
 use crate::crd;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 /// `/api`
 pub fn versions(server: &ApiServer) -> Value {

@@ -1,7 +1,7 @@
 //! Discovery endpoints: `/api`, `/apis` and below (unaggregated and aggregated), `/version`, and the list of
 //! paths at `/`.
 //!
-//! The documents are built from [`Served`](crate::server::Served) on each request; nothing is cached.
+//! The documents are built from [`Served`](crate::runtime_config::Served) on each request; nothing is cached.
 
 mod aggregated;
 mod legacy;
@@ -15,7 +15,7 @@ use crate::authentication::issuer;
 use crate::body::Body;
 use crate::negotiation::{self, Format, Output};
 use crate::request::{Query, RequestInfo};
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 use crate::{health, response};
 
 /// `/` and `/version` are always indented, because scripts extract lines with `grep`.

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::*;
 use apimachinery::schema::ResourceRef;
 
-use crate::server::Served;
-use crate::server::features::Gates;
+use crate::feature_gates::Gates;
+use crate::runtime_config::Served;
 
 /// The reference data, or `None` where a checkout has none (never in CI).
 fn reference() -> Option<Value> {

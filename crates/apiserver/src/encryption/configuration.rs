@@ -2,18 +2,15 @@
 //! Validation rules are upstream's (`apiserver/pkg/apis/apiserver/validation`). All errors are reported, and
 //! no message contains a secret.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use apimachinery::field::{Error as Fault, Path, aggregate};
 use base64::Engine as _;
 use serde::Deserialize;
 use tree::Value;
 
-use super::cipher::Cipher;
-use super::kms::Plugin;
-use crate::authentication::configuration::{GROUP, document};
+use super::{cipher::Cipher, kms::Plugin};
+use crate::config_file::{GROUP, document};
 use crate::connection::abstract_socket;
 
 /// A set of resources and their providers.
@@ -127,7 +124,7 @@ pub fn read(text: &str) -> Result<Vec<Rule>, String> {
 }
 
 fn older(text: &str) -> Option<Value> {
-    let mut value = crate::admission::configuration::parse(text).ok()?;
+    let mut value = crate::config_file::parse(text).ok()?;
     let fields = value.as_object_mut()?;
     (fields.remove("apiVersion")? == "v1" && fields.remove("kind")? == "EncryptionConfig").then_some(value)
 }

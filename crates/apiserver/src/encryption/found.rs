@@ -2,15 +2,13 @@
 //!
 //! An object that was readable once stays readable, so a later scan covers only unreadable and new objects.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use etcd::KeyValue;
 
-use super::complaint;
-use super::providers::resource_at;
-use crate::registry::hooks;
+use super::{complaint, providers::resource_at};
+use crate::store_format::expires;
 
 #[derive(Clone)]
 pub(super) struct Found {
@@ -25,7 +23,7 @@ pub(super) struct Found {
 pub(super) fn is_needed_to_start(key: &[u8]) -> bool {
     resource_at(key)
         .and_then(|(group, plural)| api::resource(group, "v1", plural))
-        .is_some_and(|resource| !hooks(resource).expires)
+        .is_some_and(|resource| !expires(resource))
 }
 
 impl Found {

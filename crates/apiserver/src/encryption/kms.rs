@@ -3,10 +3,12 @@
 //!
 //! The plugin is therefore called once per seed, and never while a value is read or written.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use apimachinery::clock::Entropy;
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use prost::Message;
 use ring::hkdf;
 
 use super::cipher::Cipher;
-use crate::{connection, registry::meta};
+use crate::{connection, meta};
 
 /// How long a healthy `Status` response is cached, and how long after the last one the seed may still
 /// encrypt.

@@ -21,11 +21,15 @@ mod providers;
 mod tests;
 mod upkeep;
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, Weak,
+    atomic::{AtomicU64, Ordering},
+};
 
-use apimachinery::clock::{Clock, Entropy};
-use apimachinery::status::Status;
+use apimachinery::{
+    clock::{Clock, Entropy},
+    status::Status,
+};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use etcd::{KeyValue, Store, Transformer};
@@ -33,8 +37,9 @@ use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use self::providers::{Providers, resource_at};
+use crate::store_format::keys::ROOT;
+
 pub use self::upkeep::Reread;
-use crate::storage::ROOT;
 
 /// The prefix of every encrypted value.
 const ENCRYPTED: &str = "k8s:enc:";

@@ -1,17 +1,22 @@
 //! The providers of one configuration: selects which one encrypts or decrypts a value.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
 
 use apimachinery::clock::Entropy;
 use bytes::Bytes;
 use jiff::Timestamp;
 
-use super::cipher::Cipher;
-use super::configuration::{self, Pattern, Rule};
-use super::kms::{Envelope, Kms};
-use super::{ENCRYPTED, label, without_configuration};
-use crate::storage::ROOT;
+use super::{
+    ENCRYPTED,
+    cipher::Cipher,
+    configuration::{self, Pattern, Rule},
+    kms::{Envelope, Kms},
+    label, without_configuration,
+};
+use crate::store_format::keys::ROOT;
 
 /// The group and plural of the resource at a key; `None` for other keys.
 pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {

@@ -58,7 +58,7 @@ fn what_upstream_has_stored() {
         };
         let right = by(0, "/other");
         let opened = right.open(&at, &stored).unwrap();
-        assert_eq!(crate::storage::scan::label(&opened.plain, "of"), Some(plural));
+        assert_eq!(crate::store_format::scan::label(&opened.plain, "of"), Some(plural));
         assert!(!opened.is_stale);
 
         let ours = right.seal(&at, opened.plain.clone(), Timestamp::UNIX_EPOCH).unwrap();
@@ -89,7 +89,7 @@ fn noise_from_a_wrong_key_of_the_same_name_is_passed_over() {
     let opened =
         providers(json!([{"resources": ["*.*"], "providers": all}]), "/other").open(&at, &stored).unwrap();
     assert_eq!(
-        (crate::storage::scan::label(&opened.plain, "of"), opened.is_stale),
+        (crate::store_format::scan::label(&opened.plain, "of"), opened.is_stale),
         (Some("limitranges"), true)
     );
 }
@@ -133,7 +133,7 @@ fn who_stores_what() {
 fn every_stored_resource_is_known_by_its_keys() {
     for resource in api::resources().iter() {
         let Some(at) = &resource.storage else { continue };
-        let key = crate::storage::key(resource, "n", "a").unwrap();
+        let key = crate::store_format::keys::key(resource, "n", "a").unwrap();
         assert_eq!(resource_at(&key), Some((&*at.group, &*resource.plural)), "{key:?}");
     }
 }

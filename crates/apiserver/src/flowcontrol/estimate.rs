@@ -8,8 +8,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use super::Context;
 use crate::request::{Query, RequestInfo};
-use crate::server::ApiServer;
 
 /// Bytes per seat.
 const SEAT: usize = 100_000;
@@ -41,7 +41,7 @@ fn seats(count: usize, average: usize, limit: usize) -> u32 {
 
 impl Sizes {
     /// The number of seats: at least 1. A level may grant fewer.
-    pub fn estimate(&self, server: &ApiServer, info: &RequestInfo, query: &Query) -> u32 {
+    pub fn estimate(&self, context: &Context<'_>, info: &RequestInfo, query: &Query) -> u32 {
         let begins_with_all = || {
             query.flag("sendInitialEvents") || matches!(query.get("resourceVersion"), None | Some("" | "0"))
         };
@@ -53,15 +53,15 @@ impl Sizes {
         if !info.name.is_empty() || !info.is_resource_request {
             return 1;
         }
-        let Some(size) = self.size(server, &info.api_group, &info.api_version, &info.resource) else {
+        let Some(size) = self.size(context, &info.api_group, &info.api_version, &info.resource) else {
             return 1;
         };
         let limit = query.get("limit").and_then(|limit| limit.parse().ok()).unwrap_or(0);
         seats(size.count, size.average, limit)
     }
 
-    fn size(&self, server: &ApiServer, group: &str, version: &str, plural: &str) -> Option<Size> {
-        let store = server.storage.store();
+    fn size(&self, context: &Context<'_>, group: &str, version: &str, plural: &str) -> Option<Size> {
+        let store = context.storage.store();
         let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (group.to_owned(), plural.to_owned());
         let revision = store.revision();
@@ -71,7 +71,7 @@ impl Sizes {
             return Some(*size);
         }
         let built_in = api::resource(group, version, plural).map(Into::into);
-        let resource = built_in.or_else(|| server.catalog.find(group, version, plural))?;
+        let resource = built_in.or_else(|| context.catalog.find(group, version, plural))?;
         let range =
             etcd::Range { limit: SAMPLE, ..etcd::Range::prefix(crate::storage::prefix(&resource, "").ok()?) };
         let found = store.range(&range).ok()?;

@@ -29,6 +29,7 @@ use std::{
     time::Duration,
 };
 
+use apimachinery::clock::Clock;
 use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use tree::Value;
@@ -39,8 +40,10 @@ use self::{
 };
 use crate::authorization::{Attributes, PRIVILEGED_GROUP, Set};
 use crate::body::Body;
+use crate::crd::Catalog;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
+use crate::storage::Storage;
 
 pub use self::busy::busy;
 pub use self::levels::Refusal;
@@ -48,6 +51,13 @@ pub use self::levels::Refusal;
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+/// The parts of the server that flow control reads.
+pub struct Context<'a> {
+    pub storage: &'a Storage,
+    pub catalog: &'a Catalog,
+    pub clock: &'a dyn Clock,
+}
 
 /// Admits, queues or rejects requests.
 pub struct FlowControl {
@@ -135,7 +145,7 @@ impl FlowControl {
     /// The server is overloaded.
     pub async fn admit(
         &self,
-        server: &crate::server::ApiServer,
+        context: &Context<'_>,
         user: &UserInfo,
         info: &RequestInfo,
         query: &Query,
@@ -148,7 +158,7 @@ impl FlowControl {
         if info.is_long_running() && info.verb != "watch" {
             return Ok(Admitted::default());
         }
-        self.catch_up(server.storage.store());
+        self.catch_up(context.storage.store());
         let rules = self.rules.load();
         let class = rules.classify(user, &Attributes::from(info));
         let mut admitted = Admitted {
@@ -157,7 +167,7 @@ impl FlowControl {
             ..Admitted::default()
         };
         let is_limited = class.level.limited.is_some();
-        let width = if is_limited { self.sizes.estimate(server, info, query) } else { 1 };
+        let width = if is_limited { self.sizes.estimate(context, info, query) } else { 1 };
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
@@ -176,7 +186,7 @@ impl FlowControl {
             Err(refusal) => {
                 let mut backoffs = self.backoffs.lock().unwrap_or_else(PoisonError::into_inner);
                 let backoff = backoffs.entry(level.clone()).or_default();
-                admitted.retry_after = Some(backoff.refuse(server.clock.now().as_second()));
+                admitted.retry_after = Some(backoff.refuse(context.clock.now().as_second()));
                 Err((admitted, refusal))
             }
         }
@@ -251,15 +261,16 @@ impl FlowControl {
 
 /// Handles `/debug/api_priority_and_fairness/…`; `None` for other paths.
 pub fn handle(
-    server: &crate::server::ApiServer,
+    flow: &FlowControl,
+    clock: &dyn Clock,
     info: &RequestInfo,
     query: &Query,
 ) -> Option<Response<Body>> {
     let what = info.path.strip_prefix(dump::PREFIX)?;
-    let levels = server.flow.fair.then_some(&server.flow.levels)?;
+    let levels = flow.fair.then_some(&flow.levels)?;
     let with_details = query.get("includeRequestDetails").is_some_and(|value| !value.is_empty());
     let rows = match what {
-        "dump_requests" => levels.waiting(with_details, server.clock.now()),
+        "dump_requests" => levels.waiting(with_details, clock.now()),
         other => levels.dump(other)?,
     };
     Some(response::bytes(200, "text/plain; charset=utf-8", dump::table(&rows)))

@@ -13,14 +13,11 @@ use super::{
     body::Expected,
     patched::{fits, settle},
 };
-use crate::crd;
 use crate::options::{FieldValidation, WriteOptions};
-use crate::registry::{
-    generic::{Outcome, Warnings},
-    managed_fields::AppliedTo,
-    meta, strategy,
-};
+use crate::registry::{generic::Outcome, managed_fields::AppliedTo};
+use crate::state::scope::Warnings;
 use crate::storage::{LastApplied, keeps_written};
+use crate::{crd, meta, strategy};
 
 /// Returns the outcome, and whether the object was created.
 pub(super) async fn apply(

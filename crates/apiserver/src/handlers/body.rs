@@ -15,8 +15,8 @@ use crate::body::Body;
 use crate::crd::{self, Custom};
 use crate::negotiation::{self, Format};
 use crate::options::FieldValidation;
-use crate::registry::generic::Warnings;
 use crate::response;
+use crate::state::scope::Warnings;
 
 /// The kind that a body must have.
 #[derive(Clone, Copy)]
@@ -73,11 +73,11 @@ impl Call<'_> {
             return Ok(value);
         }
         let mut value = decode(bytes, format, expected, validation, &self.warnings)?;
-        crate::registry::conversion::agree(expected.group, expected.kind, &mut value);
+        crate::conversion::agree(expected.group, expected.kind, &mut value);
         kinds::defaults::apply(expected.object, &mut value);
         let may_reset = self.subresource.is_none() && self.resource.storage.is_some();
         if may_reset && value["metadata"].get("managedFields").is_none() && resets_owners(bytes, format) {
-            crate::registry::meta::set(&mut value, "managedFields", Some(Value::Array(List::new())));
+            crate::meta::set(&mut value, "managedFields", Some(Value::Array(List::new())));
         }
         self.trail.iter().for_each(|trail| trail.decoded(&value));
         Ok(value)
@@ -212,7 +212,7 @@ pub(super) fn decode(
         )));
     }
     let mut value = strict(decoded, validation, warnings, |why| refuse(&why))?;
-    crate::storage::codec::set_type_meta(&mut value, &ours, expected.kind);
+    crate::store_format::codec::set_type_meta(&mut value, &ours, expected.kind);
     Ok(value)
 }
 

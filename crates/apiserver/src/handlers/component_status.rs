@@ -18,8 +18,8 @@ use crate::body::{Body, body};
 use crate::connection::{Address, Way, once, trust::Trust};
 use crate::negotiation::{self, Transform};
 use crate::options::ListOptions;
-use crate::server::ApiServer;
-use crate::{health, response};
+use crate::response;
+use crate::state::{ApiServer, store_health};
 
 const ETCD: &str = "etcd-0";
 /// The local `/healthz` ports of the components, used unless they run in this process.
@@ -81,7 +81,7 @@ async fn status(server: &ApiServer, name: &str) -> Value {
         }
         // They run in this process, which is evidently alive.
         Some(_) => ("True", "ok".to_owned(), String::new()),
-        None => match health::etcd(server).await {
+        None => match store_health::etcd(server).await {
             Ok(()) => ("True", "ok".to_owned(), String::new()),
             Err(why) => ("False", String::new(), why),
         },

@@ -7,11 +7,12 @@ use http::{HeaderValue, Request, Response, header};
 use tree::{Value, json};
 
 use super::Call;
+use crate::admission_attributes::{Operation, Options};
 use crate::body::Body;
 use crate::connection::Address;
 use crate::proxy::{Route, backend::is_upgrade, location, log_options};
-use crate::request::{Operation, Options, Query};
-use crate::server::Upgrade;
+use crate::request::Query;
+use crate::upgrade::Upgrade;
 use crate::{authorization, response, streaming};
 
 pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<Response<Body>, Status> {

@@ -5,9 +5,8 @@ use http::Response;
 
 use super::{Call, body};
 use crate::body::Body;
-use crate::negotiation;
 use crate::options::WriteOptions;
-use crate::registry::{self, meta};
+use crate::{meta, negotiation, registry};
 
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = match call.resource.storage {

@@ -13,8 +13,9 @@ use super::{
 };
 use crate::body::Body;
 use crate::options::{DeleteOptions, FieldValidation, ListOptions, Match};
-use crate::registry::{deletion::AT_ONCE, generic::Scope, strategy};
-use crate::{negotiation, storage};
+use crate::registry::deletion::AT_ONCE;
+use crate::state::scope::Scope;
+use crate::{negotiation, storage, strategy};
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;

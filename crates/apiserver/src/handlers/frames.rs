@@ -9,7 +9,8 @@ use tree::{Value, json};
 
 use super::{table, transform};
 use crate::negotiation::{Format, Output, Transform};
-use crate::storage::{self, Selection, Storage, codec, encoding::Form, splice};
+use crate::storage::{self, Selection, Storage, encoding::Form, splice};
+use crate::store_format::codec;
 use crate::{crd, response};
 
 /// The output format of one watch.

@@ -26,7 +26,6 @@ use super::{
 use crate::body::{Body, BoxError};
 use crate::negotiation::{Format, Output, Transform};
 use crate::options::ListOptions;
-use crate::registry::strategy;
 use crate::response::{self, Gzip};
 use crate::storage::{
     ItemReader, METADATA_ONLY, Rows, Selection,
@@ -34,7 +33,7 @@ use crate::storage::{
     metadata_only,
     splice::{self, Message},
 };
-use crate::{crd, flowcontrol};
+use crate::{crd, flowcontrol, strategy};
 
 /// Size of one response chunk. A large list is never in memory as a whole.
 const CHUNK: usize = 128 * 1024;

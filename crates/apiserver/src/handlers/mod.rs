@@ -33,13 +33,14 @@ use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 
 use crate::body::Body;
-use crate::registry::{
-    deprecation::Deprecation,
-    generic::{Scope, Warnings},
-    owners_versions::Versions,
-};
+use crate::registry::deprecation::Deprecation;
 use crate::request::{Query, RequestInfo, UserInfo};
-use crate::server::{ApiServer, Upgrade};
+use crate::state::{
+    ApiServer,
+    manager_conversions::Versions,
+    scope::{Scope, Warnings},
+};
+use crate::upgrade::Upgrade;
 use crate::{apart, audit, bootstrap, crd, negotiation, response, streaming};
 
 /// A resource request, without its body.

@@ -19,9 +19,9 @@ use super::{
 };
 use crate::body::Body;
 use crate::crd::{self, Custom};
-use crate::negotiation;
 use crate::options::{FieldValidation, WriteOptions};
-use crate::registry::{generic::Warnings, meta};
+use crate::state::scope::Warnings;
+use crate::{meta, negotiation};
 
 const MEDIA_TYPES: [&str; 4] = [
     "application/json-patch+json",

@@ -5,7 +5,7 @@ use tree::Value;
 
 use super::{Call, body::Expected};
 use crate::crd::Custom;
-use crate::registry::{conversion, meta};
+use crate::{conversion, meta};
 
 /// Applies defaults to a patched object. For `done`, see [`kinds::defaults::apply_after`].
 pub(super) fn settle(

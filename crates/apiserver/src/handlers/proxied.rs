@@ -17,7 +17,7 @@ use crate::proxy::{
     Route, rewrite,
     target::{self, Target},
 };
-use crate::{connection, registry, response};
+use crate::{connection, registry, request, response};
 
 /// Links are not rewritten in pages larger than this.
 const LARGEST_PAGE: usize = 16 << 20;
@@ -28,7 +28,7 @@ pub(super) fn path<'a>(call: &Call<'a>) -> (&'a str, String) {
     // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
     let (whole, segments) = (&*call.info.path, if call.resource.namespaced { 7 } else { 5 });
     let rest = target::rest(whole, segments);
-    (&whole[..whole.len() - rest.len()], target::cleaned(rest))
+    (&whole[..whole.len() - rest.len()], request::cleaned(rest))
 }
 
 pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result<Response<Body>, Status> {

@@ -11,7 +11,8 @@ use super::{Call, table, transform};
 use crate::body::Body;
 use crate::negotiation::{Format, Output, Transform};
 use crate::registry::generic::Outcome;
-use crate::storage::{codec, metadata_only};
+use crate::storage::metadata_only;
+use crate::store_format::codec;
 use crate::{crd, response};
 
 impl Call<'_> {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::crd;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 /// How many batches are converted ahead of the watcher.
 const AHEAD: usize = 16;

@@ -8,7 +8,8 @@ use super::{Call, body, patch};
 use crate::body::Body;
 use crate::negotiation::{self, Output};
 use crate::options::WriteOptions;
-use crate::registry::{self, generic::Outcome, meta, scale};
+use crate::registry::{self, generic::Outcome};
+use crate::{meta, scale};
 
 /// POST to `pods/binding`, `pods/eviction`, `serviceaccounts/token`.
 pub(super) async fn create(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {

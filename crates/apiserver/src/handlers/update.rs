@@ -5,8 +5,8 @@ use http::Response;
 
 use super::{Call, body};
 use crate::body::Body;
+use crate::meta;
 use crate::options::WriteOptions;
-use crate::registry::meta;
 
 pub(super) async fn update(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;

@@ -30,13 +30,12 @@ use super::{
 use crate::body::{Body, BoxError};
 use crate::negotiation::{self, Format};
 use crate::options::ListOptions;
-use crate::registry::strategy;
-use crate::server::Place;
+use crate::state::shutdown::Place;
 use crate::storage::{
     self,
     encoding::{LONG, holding},
 };
-use crate::{crd, flowcontrol, response};
+use crate::{crd, flowcontrol, response, strategy};
 
 /// The approximate interval between bookmarks on an idle watch.
 const BOOKMARK: Duration = Duration::from_secs(60);

@@ -1,14 +1,14 @@
-//! The `/metrics` endpoint. It has only what this server actually measures, under upstream's names.
-//!
-//! Gauges of current state, such as object counts and process figures, are computed on each scrape.
+//! The server's metrics: only what it actually measures, under upstream's names. `server::metrics_endpoint`
+//! serves them.
 //!
 //! **Invariant:** label values never come from a client.
 
 pub mod conversions;
 mod key_fetches;
 mod pod_security;
+pub mod policies;
 mod reloads;
-mod requests;
+pub(crate) mod requests;
 mod series;
 mod store;
 mod tally;
@@ -16,40 +16,29 @@ mod waits;
 pub mod webhooks;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Mutex, PoisonError},
 };
 
 use apimachinery::schema::Resource;
-use exposition::{Samples, classic, process};
-use http::{Request, Response};
+use exposition::{Samples, process};
 use prometheus_client::{
-    encoding::text::encode,
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::Registry,
 };
 
 use self::series::Series;
-use crate::authentication::Sender;
-use crate::body::Body;
-use crate::request::{Query, RequestInfo};
-use crate::response;
-use crate::server::ApiServer;
+use crate::request::{RequestInfo, UserInfo};
 
 pub use self::key_fetches::KeyFetches;
 pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
-pub use self::requests::{Measured, NotLetIn, Terminated, finish, in_flight, start};
-pub use self::series::forget_gone;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 pub use self::waits::{Wait, Waiting, latencies, with_waits};
 
-type Labels = Vec<(&'static str, String)>;
+pub(crate) type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
-
-/// Counters whose names predate the `_total` convention.
-const WITHOUT_TOTAL: [&str; 2] = ["authentication_attempts", "authenticated_user_requests"];
 
 /// Upstream's buckets for streaming lists, in seconds.
 const WATCH_LISTS: [f64; 17] =
@@ -63,8 +52,8 @@ type Checked = (bool, u64, u64);
 
 /// All metrics of the server.
 pub struct Metrics {
-    registry: Registry,
-    requests: requests::Requests,
+    pub(crate) registry: Registry,
+    pub(crate) requests: requests::Requests,
     deprecated: Series<Gauge>,
     watch_events: Series<Counter>,
     watch_lists: Series<Histogram>,
@@ -79,7 +68,7 @@ pub struct Metrics {
     pub failed_handshakes: Counter,
     /// Seconds spent in a CRD's CEL rules per object.
     pub rules: Histogram,
-    pub policies: crate::admission::policy::metrics::Metrics,
+    pub policies: policies::Metrics,
     pub webhooks: webhooks::Webhooks,
     pub conversions: conversions::Conversions,
     pub pod_security: PodSecurity,
@@ -172,7 +161,7 @@ impl Default for Metrics {
             "Time to evaluate the CEL rules of a CRD for one object, in seconds",
             rules.clone(),
         );
-        let policies = crate::admission::policy::metrics::Metrics::default();
+        let policies = policies::Metrics::default();
         policies.register(&mut registry);
         let webhooks = webhooks::Webhooks::register(&mut registry);
         let conversions = conversions::Conversions::register(&mut registry);
@@ -203,6 +192,16 @@ impl Default for Metrics {
 }
 
 impl Metrics {
+    /// Removes the series of resources whose labels `stays` rejects.
+    pub(crate) fn retain(&self, stays: &dyn Fn(&Labels) -> bool) {
+        self.requests.retain(stays);
+        self.store.retain(stays);
+        self.conversions.retain(stays);
+        self.deprecated.retain(stays);
+        self.watch_events.retain(stays);
+        self.watch_lists.retain(stays);
+    }
+
     /// The metrics of store operations.
     pub fn store_times(&self) -> StoreTimes {
         self.store.clone()
@@ -264,10 +263,10 @@ impl Metrics {
     }
 
     /// Records an authentication attempt.
-    pub fn authenticated(&self, sender: &Sender) {
+    pub fn authenticated(&self, user: Option<&UserInfo>, offers_nothing: bool) {
         let [good, nothing, bad] = &self.authentications;
-        match &sender.user {
-            Ok(user) => {
+        match user {
+            Some(user) => {
                 good.inc();
                 // Upstream's values of the label.
                 let named =
@@ -279,8 +278,8 @@ impl Metrics {
                 };
                 self.users.get_or_create(&[("username", name)]).inc();
             }
-            Err(_) if sender.offers_nothing => drop(nothing.inc()),
-            Err(_) => drop(bad.inc()),
+            None if offers_nothing => drop(nothing.inc()),
+            None => drop(bad.inc()),
         }
     }
 
@@ -303,7 +302,7 @@ impl Metrics {
     }
 
     /// `/metrics/slis` (KEP-3466).
-    fn indicators(&self) -> String {
+    pub(crate) fn indicators(&self) -> String {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let mut out = String::new();
         let mut family = Samples::gauge(
@@ -325,114 +324,4 @@ impl Metrics {
         process::write_start(&mut out);
         out
     }
-}
-
-/// Handles `/metrics` and `/metrics/slis`; `None` for other paths.
-pub fn handle(
-    server: &ApiServer,
-    info: &RequestInfo,
-    _: &Query,
-    request: &Request<Body>,
-) -> Option<Response<Body>> {
-    const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
-    match info.path.as_str() {
-        "/metrics" => {}
-        "/metrics/slis" => return Some(response::bytes(200, TEXT, server.metrics.indicators())),
-        _ => return None,
-    }
-    let mut text = String::new();
-    if encode(&mut text, &server.metrics.registry).is_err() {
-        return Some(response::text(500, "encoding metrics failed"));
-    }
-    let mut out = classic(&text);
-    for name in WITHOUT_TOTAL {
-        out = out.replace(&format!("{name}_total"), name);
-    }
-    server.metrics.pod_security.write(&mut out);
-    server.metrics.webhooks.write(&mut out);
-    if let Some(auditor) = &server.auditor {
-        auditor.write_metrics(&mut out);
-    }
-    let identity = crate::bootstrap::presence::identity(&server.settings.hostname);
-    server.authenticator.write_metrics(&identity, &mut out);
-    server.authorizer.counts.write(&mut out);
-    server.metrics.authentication_config.write("authentication", &identity, &mut out);
-    server.metrics.authorization_config.write("authorization", &identity, &mut out);
-    if let Some(encryption) = &server.storage.encryption {
-        encryption.write_metrics(&identity, &mut out);
-    }
-    stored(server, &mut out);
-    crate::registry::core::service::metrics::write(server, &mut out);
-    let help = "Number of encodings built from stored objects; cache hits are not counted.";
-    Samples::counter(&mut out, "corten_object_encodings_total", help)
-        .sample(&[], server.storage.encodings_made());
-    server.admission.write_metrics(&mut out);
-    server.flow.write_metrics(&mut out);
-    server.aggregator.write_metrics(server.storage.store(), &mut out);
-    features(server, &mut out);
-    build(&mut out);
-    process::write(&mut out);
-    let mut answer = response::bytes(200, TEXT, out);
-    response::compress(request.headers(), &mut answer);
-    Some(answer)
-}
-
-/// Writes the build information.
-fn build(out: &mut String) {
-    use apimachinery::version::{GIT_VERSION, MINOR};
-    let labels = [("compiler", "rustc"), ("git_version", GIT_VERSION), ("major", "1"), ("minor", MINOR)];
-    Samples::gauge(out, "kubernetes_build_info", "[BETA] Always 1, with the build information as labels.")
-        .sample(&labels, 1);
-}
-
-/// Writes the state of the feature gates.
-fn features(server: &ApiServer, out: &mut String) {
-    let mut family = Samples::gauge(
-        out,
-        "kubernetes_feature_enabled",
-        "[BETA] 1 if the feature gate is enabled, otherwise 0.",
-    );
-    for feature in crate::server::features::all() {
-        let stage = match feature.stage {
-            "alpha" => "ALPHA",
-            "beta" => "BETA",
-            "deprecated" => "DEPRECATED",
-            _ => "",
-        };
-        family.sample(
-            &[("name", feature.name), ("stage", stage)],
-            u8::from(server.gates.enabled(feature.name)),
-        );
-    }
-}
-
-/// Writes the object count of each resource.
-fn stored(server: &ApiServer, out: &mut String) {
-    let custom = server.catalog.all();
-    let built_in = api::resources().iter().filter(|resource| server.served.has(resource));
-    let (mut seen, mut counts) = (BTreeSet::<&str>::new(), Vec::new());
-    for resource in built_in.chain(custom.iter().map(|resource| &**resource)) {
-        let Some(at) = &resource.storage else { continue };
-        if !seen.insert(&at.prefix) {
-            continue;
-        }
-        let Ok(prefix) = crate::storage::prefix(resource, "") else { continue };
-        let range = etcd::Range { count_only: true, ..etcd::Range::prefix(prefix) };
-        counts.extend(server.storage.store().range(&range).map(|found| (resource, found.count)));
-    }
-    let mut family =
-        Samples::gauge(out, "apiserver_storage_objects", "Number of stored objects, by resource.");
-    for (resource, count) in &counts {
-        family.sample(&[("resource", &resource.qualified())], count);
-    }
-    let mut family = Samples::gauge(
-        out,
-        "apiserver_resource_objects",
-        "[ALPHA] Number of stored objects, by group and resource.",
-    );
-    for (resource, count) in &counts {
-        family.sample(&[("group", &resource.group), ("resource", &resource.plural)], count);
-    }
-    Samples::gauge(out, "apiserver_storage_size_bytes", "Size of all revisions in the store, in bytes.")
-        .sample(&[("storage_cluster_id", "etcd-0")], server.storage.store().size());
 }

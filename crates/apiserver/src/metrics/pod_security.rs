@@ -1,12 +1,14 @@
 //! Metrics of Pod Security admission, under upstream's names (KEP-2579, "Monitoring").
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 use exposition::Samples;
 use kinds::pod_security::{Level, Standard, Version};
 
-use crate::request::{AdmissionAttributes, Operation};
+use crate::admission_attributes::{AdmissionAttributes, Operation};
 
 /// A namespace label may name any later version, so those share one series.
 const OWN: Version = Version::Minor(36);
@@ -50,7 +52,7 @@ impl PodSecurity {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((evaluation, request)).or_default() += 1;
     }
 
-    pub(super) fn write(&self, out: &mut String) {
+    pub(crate) fn write(&self, out: &mut String) {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let labels = |[operation, resource, subresource]: Request| {
             [("request_operation", operation), ("resource", resource), ("subresource", subresource)]

@@ -1,18 +1,18 @@
 //! Metric families whose series can be removed. CRDs and extension servers come and go for as long as the
 //! server runs.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use prometheus_client::metrics::family::Family;
 
 use super::Labels;
-use crate::metrics_api;
-use crate::server::ApiServer;
 
 /// A metric family that tracks its label sets. Cheap to clone; clones share their series.
 #[derive(Clone)]
-pub(super) struct Series<M> {
+pub(crate) struct Series<M> {
     family: Family<Labels, M, fn() -> M>,
     made: Arc<Mutex<BTreeSet<Labels>>>,
 }
@@ -55,39 +55,4 @@ impl<M: Clone> Series<M> {
     fn made(&self) -> MutexGuard<'_, BTreeSet<Labels>> {
         self.made.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Removes the series of resources and versions that no longer exist.
-pub fn forget_gone(server: &ApiServer) {
-    let stays = |labels: &Labels| is_there(server, labels);
-    let all = &server.metrics;
-    all.requests.retain(&stays);
-    all.store.retain(&stays);
-    all.conversions.retain(&stays);
-    all.deprecated.retain(&stays);
-    all.watch_events.retain(&stays);
-    all.watch_lists.retain(&stays);
-}
-
-fn is_there(server: &ApiServer, labels: &Labels) -> bool {
-    let label =
-        |name: &str| labels.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| value.as_str());
-    let is_defined = |group: &str, plural: &str, versions: &[&str]| {
-        server.catalog.defined(group, plural).is_some_and(|definition| {
-            versions.iter().all(|version| version.is_empty() || definition.position(version).is_some())
-        })
-    };
-    if let Some((plural, group)) = label("crd_name").split_once('.') {
-        return is_defined(group, plural, &[label("from_version"), label("to_version")]);
-    }
-    let (group, version, plural) = (label("group"), label("version"), label("resource"));
-    // A CRD's group always contains a dot.
-    if !group.contains('.')
-        || api::resources().iter().any(|own| *own.group == *group && *own.plural == *plural)
-        || is_defined(group, plural, &[version])
-    {
-        return true;
-    }
-    let path = format!("/apis/{group}/{version}");
-    server.aggregator.elsewhere(server.storage.store(), &path).is_some() || metrics_api::serves(server, &path)
 }

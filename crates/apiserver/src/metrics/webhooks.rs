@@ -98,7 +98,7 @@ impl Webhooks {
     }
 
     /// Writes the counters whose upstream names lack `_total`, which the registry would add.
-    pub(super) fn write(&self, out: &mut String) {
+    pub(crate) fn write(&self, out: &mut String) {
         for (name, help, family) in [
             (
                 "apiserver_admission_webhook_rejection_count",

@@ -17,9 +17,7 @@ use crate::body::Body;
 use crate::negotiation::{self, Output, Transform};
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::ApiServer;
-
-pub use self::scrape::Scrapes;
+use crate::state::ApiServer;
 
 pub const GROUP: &str = "metrics.k8s.io";
 pub const VERSION: &str = "v1beta1";
@@ -55,7 +53,7 @@ fn resources() -> Value {
 
 /// Whether the built-in API serves this path.
 pub(crate) fn serves(server: &ApiServer, path: &str) -> bool {
-    crate::aggregator::service::group_version(path) == Some((GROUP, VERSION))
+    crate::apiservices::service::group_version(path) == Some((GROUP, VERSION))
         && server.aggregator.has_metrics
         && server.aggregator.service(server.storage.store(), NAME).is_none()
 }

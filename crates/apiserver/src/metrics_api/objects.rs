@@ -1,56 +1,16 @@
 //! Converts a kubelet's `/stats/summary` into NodeMetrics and PodMetrics. Pure.
 
-use apimachinery::quantity::{Format, Quantity};
-use apimachinery::time;
+use apimachinery::{
+    quantity::{Format, Quantity},
+    time,
+};
 use jiff::Timestamp;
-use serde::Deserialize;
 use tree::{Map, Value, json};
+
+use crate::state::kubelet_stats::{Summary, Usage};
 
 /// The window over which kubelets average usage.
 const WINDOW: &str = "10s";
-
-/// The parts of a summary that are used. A missing value was not measured.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Summary {
-    node: Usage,
-    pods: Vec<Pod>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Usage {
-    name: String,
-    cpu: Cpu,
-    memory: Memory,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Cpu {
-    time: String,
-    usage_nano_cores: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Memory {
-    working_set_bytes: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Pod {
-    pod_ref: PodRef,
-    containers: Vec<Usage>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct PodRef {
-    name: String,
-    namespace: String,
-}
 
 impl Usage {
     /// The timestamp and usage; `None` if not measured yet.

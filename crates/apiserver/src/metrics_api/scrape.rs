@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -13,16 +13,15 @@ use http::{Request, header};
 use tokio::time::{Instant, timeout};
 use tree::{List, Value};
 
-use super::{
-    GROUP, Selection,
-    objects::{self, Summary},
-};
+use super::{GROUP, Selection, objects};
 use crate::body::body;
 use crate::connection::Address;
-use crate::flights::Flights;
 use crate::proxy::{Backend, Route, location};
 use crate::response;
-use crate::server::ApiServer;
+use crate::state::{
+    ApiServer,
+    kubelet_stats::{Last, Scraped, Scrapes, Summary},
+};
 
 /// How long a result is cached, including a failure.
 const GOOD: Duration = Duration::from_secs(15);
@@ -32,20 +31,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const AT_ONCE: usize = 32;
 const LARGEST: usize = 16 << 20;
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
-
-/// The latest summary per node. Concurrent requests for one node share a single scrape.
-#[derive(Default)]
-pub struct Scrapes {
-    last: Arc<Last>,
-    flights: Flights<String, Option<Arc<Summary>>>,
-}
-
-type Last = Mutex<BTreeMap<String, Scraped>>;
-
-struct Scraped {
-    at: Instant,
-    summary: Option<Arc<Summary>>,
-}
 
 fn lock(last: &Last) -> MutexGuard<'_, BTreeMap<String, Scraped>> {
     last.lock().unwrap_or_else(PoisonError::into_inner)

@@ -18,7 +18,7 @@ mod v3_protobuf;
 use std::{
     collections::BTreeMap,
     io::{self, Read as _, Write as _},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, PoisonError},
 };
 
 use apimachinery::schema::{Resource, ResourceRef};
@@ -28,11 +28,11 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use sha2::{Digest, Sha256};
 use tree::{Map, Value, json};
 
-use crate::aggregator::openapi::Specification;
+use crate::apiservices::openapi::Specification;
 use crate::body::Body;
 use crate::request::{Query, RequestInfo};
 use crate::response;
-use crate::server::{ApiServer, Served};
+use crate::state::{ApiServer, openapi_cache::Documents};
 
 /// The cache size in compressed bytes: enough for the core group and two or three others.
 const KEPT: usize = 512 << 10;
@@ -44,16 +44,6 @@ const MOST_OF_BODIES: u64 = 64 << 20;
 const VERSION: &str = apimachinery::version::RELEASE;
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
-
-/// The cache of generated documents.
-#[derive(Default)]
-pub struct Documents {
-    served: Served,
-    /// Keyed by path and whether in protobuf, oldest first.
-    kept: Mutex<Vec<((String, bool), Bytes)>>,
-    fingerprint: OnceLock<String>,
-    turns: tokio::sync::Mutex<()>,
-}
 
 /// The custom resources that are served.
 type Added<'a> = &'a [Arc<Resource>];
@@ -67,11 +57,6 @@ fn path_of(resource: &Resource) -> String {
 }
 
 impl Documents {
-    /// Creates the cache for the served resources.
-    pub fn new(served: Served) -> Self {
-        Self { served, ..Self::default() }
-    }
-
     /// The lock that every request for a document holds. Generation occupies a thread for long and is not
     /// preempted, so at most one thread does it. Other such requests wait here with their seats, instead of
     /// delaying all requests.

@@ -244,7 +244,7 @@ impl About<'_> {
             codes: &["200", "202"],
             parameters: parameters::DELETE,
         };
-        let returned = crate::registry::strategy::returns_deleted(self.resource).then(|| self.schema());
+        let returned = crate::strategy::returns_deleted(self.resource).then(|| self.schema());
         let schema = returned.flatten().unwrap_or_else(|| reference(STATUS));
         self.deletion(&kind, &schema)
     }

@@ -2,11 +2,14 @@
 
 use tree::{Value, json};
 
-use super::operations::{MEDIA_TYPES, content};
-use super::paths::plain;
-use super::schemas::VERSION;
-use super::{camel_group, lower, reference};
-use crate::server::Served;
+use super::{
+    camel_group, lower,
+    operations::{MEDIA_TYPES, content},
+    paths::plain,
+    reference,
+    schemas::VERSION,
+};
+use crate::runtime_config::Served;
 
 /// One document: its path, operation and response type.
 pub struct Other {

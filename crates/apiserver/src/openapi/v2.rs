@@ -13,10 +13,11 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use tree::{Map, Value, json};
 
 use super::{VERSION, others, paths, schemas, v2_paths};
-use crate::aggregator::openapi::Specification;
+use crate::apiservices::openapi::Specification;
 use crate::body::Body;
 use crate::response;
-use crate::server::{ApiServer, Served};
+use crate::runtime_config::Served;
+use crate::state::ApiServer;
 
 /// The media type that clients request, which is invalid, and the one in the response.
 const ASKED: [&str; 2] = ["application/com.github.proto-openapi.spec.v2@v1.0+protobuf", PROTOBUF];

@@ -13,7 +13,7 @@ use streaming::{Upgraded, splice, websocket};
 use crate::body::Body;
 use crate::connection::{self, Address, Way, trust::Trust, wire::Stream};
 use crate::response;
-use crate::server::Upgrade;
+use crate::upgrade::Upgrade;
 
 /// Size limit for a kubelet's error response.
 const LARGEST_ERROR: usize = 64 << 10;
@@ -51,7 +51,7 @@ impl Backend {
     /// expired (KEP-1295).
     pub fn unverified(&self) -> Self {
         let tls = self.tls.as_deref().cloned().map(|mut tls| {
-            tls.dangerous().set_certificate_verifier(crate::server::tls::any_server());
+            tls.dangerous().set_certificate_verifier(crate::connection::trust::any_server());
             Arc::new(tls)
         });
         Self { tls, ..self.clone() }

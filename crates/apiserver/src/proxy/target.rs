@@ -160,20 +160,6 @@ pub fn rest(path: &str, segments: usize) -> &str {
     ""
 }
 
-/// Removes `.`, `..` and empty segments, but keeps a trailing slash.
-pub fn cleaned(path: &str) -> String {
-    let mut kept = Vec::new();
-    for segment in path.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => drop(kept.pop()),
-            name => kept.push(name),
-        }
-    }
-    let ends = path.ends_with('/') || kept.is_empty() && !path.is_empty();
-    kept.into_iter().flat_map(|name| ["/", name]).chain(ends.then_some("/")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use tree::json;

@@ -2,13 +2,15 @@
 //! `registry/admissionregistration/*/authz.go`). A user who lets a policy read parameters must be allowed to
 //! read them, or the policy could leak them.
 
-use apimachinery::field::{Error, ErrorList, Path};
-use apimachinery::gvk;
+use apimachinery::{
+    field::{Error, ErrorList, Path},
+    gvk,
+};
 use tree::Value;
 
 use crate::authorization::Attributes;
-use crate::registry::generic::Scope;
 use crate::request::UserInfo;
+use crate::state::scope::Scope;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 

@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use apimachinery::field::{Error, ErrorList, Path, quote};
-use apimachinery::status::Status;
+use apimachinery::{
+    field::{Error, ErrorList, Path, quote},
+    status::Status,
+};
 use tree::{Map, Value, json};
 
-use super::core::service::Reservation;
 use crate::admission::certificates::for_signer;
-use crate::{registry::generic::Scope, request::UserInfo};
+use crate::allocator::Reservation;
+use crate::request::UserInfo;
+use crate::state::scope::Scope;
 
 pub fn begin_write(
     scope: &Scope<'_>,

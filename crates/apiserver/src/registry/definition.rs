@@ -5,8 +5,8 @@ use apiextensions::status;
 use jiff::Timestamp;
 use tree::Value;
 
-use super::{deletion::Deletion, meta};
-use crate::crd::controller::FINALIZER;
+use super::deletion::Deletion;
+use crate::meta;
 use crate::options::DeleteOptions;
 
 pub fn deletion(old: &Value, _: &DeleteOptions, now: Timestamp) -> Option<Deletion> {
@@ -24,3 +24,6 @@ pub fn deletion(old: &Value, _: &DeleteOptions, now: Timestamp) -> Option<Deleti
     meta::set(&mut definition, "deletionTimestamp", Some(meta::time(now)));
     Some(Deletion::Mark(definition))
 }
+
+/// The finalizer that keeps a CRD until its objects are deleted.
+pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

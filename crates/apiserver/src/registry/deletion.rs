@@ -4,15 +4,11 @@
 use apimachinery::status::{Details, Status};
 use tree::Value;
 
-use super::{
-    generic::{Outcome, Scope},
-    hooks, meta,
-    old::Old,
-    strategy,
-};
+use super::{generic::Outcome, hooks, old::Old};
+use crate::admission_attributes::{Operation, Options};
 use crate::options::DeleteOptions;
-use crate::request::{Operation, Options};
-use crate::storage;
+use crate::state::scope::Scope;
+use crate::{meta, storage, strategy};
 
 /// How many objects of a collection are deleted concurrently, so that they share one disk sync.
 pub const AT_ONCE: usize = 64;

@@ -4,35 +4,28 @@
 //! Kind-specific behavior comes from crate `kinds` (pure rules) and from [`super::hooks`] (rules that need
 //! storage).
 
-use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use apimachinery::{
     field::{self, Path},
     managed_fields, names,
-    schema::{Resource, ResourceRef},
+    schema::ResourceRef,
     status::Status,
 };
 use bytes::Bytes;
 use etcd::{KeyValue, Watch};
-use tokio::time::Instant;
 use tree::Value;
 
-use super::{conversion, hooks, meta, old::Old, owners_versions::Versions, privileged, strategy};
+use super::{hooks, old::Old, privileged, validation};
 use crate::admission::{
     self, image_policy_webhook, namespace_auto_provision, namespace_lifecycle,
     policy::conversions::Conversions,
 };
+use crate::admission_attributes::{AdmissionAttributes, Operation, Options};
 use crate::options::WriteOptions;
-use crate::request::{AdmissionAttributes, Operation, Options, UserInfo};
-use crate::server::ApiServer;
+use crate::state::scope::Scope;
 use crate::storage::{self, WriteCache};
-use crate::{apart, audit, crd};
+use crate::{apart, conversion, crd, meta, strategy};
 
 /// How many generated names are tried before giving up (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
@@ -44,68 +37,6 @@ const LONGEST_NAME: usize = 4096;
 
 /// How long a pod creation waits for the default service account of a new namespace.
 const ACCOUNT_WAIT: Duration = Duration::from_secs(1);
-
-/// The warnings that a request collects for its response.
-#[derive(Default)]
-pub struct Warnings {
-    texts: Mutex<Vec<String>>,
-    /// Whether the result depends on more than the request, the object and its namespace: see
-    /// [`super::noop_apply`].
-    depends: AtomicBool,
-}
-
-impl Warnings {
-    fn texts(&self) -> MutexGuard<'_, Vec<String>> {
-        self.texts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn add(&self, text: impl Into<String>) {
-        let text = text.into();
-        let mut all = self.texts();
-        if all.len() < kinds::strategy::MOST_WARNINGS && !all.contains(&text) {
-            all.push(text);
-        }
-    }
-
-    pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.texts())
-    }
-
-    /// The warnings, unless they or the result depend on other objects.
-    pub(super) fn lasting(&self) -> Option<Vec<String>> {
-        (!self.depends.load(Ordering::Relaxed)).then(|| self.texts().clone())
-    }
-
-    /// Records that the result depends on other objects or on permissions, or that the request had side
-    /// effects.
-    pub(crate) fn depend(&self) {
-        self.depends.store(true, Ordering::Relaxed);
-    }
-}
-
-/// The context of one write: the user, the resource and the object's name.
-#[derive(Clone, Copy)]
-pub struct Scope<'a> {
-    pub server: &'a Arc<ApiServer>,
-    pub user: &'a UserInfo,
-    pub user_agent: &'a str,
-    /// The verb that the request was authorized for: `create`, `update`, `patch`.
-    pub verb: &'a str,
-    pub resource: &'a Resource,
-    /// Empty for the object itself.
-    pub subresource: &'a str,
-    /// The kind in the request: the subresource's where it has one of its own (`Scale`).
-    pub kind: &'a str,
-    pub namespace: &'a str,
-    pub name: &'a str,
-    pub warnings: &'a Warnings,
-    /// Webhook conversions of the object into the versions of its field managers.
-    pub versions: &'a Versions,
-    /// The request's audit context, if it is audited.
-    pub trail: Option<&'a audit::Trail>,
-    /// The request's deadline, if it has one.
-    pub deadline: Option<Instant>,
-}
 
 /// Computes the new state of an object from the current one.
 pub type Change<'a> = &'a (dyn Fn(Option<&Value>) -> Result<Value, Status> + Sync);
@@ -130,14 +61,6 @@ pub enum Outcome {
 }
 
 impl Scope<'_> {
-    pub fn not_found(&self) -> Status {
-        Status::not_found(&self.resource.group, &self.resource.plural, self.name)
-    }
-
-    pub fn conflict(&self, why: impl std::fmt::Display) -> Status {
-        Status::conflict(&self.resource.group, &self.resource.plural, self.name, why)
-    }
-
     fn invalid(&self, name: &str, errors: &[field::Error]) -> Status {
         // Upstream's errors name the storage group, whichever group serves the kind.
         let group = self.resource.storage.as_ref().map_or(&*self.resource.group, |at| &*at.group);
@@ -477,7 +400,7 @@ impl Scope<'_> {
             prepare(&mut object)?;
         }
         let mut errors = (hooks.faults)(self, &object, None);
-        let mut faults = strategy::validate_create(self.resource, self.server, &object);
+        let mut faults = validation::validate_create(self.resource, self.server, &object);
         let found = WriteCache { passed: faults.passed.take(), ..WriteCache::default() };
         errors.extend(faults);
         self.check_privileged(&object, &mut errors);
@@ -487,7 +410,7 @@ impl Scope<'_> {
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&object), &errors));
         }
-        strategy::warnings_of_create(self.resource, self.subresource, &object, self.warnings);
+        validation::warnings_of_create(self.resource, self.subresource, &object, self.warnings);
         let _charged = self.check(Operation::Create, &object, None, options.into()).await?;
         if !options.dry_run
             && meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0)
@@ -685,14 +608,14 @@ impl Scope<'_> {
         let mut errors = (hooks.faults)(self, &new, Some(&old));
         let kind = (self.resource, self.subresource);
         let WriteCache { passed, warned, .. } = self.server.storage.known(self.resource, kv);
-        let mut faults = strategy::validate_update(kind, self.server, &new, &old, passed, self.warnings);
+        let mut faults = validation::validate_update(kind, self.server, &new, &old, passed, self.warnings);
         let passed = faults.passed.take();
         errors.extend(faults);
         self.check_privileged(&new, &mut errors);
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&new), &errors));
         }
-        let warned = strategy::warnings_of_update(kind, &new, &old, warned, self.warnings);
+        let warned = validation::warnings_of_update(kind, &new, &old, warned, self.warnings);
         let found = WriteCache { passed, warned, applied: None };
         if managed_fields::equal_but_for_times(&new, &old) {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());

@@ -14,10 +14,10 @@ use apimachinery::{
 };
 use tree::Value;
 
-use super::{conversion, generic::Scope, meta, scale};
-use crate::crd;
 use crate::options::WriteOptions;
-use crate::server::Served;
+use crate::runtime_config::Served;
+use crate::state::scope::Scope;
+use crate::{conversion, crd, meta, scale};
 
 const SCALE_VERSION: &str = "autoscaling/v1";
 

@@ -1,6 +1,6 @@
 //! The write path, and the kind-specific rules that need storage (upstream's `pkg/registry`).
 //!
-//! [`generic`] has what all kinds share, and [`conversion`] converts between versions. [`hooks`] is the
+//! [`generic`] has what all kinds share, and [`crate::conversion`] converts between versions. [`hooks`] is the
 //! single table of kind-specific behavior, with one folder per group and one file per kind. Rules that need
 //! no storage are in crate `kinds`.
 
@@ -8,22 +8,19 @@ mod admissionregistration;
 pub mod authentication;
 pub mod authorization;
 pub mod certificates;
-pub mod conversion;
 pub mod core;
 pub mod definition;
 pub mod deletion;
 pub(crate) mod deprecation;
 pub mod generic;
 pub mod managed_fields;
-pub mod meta;
 pub mod noop_apply;
 mod old;
 pub mod owners_versions;
 mod privileged;
 pub mod resource;
-pub mod scale;
-pub mod strategy;
 pub mod validate_meta;
+mod validation;
 
 use std::sync::Arc;
 
@@ -33,16 +30,11 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use tree::Value;
 
-use self::{
-    core::service::Reservation,
-    deletion::Deletion,
-    generic::{Outcome, Scope},
-};
+use self::{deletion::Deletion, generic::Outcome};
+use crate::allocator::Reservation;
 use crate::options::{DeleteOptions, WriteOptions};
-use crate::server::ApiServer;
+use crate::state::{ApiServer, scope::Scope};
 use crate::storage::Beside;
-
-pub(crate) use self::old::Defaulted;
 
 /// The kind-specific steps of the write path.
 pub struct Hooks {
@@ -68,9 +60,7 @@ pub struct Hooks {
     /// A kind-specific deletion plan. If it returns `None`, the generic plan is used.
     pub deletion: Option<PlanDeletion>,
     /// Computes the grace period, for kinds with graceful deletion.
-    pub grace: Option<meta::Grace>,
-    /// Whether objects expire (`--event-ttl`).
-    pub expires: bool,
+    pub grace: Option<crate::meta::Grace>,
 }
 
 type PlanDeletion = fn(&Value, &DeleteOptions, Timestamp) -> Option<Deletion>;
@@ -91,7 +81,6 @@ const NONE: Hooks = Hooks {
     after_delete: None,
     deletion: None,
     grace: None,
-    expires: false,
 };
 
 static PLAIN: Hooks = NONE;
@@ -123,7 +112,7 @@ static POLICY_BINDINGS: Hooks = Hooks { faults: admissionregistration::binding, 
 static CLAIMS: Hooks = Hooks { faults: resource::faults, looks_around: true, ..NONE };
 static DEFINITIONS: Hooks = Hooks { deletion: Some(definition::deletion), ..NONE };
 /// EventRateLimit counts every write.
-static EVENTS: Hooks = Hooks { expires: true, looks_around: true, ..NONE };
+static EVENTS: Hooks = Hooks { looks_around: true, ..NONE };
 /// A taint without a time gets that of the write.
 static SLICES: Hooks = Hooks { looks_around: true, ..NONE };
 

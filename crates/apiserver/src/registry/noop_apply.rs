@@ -1,7 +1,7 @@
 //! A fast path for repeated no-op applies, including dry runs, which GitOps tools send all the time.
 //!
 //! The result of an apply depends on the request, the object, and whatever else is read along the way. If
-//! that is only the object's namespace (see [`super::generic::Warnings`]), a no-op apply is recorded on the
+//! that is only the object's namespace (see [`crate::state::scope::Warnings`]), a no-op apply is recorded on the
 //! object's revision. The same apply is then answered without decoding the request or the object.
 //!
 //! **Invariant:** anything else that admission reads goes through `admission::View` or `Warnings::depend`.
@@ -12,12 +12,10 @@ use std::sync::Arc;
 use etcd::KeyValue;
 use ring::digest::{Context, SHA256};
 
-use super::{
-    generic::{Outcome, Scope},
-    hooks,
-};
+use super::{generic::Outcome, hooks};
 use crate::crd;
 use crate::options::WriteOptions;
+use crate::state::scope::Scope;
 
 /// The resources that configure dynamic admission. None of their objects may have changed.
 const RULES: [&str; 6] = [

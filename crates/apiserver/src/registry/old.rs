@@ -12,14 +12,11 @@ use apimachinery::status::Status;
 use etcd::KeyValue;
 use tree::Value;
 
-use super::{
-    conversion,
-    generic::{Change, Scope},
-    hooks,
-};
-use crate::crd;
+use super::{generic::Change, hooks};
 use crate::options::WriteOptions;
-use crate::storage::{self, WriteCache};
+use crate::state::scope::Scope;
+use crate::storage::{self, WriteCache, write_cache::Defaulted};
+use crate::{conversion, crd};
 
 /// A stored object, in the resource's version.
 pub(super) struct Old {
@@ -29,15 +26,6 @@ pub(super) struct Old {
     /// Exactly as decoded. The encoder may reuse stored bytes only by comparing with this, or the defaults
     /// would not be stored.
     pub(super) stored: Value,
-}
-
-/// An object that was just written, and to which [`Scope::old`] would add nothing.
-pub(crate) struct Defaulted(Value);
-
-impl Defaulted {
-    pub(crate) fn into_value(self) -> Value {
-        self.0
-    }
 }
 
 impl Scope<'_> {
@@ -71,12 +59,18 @@ impl Scope<'_> {
         if cfg!(debug_assertions) && storage::keeps_written(self.resource) {
             assert_eq!(self.with_defaults(&object), object, "a written object lacks a default");
         }
-        self.server.storage.note_written(self.resource, kv, Defaulted(object), replaced, found);
+        self.server.storage.note_written(
+            self.resource,
+            kv,
+            Defaulted::new_unchecked(object),
+            replaced,
+            found,
+        );
     }
 
     /// One attempt of [`Scope::put`] on the revision `kv`. Returns the revision that has the change, or
     /// `None` on a conflict.
-    pub(super) async fn amend(
+    pub(crate) async fn amend(
         &self,
         kv: &Arc<KeyValue>,
         dry_run: bool,

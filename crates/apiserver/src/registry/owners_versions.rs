@@ -5,73 +5,13 @@
 //! recorded and fetched, and the code runs again. Each run repeats the previous one, and gets one conversion
 //! further.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use apimachinery::status::Status;
 use tree::Value;
 
-use super::{
-    generic::{Change, Scope},
-    meta,
-};
+use super::generic::Change;
+use crate::meta;
 use crate::options::WriteOptions;
-
-/// Limits on the conversions of one write, by count and by bytes. A write needs up to four per version that
-/// has managers, and keeps them all. A CRD may have thousands of versions, and its webhook controls the
-/// response size.
-const MOST: usize = 64;
-const MOST_BYTES: usize = 32 << 20;
-
-/// The conversions of one write. Empty except during `Scope::converting`.
-#[derive(Default)]
-pub struct Versions(Mutex<Option<Run>>);
-
-#[derive(Default)]
-struct Run {
-    made: Vec<(Asked, Value)>,
-    /// The JSON size of the converted objects.
-    bytes: usize,
-    missing: Option<Asked>,
-}
-
-#[derive(PartialEq)]
-struct Asked {
-    object: Value,
-    to: String,
-}
-
-impl Run {
-    fn keep(&mut self, asked: Asked, made: Value) {
-        self.bytes += made.to_string().len();
-        self.made.push((asked, made));
-    }
-
-    fn is_full(&self) -> bool {
-        self.made.len() >= MOST || self.bytes >= MOST_BYTES
-    }
-}
-
-impl Versions {
-    fn run(&self) -> MutexGuard<'_, Option<Run>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The object in another version; unchanged if there is no webhook. `None` means that the conversion is
-    /// not cached yet, and this run's result is discarded.
-    pub(super) fn get(&self, object: &Value, to: &str) -> Option<Value> {
-        let mut run = self.run();
-        let Some(run) = run.as_mut() else { return Some(object.clone()) };
-        if run.missing.is_some() {
-            return None;
-        }
-        let asked = Asked { object: object.clone(), to: to.to_owned() };
-        let made = run.made.iter().find(|(earlier, _)| *earlier == asked).map(|(_, made)| made.clone());
-        if made.is_none() {
-            run.missing = Some(asked);
-        }
-        made
-    }
-}
+use crate::state::{manager_conversions::Run, scope::Scope};
 
 impl Scope<'_> {
     /// Runs an apply on `live`, fetching the conversions that it needs.
@@ -132,6 +72,7 @@ impl Scope<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::manager_conversions::{Asked, MOST_BYTES};
 
     #[test]
     fn long_answers_fill_a_run() {

@@ -7,11 +7,9 @@ use std::collections::{BTreeSet, HashSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
-use crate::{
-    authorization::{Attributes, forbidden},
-    registry::generic::Scope,
-    request::UserInfo,
-};
+use crate::authorization::{Attributes, forbidden};
+use crate::request::UserInfo;
+use crate::state::scope::Scope;
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";

@@ -10,7 +10,7 @@ use apimachinery::{
 use kinds::{object_meta, strategy::NameRule};
 use tree::Value;
 
-use super::{meta, strategy};
+use crate::{meta, strategy};
 
 /// Validates metadata, on create and on update.
 pub fn validate(resource: &Resource, object: &Value, rule: NameRule, errors: &mut ErrorList) {

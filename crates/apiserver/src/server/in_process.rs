@@ -6,9 +6,9 @@ use bytes::Bytes;
 use client::{Client, Transport, TransportError};
 use futures::{FutureExt as _, future::BoxFuture};
 
-use super::{ApiServer, Peer};
 use crate::body::{Body, body};
-use crate::request::UserInfo;
+use crate::request::{Peer, UserInfo};
+use crate::state::ApiServer;
 
 struct InProcess {
     server: Arc<ApiServer>,

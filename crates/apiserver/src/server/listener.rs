@@ -6,8 +6,7 @@
 use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures::future::BoxFuture;
-use http_plumbing::server::Head;
-use http_plumbing::server::{Begun, ReadAhead, Turns, Wire};
+use http_plumbing::server::{Begun, Head, ReadAhead, Turns, Wire};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -26,13 +25,14 @@ use tokio_util::{
 };
 
 use super::{
-    ApiServer, Peer,
     conduct::{Conduct, Stranger},
     pipeline::MAX_HEADERS,
     streams::Streams,
     tls::Acceptor,
 };
+use crate::request::Peer;
 use crate::response;
+use crate::state::ApiServer;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);

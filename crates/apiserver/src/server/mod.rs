@@ -3,63 +3,42 @@
 //! [`ApiServer::handle`] (in `pipeline`) is the whole way of a request; [`serve`] feeds it from connections.
 
 mod conduct;
-mod ending;
-pub mod features;
-pub mod headers;
 mod in_process;
 mod listener;
+pub mod metrics_endpoint;
 mod pipeline;
-mod served;
+mod request_metrics;
 mod streams;
 pub mod tls;
-mod upgrade;
 mod upkeep;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
-    sync::{
-        Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, Mutex, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
-use apimachinery::{
-    clock::{Clock, Entropy},
-    schema::ResourceRef,
-};
+use apimachinery::clock::{Clock, Entropy};
 use client::LeaderConfig;
 use etcd::Store;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use crate::aggregator::peers::{self, Peers};
+use crate::allocator::{Allocators, Cidr};
+use crate::apiservices::peers::{GATE, Peers};
 use crate::body::Body;
 use crate::connection::{Address, egress::Egress};
 use crate::encryption::Encryption;
 use crate::proxy::Backend;
-use crate::registry::core::service::{Allocators, Cidr};
-use crate::request::UserInfo;
+use crate::request::{Peer, UserInfo};
+use crate::runtime_config::Served;
+use crate::state::Settings;
 use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
-pub(crate) use self::ending::Place;
 pub use self::listener::serve;
-pub use self::served::{Error as ServedError, Served};
-pub(crate) use self::upgrade::{Connection, Upgrade};
-
-/// What the transport knows about the client.
-#[derive(Clone, Debug)]
-pub enum Peer {
-    /// Over TLS. The certificates are what the client sent, leaf first, in DER and *not verified*: that is the
-    /// authenticator's part.
-    Tls { address: SocketAddr, certificates: Arc<[Vec<u8>]> },
-    /// An in-process client, with an identity from the wiring. Authorization and admission apply as usual.
-    Identity(Arc<UserInfo>),
-    /// In this process or a test, without an identity: only headers can authenticate it.
-    Plain,
-}
+pub use crate::state::ApiServer;
 
 /// The server's configuration. [`Config::new`] has upstream's defaults.
 pub struct Config {
@@ -113,7 +92,7 @@ pub struct Config {
     /// `--runtime-config`.
     pub served: Served,
     /// `--feature-gates`.
-    pub gates: features::Gates,
+    pub gates: crate::feature_gates::Gates,
     /// `--coordinated-leadership-*`: the leader election for the server that runs coordinated elections. Each
     /// server generates its own identity.
     pub coordinator: LeaderConfig,
@@ -122,14 +101,14 @@ pub struct Config {
     /// `--service-account-jwks-uri`: where relying parties find the keys, if not at this server.
     pub jwks_uri: Option<String>,
     /// `--cors-allowed-origins` and `--strict-transport-security-directives`.
-    pub headers: headers::Extra,
+    pub headers: crate::browser_headers::Extra,
     /// `--allow-privileged`.
     pub allow_privileged: bool,
     /// The connection settings for extension servers.
-    pub aggregator: crate::aggregator::Config,
+    pub aggregator: crate::apiservices::Config,
     /// The connection settings for peer API servers. They get the same client certificate as extension
     /// servers.
-    pub peers: peers::Config,
+    pub peers: crate::apiservices::peers::Config,
     /// `--egress-selector-config-file`.
     pub egress: Egress,
     /// The controller manager and the scheduler run in this process, so ComponentStatus need not probe them.
@@ -152,7 +131,7 @@ impl Config {
             service_cidrs: "10.96.0.0/12".parse().into_iter().collect(),
             node_ports: (30000, 32767),
             advertise: None,
-            kubelet_tls: Arc::new(tls::trusting_anybody().with_no_client_auth()),
+            kubelet_tls: Arc::new(crate::connection::trust::trusting_anybody().with_no_client_auth()),
             metrics_api: false,
             kubelet_address_types: ["InternalIP", "InternalDNS", "Hostname", "ExternalIP", "ExternalDNS"]
                 .map(String::from)
@@ -172,14 +151,14 @@ impl Config {
             goaway_chance: 0.0,
             compaction: Duration::from_secs(300),
             served: Served::default(),
-            gates: features::Gates::default(),
+            gates: crate::feature_gates::Gates::default(),
             coordinator: LeaderConfig::new("kube-system", "leader-election-controller", ""),
             livez_grace: Duration::ZERO,
             jwks_uri: None,
-            headers: headers::Extra::default(),
+            headers: crate::browser_headers::Extra::default(),
             allow_privileged: true,
-            aggregator: crate::aggregator::Config::default(),
-            peers: peers::Config::default(),
+            aggregator: crate::apiservices::Config::default(),
+            peers: crate::apiservices::peers::Config::default(),
             egress: Egress::default(),
             whole: false,
             auditor: None,
@@ -187,82 +166,6 @@ impl Config {
             flags: BTreeMap::new(),
         }
     }
-}
-
-/// The API server. Cheap to call from many tasks; built once.
-pub struct ApiServer {
-    pub storage: Storage,
-    pub clock: Arc<dyn Clock>,
-    pub(crate) started: jiff::Timestamp,
-    pub entropy: Arc<dyn Entropy>,
-    pub authenticator: authentication::Authenticator,
-    pub authorizer: Arc<authorization::Authorizer>,
-    pub admission: admission::Chain,
-    pub issuer: Option<Arc<authentication::service_account::Issuer>>,
-    pub allocators: Arc<Allocators>,
-    pub kubelets: Backend,
-    /// Cancelled on shutdown, which ends all watches.
-    pub shutdown: CancellationToken,
-    pub(crate) ending: Arc<ending::Ending>,
-    /// Set once the bootstrap objects exist.
-    pub ready: AtomicBool,
-    /// This process's holder identity in its Lease. Locked while the Lease is written, so that no renewal
-    /// undoes its deletion.
-    pub(crate) lease_holder: tokio::sync::Mutex<String>,
-    /// Whether this server has written its port to the `kubernetes` Service, which it does once.
-    pub(crate) has_told_its_port: AtomicBool,
-    /// The server has not published its storage versions yet (`bootstrap::storage_versions`).
-    pub(crate) owes_versions: AtomicBool,
-    /// Set when shutdown begins. `/readyz` then fails, but requests are still served.
-    pub terminating: AtomicBool,
-    /// The post-start hooks of `bootstrap::run` that have finished.
-    hooks: Mutex<BTreeSet<String>>,
-    pub flow: crate::flowcontrol::FlowControl,
-    audit_ids: audit::ids::AuditIds,
-    pub(crate) auditor: Option<Arc<audit::Auditor>>,
-    pub settings: Settings,
-    pub metrics: crate::metrics::Metrics,
-    pub served: Served,
-    pub gates: features::Gates,
-    pub openapi: crate::openapi::Documents,
-    /// Routes requests to extension servers.
-    pub aggregator: crate::aggregator::Aggregator,
-    /// The peer API servers, if proxying to them is enabled.
-    pub peers: Option<Peers>,
-    /// The cached kubelet statistics.
-    pub scrapes: crate::metrics_api::Scrapes,
-    /// The custom resources.
-    pub catalog: crate::crd::Catalog,
-    /// Calls webhooks.
-    pub webhooks: crate::webhook::Client,
-    pub(crate) conversions: crate::crd::Conversions,
-}
-
-/// The plain values of [`Config`].
-#[derive(Clone, Debug)]
-pub struct Settings {
-    pub service_cidrs: Vec<Cidr>,
-    pub advertise: Option<(IpAddr, u16)>,
-    /// The address at which peers reach this server; `None` if it is not published.
-    pub peer_address: Option<Address>,
-    pub kubelet_address_types: Vec<String>,
-    pub kubelet_port: u16,
-    pub event_ttl: Duration,
-    pub request_timeout: Duration,
-    pub min_watch: Duration,
-    pub max_body: usize,
-    pub coordinator: LeaderConfig,
-    pub livez_grace: Duration,
-    pub jwks_uri: Option<String>,
-    pub headers: headers::Extra,
-    pub allow_privileged: bool,
-    pub hostname: String,
-    pub publish_endpoints: bool,
-    pub goaway_chance: f64,
-    pub compaction: Duration,
-    pub egress: Egress,
-    pub whole: bool,
-    pub flags: BTreeMap<String, String>,
 }
 
 impl ApiServer {
@@ -274,7 +177,10 @@ impl ApiServer {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Arc<Self> {
-        let (peers, peer_address) = (Peers::new(&config), peers::own_address(&config));
+        let (peers, peer_address) = (
+            Peers::new(&config.peers, &config.egress.control_plane, config.aggregator.identity.as_ref()),
+            own_address(&config),
+        );
         let allocators = Arc::new(Allocators::new(&config.service_cidrs, config.node_ports, entropy.clone()));
         let rbac = Arc::<authorization::rbac::Rbac>::default();
         let node =
@@ -285,7 +191,7 @@ impl ApiServer {
         let shutdown = CancellationToken::new();
         let has_metrics = config.metrics_api;
         let server = Arc::new(Self {
-            conversions: crate::crd::Conversions::default(),
+            conversions: crate::state::conversion_webhook::Conversions::default(),
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
             storage,
@@ -301,7 +207,7 @@ impl ApiServer {
             allocators,
             kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
             shutdown,
-            ending: ending::Ending::new(config.watch_grace, config.sends_retry_after),
+            ending: crate::state::shutdown::Ending::new(config.watch_grace, config.sends_retry_after),
             ready: AtomicBool::new(false),
             lease_holder: tokio::sync::Mutex::default(),
             has_told_its_port: AtomicBool::new(false),
@@ -314,14 +220,14 @@ impl ApiServer {
                 config.request_timeout,
             ),
             metrics,
-            openapi: crate::openapi::Documents::new(config.served.clone()),
-            aggregator: crate::aggregator::Aggregator::new(
+            openapi: crate::state::openapi_cache::Documents::new(config.served.clone()),
+            aggregator: crate::apiservices::Aggregator::new(
                 config.aggregator,
                 config.egress.cluster.clone(),
                 has_metrics,
             ),
             peers,
-            scrapes: crate::metrics_api::Scrapes::default(),
+            scrapes: crate::state::kubelet_stats::Scrapes::default(),
             served: config.served,
             gates: config.gates,
             settings: Settings {
@@ -365,27 +271,6 @@ impl ApiServer {
         })
     }
 
-    /// Everything that is served, built-in kinds first.
-    pub fn resources(&self) -> Vec<ResourceRef> {
-        let custom = self.catalog.all().into_iter().map(ResourceRef::Custom);
-        self.served.iter().map(ResourceRef::from).chain(custom).collect()
-    }
-
-    /// Makes `/readyz` fail, so that load balancers stop sending requests. Requests are still served.
-    pub fn begin_shutdown(&self) {
-        self.terminating.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn finish_hooks(&self, names: impl Iterator<Item = &'static str>) {
-        let mut hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
-        hooks.extend(names.map(str::to_owned));
-    }
-
-    /// Whether a post-start hook has finished.
-    pub(crate) fn hook_is_finished(&self, name: &str) -> bool {
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
-    }
-
     /// Draws whether this request triggers a GOAWAY (`--goaway-chance`), so that its client reconnects,
     /// possibly to another server.
     pub(crate) fn wants_goaway(&self) -> bool {
@@ -404,4 +289,10 @@ impl ApiServer {
         self.ending.begin();
         self.shutdown.cancel();
     }
+}
+
+/// The address that this server advertises to peers.
+pub(crate) fn own_address(config: &Config) -> Option<Address> {
+    let of_clients = config.advertise.map(|(ip, port)| Address { host: ip.to_string(), port });
+    config.peers.advertise.clone().or(of_clients).filter(|_| config.gates.enabled(GATE))
 }

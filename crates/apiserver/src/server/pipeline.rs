@@ -9,15 +9,15 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
-use super::{ApiServer, Peer, conduct::Stranger, headers};
+use super::{conduct::Stranger, metrics_endpoint, request_metrics};
 use crate::authentication::{self, Remark, Sender};
 use crate::body::Body;
 use crate::proxy::backend;
-use crate::registry::generic::Scope;
-use crate::request::{Query, RequestInfo, UserInfo};
+use crate::request::{Peer, Query, RequestInfo, UserInfo};
+use crate::state::ApiServer;
 use crate::{
-    aggregator, apart, audit, authorization, discovery, flowcontrol, handlers, health, metrics, metrics_api,
-    negotiation, openapi, response, storage, zpages,
+    aggregator, apart, audit, authorization, browser_headers, discovery, flowcontrol, handlers, health,
+    metrics, metrics_api, negotiation, openapi, response, storage, zpages,
 };
 
 /// How long token authentication waits for the store to catch up with other servers' writes.
@@ -59,7 +59,7 @@ impl ApiServer {
         }
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
-        if headers::Extra::is_preflight(origin.as_ref(), request.method()) {
+        if browser_headers::Extra::is_preflight(origin.as_ref(), request.method()) {
             let mut response = response::text(204, "");
             response.headers_mut().clear();
             self.settings.headers.add(origin, response.headers_mut());
@@ -70,14 +70,14 @@ impl ApiServer {
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => to_a_stranger(late),
             Ok(info) => {
-                let mut measured = metrics::start(self, &info, &query, request.headers());
+                let mut measured = request_metrics::start(self, &info, &query, request.headers());
                 let (answer, waited) = {
                     let answer =
                         std::pin::pin!(self.answer(peer, &mut measured, &query, request, output, &audit_id));
                     metrics::with_waits(answer).await
                 };
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
-                metrics::finish(measured, waited, response)
+                request_metrics::finish(measured, waited, response)
             }
             // Upstream's `InternalError`, which comes before content negotiation.
             Err(why) => {
@@ -98,7 +98,7 @@ impl ApiServer {
     async fn answer(
         self: &Arc<Self>,
         peer: Peer,
-        measured: &mut metrics::Measured<'_>,
+        measured: &mut request_metrics::Measured<'_>,
         query: &Query,
         mut request: Request<Body>,
         output: negotiation::Output,
@@ -163,11 +163,13 @@ impl ApiServer {
             Ok(user) => user,
             Err(status) => return Ok(refusal(&status, output)),
         };
-        let admitted = match self.flow.admit(self, &user, info, query, arrived.patience).await {
+        let context =
+            flowcontrol::Context { storage: &self.storage, catalog: &self.catalog, clock: &*self.clock };
+        let admitted = match self.flow.admit(&context, &user, info, query, arrived.patience).await {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
         };
-        let _in_flight = metrics::in_flight(self, info);
+        let _in_flight = request_metrics::in_flight(self, info);
         // Pinned in place: each move would copy the future, and need its size again.
         let answer = std::pin::pin!(self.dispatch(&user, info, query, request, arrived));
         let answer = until(arrived.deadline, answer).await;
@@ -236,11 +238,11 @@ impl ApiServer {
         let _turn = if info.path.starts_with("/openapi/") { Some(self.openapi.turn().await) } else { None };
         let special = apart(|| health::handle(self, info, query))
             .await
-            .or_else(|| metrics::handle(self, info, query, &request))
+            .or_else(|| metrics_endpoint::handle(self, info, query, &request))
             .or_else(|| discovery::handle(self, info, query, &request))
             .or_else(|| openapi::handle(self, info, query, &request))
             .or_else(|| zpages::handle(self, info, query, request.headers()))
-            .or_else(|| flowcontrol::handle(self, info, query));
+            .or_else(|| flowcontrol::handle(&self.flow, &*self.clock, info, query));
         match special {
             Some(answer) => Ok(answer),
             // Upstream would have tried its routes for this path.
@@ -308,7 +310,7 @@ impl ApiServer {
         };
         let lookup = self.lookup();
         let found = self.authenticator.identify(peer, headers, &info.path, &lookup, catch_up, now).await;
-        self.metrics.authenticated(&found);
+        self.metrics.authenticated(found.user.as_deref().ok(), found.offers_nothing);
         found
     }
 
@@ -330,57 +332,6 @@ impl ApiServer {
             trail.impersonated(&taken);
         }
         Ok(Arc::new(taken.user))
-    }
-
-    /// Authorizes a request, and returns upstream's 403 if it is denied.
-    pub fn authorize(
-        &self,
-        user: &UserInfo,
-        attributes: &authorization::Attributes<'_>,
-    ) -> Result<(), Status> {
-        self.check(user, attributes, &self.authorizer.decide(user, attributes))
-    }
-
-    fn check(
-        &self,
-        user: &UserInfo,
-        attributes: &authorization::Attributes<'_>,
-        decision: &authorization::Decision,
-    ) -> Result<(), Status> {
-        self.metrics.authorized(decision.is_allowed());
-        if decision.is_allowed() {
-            return Ok(());
-        }
-        Err(authorization::forbidden(user, attributes, decision.reason()))
-    }
-
-    /// An update that creates the object also needs the `create` permission.
-    pub fn authorize_create(&self, scope: &Scope<'_>) -> Result<(), Status> {
-        let attributes = authorization::Attributes {
-            is_resource: true,
-            verb: "create",
-            group: &scope.resource.group,
-            version: &scope.resource.version,
-            resource: &scope.resource.plural,
-            subresource: scope.subresource,
-            namespace: scope.namespace,
-            name: scope.name,
-            ..authorization::Attributes::default()
-        };
-        self.authorize(scope.user, &attributes)
-    }
-
-    /// Reads stored objects of the core group by `(resource, namespace, name)`.
-    pub(crate) fn lookup(
-        self: &Arc<Self>,
-    ) -> impl Fn(&str, &str, &str) -> Option<Value> + Send + Sync + 'static {
-        let server = self.clone();
-        move |plural, namespace, name| server.read_core(plural, namespace, name)
-    }
-
-    /// Reads one object of the core group; `None` if it is missing or unreadable.
-    pub(crate) fn read_core(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.storage.read(api::resource("", "v1", plural)?, namespace, name).ok().flatten()
     }
 
     /// Sends a JSON request through the whole pipeline, for the server itself and for tests.
@@ -437,7 +388,7 @@ fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
 }
 
 fn not_let_in(mut answer: Response<Body>) -> Response<Body> {
-    answer.extensions_mut().insert(metrics::NotLetIn);
+    answer.extensions_mut().insert(request_metrics::NotLetIn);
     answer
 }
 
@@ -455,7 +406,7 @@ fn to_a_stranger(mut answer: Response<Body>) -> Response<Body> {
 }
 
 fn terminated(mut answer: Response<Body>) -> Response<Body> {
-    answer.extensions_mut().insert(metrics::Terminated);
+    answer.extensions_mut().insert(request_metrics::Terminated);
     answer
 }
 

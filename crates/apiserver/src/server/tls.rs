@@ -3,14 +3,12 @@
 
 use std::sync::Arc;
 
-use rustls::{
-    CipherSuite, ClientConfig, ConfigBuilder, Error, ServerConfig,
-    client::{WantsClientCert, danger::ServerCertVerifier},
-    crypto::CryptoProvider,
-    server::ResolvesServerCert,
-};
+use rustls::{CipherSuite, Error, ServerConfig, server::ResolvesServerCert};
+use tls::AnyClient;
+
+use crate::connection::trust::provider;
+
 pub use tls::Agreement;
-use tls::{AnyClient, AnyServer};
 
 /// Size limit for the CA names in a handshake. Above it none are sent, which lets clients present any
 /// certificate.
@@ -82,20 +80,4 @@ fn config(
     // A resumed session would keep the client's first certificate, even after that expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     Ok(Arc::new(config))
-}
-
-/// The ring provider, shared by everything here that speaks TLS as a client.
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(tls::provider())
-}
-
-/// A verifier that accepts any server certificate, as upstream does for kubelets if no CA is configured.
-pub fn any_server() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
-}
-
-/// A client configuration builder that uses [`any_server`]. The caller adds the client certificate.
-pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
 }

@@ -1,11 +1,10 @@
 //! The server's periodic background tasks.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
-use super::ApiServer;
+use crate::state::ApiServer;
 
 /// How often stale metrics and encodings are removed. The delay lets a scraper collect the last values.
 const SWEEP: Duration = Duration::from_secs(300);
@@ -37,7 +36,7 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
 /// Removes the metrics of deleted resources, and unread encodings. Runs until `shutdown`.
 pub(super) async fn sweep(server: Arc<ApiServer>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
-        crate::metrics::forget_gone(&server);
+        super::metrics_endpoint::forget_gone(&server);
         server.storage.forget_unread_encodings();
     }
 }

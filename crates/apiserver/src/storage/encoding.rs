@@ -24,10 +24,8 @@ use etcd::KeyValue;
 use tokio::time::Instant;
 use tree::Value;
 
-use super::{
-    WriteCache,
-    compact::{metadata_in, version_in},
-};
+use super::WriteCache;
+use crate::store_format::compact::{metadata_in, version_in};
 
 /// The unused capacity that a frame's buffer may keep.
 const SLACK: usize = 96;

@@ -13,14 +13,14 @@ use etcd::KeyValue;
 use tree::Value;
 
 use super::{
-    Storage, codec, decode,
+    Storage, decode,
     encoding::{self, Form, Frame, Made},
-    is_plain, scan,
+    is_plain,
     splice::{self, Message},
     unreadable,
 };
-use crate::crd;
-use crate::registry::strategy;
+use crate::store_format::{codec, scan};
+use crate::{crd, strategy};
 
 impl Storage {
     /// The JSON of a stored object in the resource's version, cached for the next reader.

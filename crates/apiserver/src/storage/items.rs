@@ -7,9 +7,12 @@ use apimachinery::{codec::protobuf::Head, schema::ResourceRef, status::Status};
 use etcd::{KeyValue, Range};
 use tree::Value;
 
-use super::encoding::{self, Error, Frame, Row};
-use super::frames::{STORED_VERSION, kept_as, picked, shown_message};
-use super::{METADATA_ONLY, Storage, codec, scan};
+use super::{
+    METADATA_ONLY, Storage,
+    encoding::{self, Error, Frame, Row},
+    frames::{STORED_VERSION, kept_as, picked, shown_message},
+};
+use crate::store_format::{codec, scan};
 
 /// How many objects are sampled to estimate the size of a collection.
 const SAMPLE: usize = 16;

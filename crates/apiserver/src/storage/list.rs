@@ -9,7 +9,8 @@ use bytes::Bytes;
 use etcd::{KeyRange, KeyValue, Range, Selected};
 use tokio::time::timeout;
 
-use super::{Selection, Storage, continue_token, store_error};
+use super::{Selection, Storage, store_error};
+use crate::continue_token;
 use crate::options::{ListOptions, Match};
 
 /// How long a read waits for a future revision.

@@ -8,23 +8,14 @@
 //! parse: stored bytes are spliced, and other encodings are built once per revision. The exception is JSON
 //! for kinds with `Strategy::complete`.
 
-pub mod codec;
-mod compact;
-pub mod continue_token;
 pub mod encoding;
 mod frames;
 mod items;
-mod json;
-mod keys;
 mod leases;
 pub mod list;
-mod retired;
-pub mod scan;
-mod seen;
 mod selection;
 pub mod splice;
-mod version;
-mod write_cache;
+pub(crate) mod write_cache;
 mod writes;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -32,28 +23,27 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use apimachinery::{
     codec::{Encoding, is_readable, protobuf},
     field, gvk,
-    schema::{Resource, Storage as Location, TypeId},
+    schema::{Resource, Storage as Location},
     status::Status,
 };
 use bytes::Bytes;
 use etcd::{KeyValue, Store};
 use tree::{List, Value};
 
-use self::{encoding::Encodings, keys::prefix_string, version::Written};
-use crate::crd;
+use self::{encoding::Encodings, write_cache::Defaulted};
 use crate::encryption::{self, Encryption, Era};
 use crate::metrics::StoreTimes;
-use crate::registry::{Defaulted, conversion, meta, strategy};
+use crate::store_format::{self, keys::prefix_string};
+use crate::{conversion, crd, meta, strategy};
 
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     items::{ItemReader, Rows},
-    keys::{ROOT, key, name_in, prefix, range},
-    seen::Seen,
     selection::Selection,
     write_cache::{LastApplied, Warned, WriteCache},
     writes::Beside,
 };
+pub use crate::store_format::keys::{ROOT, key, name_in, prefix, range};
 
 /// The store, with its encoding cache.
 #[derive(Clone)]
@@ -223,7 +213,11 @@ impl Storage {
         name: &str,
     ) -> Option<BTreeMap<String, String>> {
         let kv = self.get(resource, namespace, name).ok()??;
-        Some(scan::labels(&kv.value).map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+        Some(
+            crate::store_format::scan::labels(&kv.value)
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
+        )
     }
 
     /// A stored object as a value in the resource's version, with its resourceVersion.
@@ -320,14 +314,6 @@ fn with_version(mut object: Value, kv: &KeyValue) -> Value {
     object
 }
 
-/// The type for an apiVersion and kind.
-pub fn type_of(api_version: &str, kind: &str) -> Option<TypeId> {
-    let (group, version) = gvk::split(api_version).ok()?;
-    // The metadata-only kinds are the same in both versions.
-    let version = if group == "meta.k8s.io" && version == "v1beta1" { "v1" } else { version };
-    api::object_type(group, version, kind)
-}
-
 fn at_version(at: &Location) -> String {
     gvk::api_version(&at.group, &at.version)
 }
@@ -341,7 +327,7 @@ fn is_plain(resource: &Resource, at: &Location) -> bool {
 /// CRD that may change. Objects that expire are excluded, since they are rarely written twice.
 pub(crate) fn keeps_written(resource: &Resource) -> bool {
     crd::of(resource).is_none()
-        && !crate::registry::hooks(resource).expires
+        && !store_format::expires(resource)
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))
 }
 
@@ -354,18 +340,7 @@ pub fn decode(resource: &Resource, value: &[u8]) -> Result<Value, Status> {
     if let Some(custom) = crd::of(resource) {
         return custom.decode(value);
     }
-    let at = resource.storage.as_ref().ok_or_else(|| broken("this resource is not stored".into()))?;
-    if json::is_json(value) {
-        return json::decode((resource, at), value).map_err(broken);
-    }
-    let Some((api_version, kind)) = scan::type_meta(value) else {
-        return Err(broken("not a protobuf envelope".into()));
-    };
-    let written = Written::named((resource, at), api_version, kind).ok_or_else(|| {
-        broken(format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))
-    })?;
-    let object = written.decode(kind, scan::raw(value).unwrap_or_default()).map_err(broken)?;
-    written.shown_as(resource, object).map_err(broken)
+    store_format::decode_built_in(resource, value).map_err(broken)
 }
 
 /// Encodes a value of the resource's version for storage. Removes its resourceVersion, which is not stored.
@@ -395,14 +370,16 @@ pub fn encode_after(
         let earlier = replaced.and_then(|(kv, value)| {
             Some(protobuf::Earlier { value, message: frames::stored_message(resource, kv)? })
         });
-        return codec::encode_after(at.object, &stored, &resource.kind, object, earlier).map_err(broken);
+        return crate::store_format::codec::encode_after(at.object, &stored, &resource.kind, object, earlier)
+            .map_err(broken);
     }
     let mut converted = in_stored_version(resource, at, object);
     if let Some(replaced) = replaced.filter(|_| resource.subresource("status").is_some()) {
         keep_unchanged((resource, at), &mut converted, replaced)?;
     }
-    codec::set_type_meta(&mut converted, &stored, &resource.kind);
-    let value = codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
+    crate::store_format::codec::set_type_meta(&mut converted, &stored, &resource.kind);
+    let value =
+        crate::store_format::codec::encode(at.object, &stored, &resource.kind, &converted).map_err(broken)?;
     // One annotation in this version may be a long list in the storage version.
     check_readable(resource, &converted, value.len()).map(|()| value)
 }

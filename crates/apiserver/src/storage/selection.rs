@@ -4,8 +4,9 @@
 use apimachinery::{codec::protobuf::TextPath, fields, labels, schema::Resource};
 use etcd::KeyValue;
 
-use super::{Storage, frames::stored_message, name_in, scan};
-use crate::registry::strategy;
+use super::{Storage, frames::stored_message, name_in};
+use crate::store_format::scan;
+use crate::strategy;
 
 /// The selectors of one request, for the objects of one resource.
 pub struct Selection {

@@ -3,7 +3,7 @@
 
 use apimachinery::codec::protobuf::{envelope, put_varint};
 
-use super::scan;
+use crate::store_format::scan;
 
 /// `ObjectMeta.resourceVersion`.
 const VERSION: u64 = 6;

@@ -45,3 +45,17 @@ pub struct LastApplied {
     /// The pod spec after defaulting; null if there was none.
     pub defaulted: Value,
 }
+
+/// An object that was just written, and to which `Scope::old` would add nothing.
+pub(crate) struct Defaulted(Value);
+
+impl Defaulted {
+    /// Only `registry::old` may call this, since it is what applies the defaults.
+    pub(crate) fn new_unchecked(object: Value) -> Self {
+        Self(object)
+    }
+
+    pub(crate) fn into_value(self) -> Value {
+        self.0
+    }
+}

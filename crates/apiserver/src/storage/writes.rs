@@ -40,7 +40,7 @@ impl Storage {
         revision: i64,
         beside: Beside,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
-        let lease = if crate::registry::hooks(resource).expires && self.event_ttl != 0 {
+        let lease = if crate::store_format::expires(resource) && self.event_ttl != 0 {
             self.leases.get(&self.store, self.event_ttl).await.map_err(|e| store_error(&e))?
         } else {
             0

@@ -27,7 +27,8 @@ use streaming::{
 use crate::body::{Body, body};
 use crate::proxy::{Backend, Route, backend};
 use crate::response;
-use crate::server::{ApiServer, Connection, Upgrade};
+use crate::state::ApiServer;
+use crate::upgrade::{Connection, Upgrade};
 
 pub(crate) use self::watch::watch;
 

@@ -9,7 +9,7 @@ use streaming::websocket::{self, Message};
 use super::take_over;
 use crate::body::{Body, body};
 use crate::negotiation::Format;
-use crate::server::Upgrade;
+use crate::upgrade::Upgrade;
 
 /// Streams a watch over WebSocket. `answer` is the watch's HTTP response.
 pub(crate) fn watch(

@@ -1,7 +1,7 @@
 //! HTTP handling of webhook responses: size limits and redirects.
 
 use bytes::{Bytes, BytesMut};
-use http::{Response, StatusCode, Uri, Version, header};
+use http::{Response, Version, header};
 use http_body_util::BodyExt as _;
 
 use crate::body::Body;
@@ -31,27 +31,6 @@ pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Resp
     Ok(Response::from_parts(parts, all.freeze()))
 }
 
-/// The path and query of a redirect within the server `scheme://authority`, as Flask and FastAPI send for
-/// routes that end in a slash. Redirects to other servers are not followed.
-pub(crate) fn moved_to(answer: &Response<Bytes>, scheme: &str, authority: &str) -> Option<String> {
-    if ![StatusCode::TEMPORARY_REDIRECT, StatusCode::PERMANENT_REDIRECT].contains(&answer.status()) {
-        return None;
-    }
-    let location = answer.headers().get(header::LOCATION)?.to_str().ok()?;
-    let uri: Uri = location.parse().ok()?;
-    let is_same = match uri.authority() {
-        Some(named) => {
-            uri.scheme_str() == Some(scheme)
-                && named
-                    .as_str()
-                    .trim_end_matches(":443")
-                    .eq_ignore_ascii_case(authority.trim_end_matches(":443"))
-        }
-        None => location.starts_with('/') && !location.starts_with("//"),
-    };
-    uri.path_and_query().filter(|_| is_same).map(ToString::to_string)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Error, ErrorKind};
@@ -59,8 +38,9 @@ mod tests {
     use http_body::Frame;
     use http_body_util::{BodyExt, StreamBody};
 
-    use super::{Bytes, Response, Version, moved_to, whole};
+    use super::{Bytes, Response, Version, whole};
     use crate::body::BoxError;
+    use crate::remote::moved_to;
 
     #[test]
     fn redirects_stay_at_their_server() {

@@ -1,13 +1,14 @@
 //! The API server's credentials for admission webhooks: users of a kubeconfig, selected by the webhook's host
 //! (upstream's `util/webhook/authentication.go`).
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use client::{Access, Secret};
-use rustls::client::ResolvesClientCert;
-use rustls::sign::CertifiedKey;
+use rustls::{client::ResolvesClientCert, sign::CertifiedKey};
 
 use crate::connection::trust;
 
@@ -35,7 +36,7 @@ impl Renewed {
 
     fn read([certificate, key]: &[Secret; 2]) -> Result<[String; 2], String> {
         let pem = |secret: &Secret, what: &str| {
-            let bytes = secret.read(what).map_err(|e| crate::remote::with_causes(&e))?;
+            let bytes = secret.read(what).map_err(|e| crate::response::with_causes(&e))?;
             Ok::<_, String>(String::from_utf8_lossy(&bytes).into_owned())
         };
         Ok([pem(certificate, "a certificate")?, pem(key, "its key")?])
@@ -81,7 +82,8 @@ impl Credentials {
     /// # Errors
     /// If it, or a certificate that it names, cannot be read.
     pub fn read(text: &str, directory: &Path) -> Result<Self, String> {
-        let (users, current) = Access::users(text, directory).map_err(|e| crate::remote::with_causes(&e))?;
+        let (users, current) =
+            Access::users(text, directory).map_err(|e| crate::response::with_causes(&e))?;
         let users = users.into_iter().map(|(name, access)| {
             let identity = match (&access.client_certificate, &access.client_key) {
                 (Some(certificate), Some(key)) => {

@@ -90,7 +90,7 @@ impl Peer {
     /// The credential that its exec plugin has issued, if it has one.
     async fn issued(&self) -> Result<Option<Arc<Issued>>, String> {
         let Some(plugin) = &self.plugin else { return Ok(None) };
-        let issued = plugin.issued().await.map_err(|e| crate::remote::with_causes(&e))?;
+        let issued = plugin.issued().await.map_err(|e| crate::response::with_causes(&e))?;
         match issued.identity() {
             Some(_) => {
                 Err("an exec plugin for admission webhooks may return a token, but not a certificate"
@@ -289,7 +289,7 @@ impl Client {
             };
             // Follow no redirect on a call to this server itself: it uses the server's own identity, and
             // the redirect may come from an extension server.
-            if let Some(place) = answer::moved_to(&answer, "https", &target.peer.authority)
+            if let Some(place) = crate::remote::moved_to(&answer, "https", &target.peer.authority)
                 && !matches!(target.peer.at, At::Here)
                 && retries.next().is_some()
             {
@@ -362,7 +362,7 @@ impl Client {
             let slices = served("discovery.k8s.io", "endpointslices")?;
             let mut of_service = Vec::new();
             for kv in self.storage.all(slices, namespace) {
-                if crate::storage::scan::label(&kv.value, "kubernetes.io/service-name") == Some(name) {
+                if crate::store_format::scan::label(&kv.value, "kubernetes.io/service-name") == Some(name) {
                     of_service.push(self.storage.decode(slices, &kv)?);
                 }
             }

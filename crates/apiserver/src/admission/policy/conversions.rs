@@ -11,7 +11,7 @@ use tree::Value;
 use super::{mutating, validating};
 use crate::admission::{AdmissionAttributes, reinvocation::Rounds, version};
 use crate::crd;
-use crate::registry::generic::Scope;
+use crate::state::scope::Scope;
 
 /// The direction of a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

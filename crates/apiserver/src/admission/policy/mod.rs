@@ -7,7 +7,6 @@
 //! Matching is in [`super::matching`], and the CEL inputs are in [`super::expression`].
 
 pub mod conversions;
-pub mod metrics;
 pub mod mutating;
 mod params;
 mod patch;
@@ -37,10 +36,9 @@ use super::{
     matching::{self, Criteria, Equivalent, Facts, Match},
 };
 use crate::authorization::{self, Decision, Set};
-use crate::crd;
-use crate::registry::{conversion, scale};
 use crate::request::UserInfo;
 use crate::storage::Storage;
+use crate::{conversion, crd, scale};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 const PLURALS: [&str; 4] = [
@@ -65,7 +63,7 @@ pub struct Around<'a> {
     pub policies: &'a Policies,
     /// `None` without storage, in which case there are no policies.
     pub storage: Option<&'a Storage>,
-    pub metrics: Option<&'a metrics::Metrics>,
+    pub metrics: Option<&'a crate::metrics::policies::Metrics>,
     /// The resource of the request.
     pub resource: Option<&'a Resource>,
     /// Looks up a served resource by group, version and kind, for parameters and for the matched version.

@@ -1,16 +1,18 @@
 //! Applies the result of a mutation's expression to the object (upstream's `plugin/policy/mutating/patch`).
 
-use apimachinery::codec::normal;
-use apimachinery::gvk::GroupVersionKind;
-use apimachinery::managed_fields;
-use apimachinery::patch::json;
-use apimachinery::schema::{Schema, TypeId};
-use apimachinery::status::Status;
+use apimachinery::{
+    codec::normal,
+    gvk::GroupVersionKind,
+    managed_fields,
+    patch::json,
+    schema::{Schema, TypeId},
+    status::Status,
+};
 use cel::{List, Map as CelMap, Value as Cel};
 use tree::{Map, Value};
 
 use super::Target;
-use crate::registry::conversion;
+use crate::conversion;
 
 /// Why a mutation was not applied.
 pub(super) enum Failure {

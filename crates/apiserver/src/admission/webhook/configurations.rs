@@ -13,11 +13,9 @@ use etcd::KeyValue;
 use tree::Value;
 
 use super::review::Version;
-use crate::{
-    admission::{expression::MatchConditions, matching::Criteria},
-    server::ApiServer,
-    webhook::{Error, Target, credentials::Credentials},
-};
+use crate::admission::{expression::MatchConditions, matching::Criteria};
+use crate::state::ApiServer;
+use crate::webhook::{Error, Target, credentials::Credentials};
 
 /// The default timeout in seconds, as in API defaulting.
 const TIMEOUT: i64 = 10;

@@ -14,9 +14,7 @@ mod audit;
 mod configurations;
 mod review;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use apimachinery::{
     field::quote,
@@ -28,8 +26,10 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use tree::{List, Value};
 
-use self::audit::Turn;
-use self::configurations::{Configurations, Hook, SideEffects};
+use self::{
+    audit::Turn,
+    configurations::{Configurations, Hook, SideEffects},
+};
 use super::{
     AdmissionAttributes,
     expression::{self, Deciding, Input},
@@ -37,16 +37,14 @@ use super::{
     reinvocation::Rounds,
     version,
 };
-use crate::{
-    apart,
-    metrics::{
-        Wait, Waiting,
-        webhooks::{Call, Calling},
-    },
-    registry::{authentication::user_info, generic::Scope, meta},
-    request::UserInfo,
-    webhook::{Error as CallError, Limits},
+use crate::metrics::{
+    Wait, Waiting,
+    webhooks::{Call, Calling},
 };
+use crate::request::{UserInfo, user_info};
+use crate::state::scope::Scope;
+use crate::webhook::{Error as CallError, Limits};
+use crate::{apart, meta};
 
 pub const MUTATING: &str = "MutatingAdmissionWebhook";
 pub const VALIDATING: &str = "ValidatingAdmissionWebhook";

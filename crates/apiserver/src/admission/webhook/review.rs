@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tree::Value;
 
-use crate::request::Operation;
+use crate::admission_attributes::Operation;
 
 const GROUP: &str = "admission.k8s.io";
 const KIND: &str = "AdmissionReview";

@@ -3,12 +3,13 @@
 
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use apimachinery::schema::Resource;
-use apimachinery::status::Status;
+use apimachinery::{schema::Resource, status::Status};
 use client::LeaderElector;
 use futures::future::join_all;
 use http::Method;
@@ -19,9 +20,9 @@ use tree::Value;
 
 use self::plan::Plan;
 use super::write;
-use crate::registry::meta;
+use crate::meta;
 use crate::request::UserInfo;
-use crate::server::ApiServer;
+use crate::state::ApiServer;
 
 pub const GATE: &str = "CoordinatedLeaderElection";
 const GROUP: &str = "coordination.k8s.io";

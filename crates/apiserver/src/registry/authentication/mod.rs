@@ -4,14 +4,14 @@ mod token_request;
 
 pub use token_request::token_request;
 
-use std::collections::BTreeMap;
-
 use apimachinery::status::Status;
-use tree::{Map, Value, json};
+use tree::{Value, json};
 
-use super::{generic::Scope, meta};
+use crate::admission_attributes::Operation;
+use crate::meta;
 use crate::options::WriteOptions;
-use crate::request::{Operation, UserInfo};
+use crate::request::user_info;
+use crate::state::scope::Scope;
 
 /// Handles a create in `authentication.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {
@@ -26,25 +26,6 @@ pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions
         "tokenreviews" => review(scope, object).await,
         other => Err(Status::method_not_supported(&scope.resource.group, other, "create")),
     }
-}
-
-/// `UserInfo` of `authentication.k8s.io`.
-pub fn user_info(user: &UserInfo) -> Value {
-    let mut out = Map::new();
-    if !user.name.is_empty() {
-        out.insert("username".into(), user.name.as_str().into());
-    }
-    if !user.uid.is_empty() {
-        out.insert("uid".into(), user.uid.as_str().into());
-    }
-    if !user.groups.is_empty() {
-        out.insert("groups".into(), user.groups.clone().into());
-    }
-    if !user.extra.is_empty() {
-        let extra: BTreeMap<&str, &Vec<String>> = user.extra.iter().map(|(k, v)| (k.as_str(), v)).collect();
-        out.insert("extra".into(), json!(extra));
-    }
-    Value::Object(out)
 }
 
 /// The audiences in a TokenReview or TokenRequest.

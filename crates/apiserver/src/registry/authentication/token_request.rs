@@ -8,10 +8,11 @@ use apimachinery::{
 use jiff::SignedDuration;
 use tree::{Value, json};
 
+use crate::admission_attributes::Operation;
 use crate::authentication::service_account::{Bound, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS};
+use crate::meta;
 use crate::options::WriteOptions;
-use crate::registry::{generic::Scope, meta};
-use crate::request::Operation;
+use crate::state::scope::Scope;
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";

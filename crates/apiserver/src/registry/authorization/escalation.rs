@@ -4,13 +4,13 @@
 use apimachinery::status::Status;
 use tree::Value;
 
-use crate::{
-    authorization::{
-        Attributes,
-        rbac::{RoleRef, Rule, escalation},
-    },
-    registry::{core::service::Reservation, generic::Scope, meta},
+use crate::allocator::Reservation;
+use crate::authorization::{
+    Attributes,
+    rbac::{RoleRef, Rule, escalation},
 };
+use crate::meta::{self, only_owners_change};
+use crate::state::scope::Scope;
 
 fn attributes<'a>(scope: &'a Scope<'_>) -> Attributes<'a> {
     Attributes {
@@ -27,18 +27,6 @@ fn attributes<'a>(scope: &'a Scope<'_>) -> Attributes<'a> {
 
 fn forbidden(scope: &Scope<'_>, object: &Value, why: &str) -> Status {
     Status::forbidden(&scope.resource.group, &scope.resource.plural, meta::name(object), why)
-}
-
-/// Whether only owner references and finalizers change, which the garbage collector must be able to do.
-pub fn only_owners_change(new: &Value, old: &Value) -> bool {
-    let rest = |object: &Value| {
-        let mut object = object.clone();
-        for field in ["ownerReferences", "finalizers", "managedFields"] {
-            meta::set(&mut object, field, None);
-        }
-        object
-    };
-    rest(new) == rest(old)
 }
 
 /// Checks a write of a Role or ClusterRole.

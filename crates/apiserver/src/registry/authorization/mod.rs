@@ -11,10 +11,12 @@ use apimachinery::{
 };
 use tree::{Value, json};
 
-use super::{generic::Scope, meta, strategy};
+use crate::admission_attributes::Operation;
 use crate::authorization::{Attributes, Decision};
 use crate::options::WriteOptions;
-use crate::request::{Operation, UserInfo};
+use crate::request::UserInfo;
+use crate::state::scope::Scope;
+use crate::{meta, strategy};
 
 /// Handles a create in `authorization.k8s.io`.
 pub async fn create(scope: &Scope<'_>, mut object: Value, options: &WriteOptions) -> Result<Value, Status> {

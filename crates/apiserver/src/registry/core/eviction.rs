@@ -16,9 +16,10 @@ use jiff::Timestamp;
 use tree::{Value, json};
 
 use super::pod::set_condition;
+use crate::admission_attributes::Operation;
+use crate::meta;
 use crate::options::{DeleteOptions, WriteOptions};
-use crate::registry::{generic::Scope, meta};
-use crate::request::Operation;
+use crate::state::scope::Scope;
 
 /// The `Retry-After` value, in seconds.
 const RETRY: u32 = 10;

@@ -4,6 +4,5 @@ pub mod eviction;
 pub mod namespace;
 pub mod pod;
 pub mod proxy;
-pub mod resource_quota;
 pub mod service;
 pub mod service_hooks;

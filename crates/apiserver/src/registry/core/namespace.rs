@@ -6,8 +6,9 @@ use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
 use tree::{Value, json};
 
+use crate::meta;
 use crate::options::DeleteOptions;
-use crate::registry::{deletion::Deletion, meta};
+use crate::registry::deletion::Deletion;
 
 /// Whether `spec.finalizers` is empty.
 pub fn is_finalized(namespace: &Value) -> bool {

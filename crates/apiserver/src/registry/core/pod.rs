@@ -7,10 +7,10 @@ use apimachinery::{
 use jiff::Timestamp;
 use tree::{Value, json};
 
+use crate::admission_attributes::Operation;
 use crate::options::WriteOptions;
-use crate::registry::{generic::Scope, meta};
-use crate::request::Operation;
-use crate::storage;
+use crate::state::scope::Scope;
+use crate::{meta, storage};
 
 /// A pod's grace period in seconds (upstream's `CheckGracefulDelete`). It is zero if the pod is unscheduled
 /// or has finished.

@@ -5,13 +5,11 @@ use std::net::IpAddr;
 use apimachinery::{schema::Resource, status::Status};
 use tree::Value;
 
-use crate::{
-    proxy::{
-        Backend, location,
-        target::{self, Address, Target},
-    },
-    server::ApiServer,
+use crate::proxy::{
+    Backend, location,
+    target::{self, Address, Target},
 };
+use crate::state::ApiServer;
 
 /// The transport and address for `target`. `id` is the target as written in the path.
 pub async fn backend(

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tree::Value;
 
-use super::service::{Reservation, addresses};
+use super::service::addresses;
+use crate::allocator::Reservation;
 use crate::options::DeleteOptions;
-use crate::registry::{generic::Scope, meta};
-use crate::server::ApiServer;
-use crate::storage;
+use crate::state::{ApiServer, scope::Scope};
+use crate::{meta, storage};
 
 pub use super::service::addresses::beside_write;
 

@@ -7,10 +7,11 @@ use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
 use tree::{Value, json};
 
-use super::{Addresses, Cidr, Reservation, family, held_addresses, held_ports, node_ports};
+use super::node_ports;
+use crate::allocator::{self, Addresses, Cidr, Reservation, family, held_addresses, held_ports};
+use crate::meta;
 use crate::options::WriteOptions;
-use crate::registry::{generic::Scope, meta};
-use crate::server::ApiServer;
+use crate::state::{ApiServer, scope::Scope};
 use crate::storage::{self, Beside};
 
 /// The `managed-by` label value of the IPAddresses that this server creates and deletes.
@@ -108,7 +109,7 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
         beside.create.push((storage::key(resource, "", &name)?, storage::encode(resource, &mut object)?));
     }
     let (ports, ports_given_up) = reservation.port_changes();
-    for port in node_ports::with_service(ports) {
+    for port in allocator::with_service(ports) {
         beside.create.push((node_ports::key(*port), node_ports::value()?));
     }
     beside.delete = keys(resource, given_up, ports_given_up);
@@ -125,7 +126,7 @@ pub fn beside_delete(service: &Value) -> Vec<Bytes> {
 fn keys(resource: &Resource, addresses: &[IpAddr], ports: &[u16]) -> Vec<Bytes> {
     let objects =
         addresses.iter().filter_map(|address| storage::key(resource, "", &address.to_string()).ok());
-    objects.chain(node_ports::with_service(ports).iter().copied().map(node_ports::key)).collect()
+    objects.chain(allocator::with_service(ports).iter().copied().map(node_ports::key)).collect()
 }
 
 /// Runs `allocate` with a view of the stored allocations.

@@ -6,57 +6,9 @@ use std::{collections::BTreeMap, net::IpAddr, str::FromStr, sync::Arc};
 use etcd::KeyValue;
 use exposition::Samples;
 
-use super::{Cidr, addresses, node_ports};
-use crate::server::ApiServer;
-
-/// Values of the `scope` label: the client requested the number, or the server chose it.
-pub(super) const STATIC: &str = "static";
-pub(super) const DYNAMIC: &str = "dynamic";
-
-/// Attempts by scope and success.
-type Tries = BTreeMap<(&'static str, bool), u64>;
-
-/// This server's allocation attempts.
-#[derive(Clone, Default)]
-pub(super) struct Counts {
-    addresses: BTreeMap<Cidr, Tries>,
-    ports: Tries,
-}
-
-impl Counts {
-    pub(super) fn address(&mut self, range: &Cidr, scope: &'static str, given: bool) {
-        *self.addresses.entry(*range).or_default().entry((scope, given)).or_default() += 1;
-    }
-
-    pub(super) fn port(&mut self, scope: &'static str, given: bool) {
-        *self.ports.entry((scope, given)).or_default() += 1;
-    }
-
-    /// Drops the counts of deleted ServiceCIDRs.
-    pub(super) fn retain(&mut self, ranges: &[Cidr]) {
-        self.addresses.retain(|range, _| ranges.contains(range));
-    }
-
-    fn write(&self, out: &mut String) {
-        for (end, help, given) in [
-            ("total", "Number of successful allocations by this server.", true),
-            ("errors_total", "Number of failed allocations by this server.", false),
-        ] {
-            let name = format!("kube_apiserver_clusterip_allocator_allocation_{end}");
-            let mut family = Samples::counter(out, &name, help);
-            for (range, tries) in &self.addresses {
-                for ((scope, _), count) in tries.iter().filter(|(of, _)| of.1 == given) {
-                    family.sample(&[("cidr", range.to_string().as_str()), ("scope", *scope)], count);
-                }
-            }
-            let name = format!("kube_apiserver_nodeport_allocator_allocation_{end}");
-            let mut family = Samples::counter(out, &name, help);
-            for ((scope, _), count) in self.ports.iter().filter(|(of, _)| of.1 == given) {
-                family.sample(&[("scope", *scope)], count);
-            }
-        }
-    }
-}
+use super::{addresses, node_ports};
+use crate::allocator::Cidr;
+use crate::state::ApiServer;
 
 /// Writes the metrics in the Prometheus text format.
 pub fn write(server: &ApiServer, out: &mut String) {

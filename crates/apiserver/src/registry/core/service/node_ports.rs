@@ -14,16 +14,11 @@ use bytes::Bytes;
 use etcd::{KeyValue, Put, Range};
 use tree::Value;
 
-use super::held_ports;
-use crate::{server::ApiServer, storage};
+use crate::allocator::held_ports;
+use crate::state::ApiServer;
+use crate::{storage, store_format};
 
 const PREFIX: &str = "/registry/ranges/nodeports/";
-
-/// The ports whose keys are written in the Service's transaction. The limit exceeds the default range, and
-/// still fits into an etcd request. A repair writes the other keys right afterwards.
-pub(super) fn with_service(ports: &[u16]) -> &[u16] {
-    &ports[..ports.len().min(3000)]
-}
 
 pub fn key(port: u16) -> Bytes {
     format!("{PREFIX}{port}").into()
@@ -37,8 +32,8 @@ pub(super) fn value() -> Result<Bytes, Status> {
         let ty = api::object_type("", "v1", KIND)
             .ok_or_else(|| Status::internal("the RangeAllocation type is missing"))?;
         let mut object = tree::json!({});
-        storage::codec::normalize(ty, &mut object).map_err(Status::internal)?;
-        storage::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
+        store_format::codec::normalize(ty, &mut object).map_err(Status::internal)?;
+        store_format::codec::encode(ty, "v1", KIND, &object).map_err(Status::internal)
     });
     VALUE.clone()
 }

@@ -12,11 +12,13 @@ use tokio::sync::Notify;
 use tree::{Value, json};
 
 use super::{
-    Cidr,
     addresses::{self, MANAGED_BY},
-    held_addresses, node_ports,
+    node_ports,
 };
-use crate::{registry::meta, request::UserInfo, server::ApiServer, storage};
+use crate::allocator::{Cidr, held_addresses};
+use crate::request::UserInfo;
+use crate::state::ApiServer;
+use crate::{meta, storage};
 
 /// Another server may create an IPAddress up to this long before its Service.
 const GRACE: SignedDuration = SignedDuration::from_secs(60);

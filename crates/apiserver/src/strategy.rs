@@ -1,19 +1,13 @@
 //! Wraps `kinds::strategy` with the preparation and validation steps that all kinds share.
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{borrow::Cow, collections::BTreeMap};
 
-use apimachinery::{field::ErrorList, fields::Selector, schema::Resource, status::Status};
+use apimachinery::{fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
-use super::{conversion, generic::Warnings, meta, validate_meta};
-use crate::crd;
-use crate::server::{ApiServer, features::Gates};
-use crate::storage::Warned;
+use crate::feature_gates::Gates;
+use crate::{conversion, crd, meta};
 
 /// The strategy of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {
@@ -42,12 +36,12 @@ fn keep_metadata(new: &mut Value, old: &Value) {
 }
 
 /// The strategy under the server's feature gates.
-fn with(resource: &Resource, gates: &Gates) -> &'static Strategy {
+pub(crate) fn with(resource: &Resource, gates: &Gates) -> &'static Strategy {
     of(resource).with(|feature| gates.enabled(feature))
 }
 
 /// Converts an object to the version that its strategy is written for.
-fn for_rules<'a>(resource: &Resource, object: &'a Value) -> Cow<'a, Value> {
+pub(crate) fn for_rules<'a>(resource: &Resource, object: &'a Value) -> Cow<'a, Value> {
     let (group, version) = (&*resource.group, &*resource.version);
     let Some(to) = conversion::rules_version(group, version) else { return Cow::Borrowed(object) };
     let mut converted = object.clone();
@@ -96,7 +90,7 @@ fn reset_status(resource: &Resource, object: &mut Value) -> Result<(), Status> {
         return Ok(());
     }
     let mut probe = json!({});
-    crate::storage::codec::normalize(resource.object, &mut probe).map_err(Status::internal)?;
+    crate::store_format::codec::normalize(resource.object, &mut probe).map_err(Status::internal)?;
     kinds::defaults::apply(resource.object, &mut probe);
     if let Some(status) = probe.get_mut("status") {
         object["status"] = status.take();
@@ -164,97 +158,6 @@ fn changed(new: &Value, old: &Value) -> bool {
     let counts = |key: &&Text| !matches!(key.as_str(), "metadata" | "status" | "kind" | "apiVersion");
     new.keys().filter(counts).count() != old.keys().filter(counts).count()
         || new.iter().filter(|(key, _)| counts(key)).any(|(key, value)| old.get(key) != Some(value))
-}
-
-/// Validates a new object.
-pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) -> ErrorList {
-    let strategy = with(resource, &server.gates);
-    let mut errors = ErrorList::new();
-    validate_meta::validate(resource, object, strategy.name, &mut errors);
-    if let Some(custom) = crd::of(resource) {
-        custom.validate(object, &server.metrics.rules, &mut errors);
-    }
-    (strategy.validate)(&for_rules(resource, object), &mut errors);
-    errors
-}
-
-/// Validates an update. For `passed`, see [`ErrorList::unless_passed`].
-pub fn validate_update(
-    (resource, subresource): (&Resource, &str),
-    server: &ApiServer,
-    new: &Value,
-    old: &Value,
-    passed: Option<Value>,
-    warnings: &Warnings,
-) -> ErrorList {
-    let strategy = with(resource, &server.gates);
-    let mut errors = ErrorList::new();
-    errors.passed = passed;
-    // The name was validated on create, under the rules of that time.
-    validate_meta::validate(resource, new, |_, _| Vec::new(), &mut errors);
-    validate_meta::validate_update(new, old, &mut errors);
-    if let Some(custom) = crd::of(resource) {
-        let tolerated = custom.validate_update(new, old, subresource, &server.metrics.rules, &mut errors);
-        tolerated.into_iter().for_each(|warning| warnings.add(warning));
-    }
-    let (new, old) = (for_rules(resource, new), for_rules(resource, old));
-    (strategy.validate_update)(&new, &old, subresource, &mut errors);
-    errors
-}
-
-/// Collects the warnings for a new object.
-pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value, all: &Warnings) {
-    if crd::of(resource).is_some() {
-        finalizers(object, None, all);
-    }
-    for warning in (of(resource).warnings)(&for_rules(resource, object), None, subresource) {
-        all.add(warning);
-    }
-}
-
-/// Collects the warnings for an update, reusing those of an `earlier` one if their input is unchanged. The
-/// result is `earlier` for the next call.
-pub fn warnings_of_update(
-    (resource, subresource): (&Resource, &str),
-    new: &Value,
-    old: &Value,
-    earlier: Option<Arc<Warned>>,
-    all: &Warnings,
-) -> Option<Arc<Warned>> {
-    if crd::of(resource).is_some() {
-        finalizers(new, Some(old), all);
-    }
-    let strategy = of(resource);
-    let (new, old) = (for_rules(resource, new), for_rules(resource, old));
-    let texts = || (strategy.warnings)(&new, Some(&*old), subresource);
-    let Some(part) = (strategy.warned_of)(&new, &old, subresource) else {
-        texts().into_iter().for_each(|text| all.add(text));
-        return None;
-    };
-    let earlier = earlier.filter(|earlier| earlier.of == *part);
-    debug_assert!(
-        earlier.iter().all(|earlier| earlier.texts == texts()),
-        "the warnings depend on more than the cached part"
-    );
-    let warned = earlier.unwrap_or_else(|| Arc::new(Warned { of: part.clone(), texts: texts() }));
-    warned.texts.iter().for_each(|text| all.add(text.as_str()));
-    Some(warned)
-}
-
-/// Warns about finalizers without a domain, which custom resources allow.
-fn finalizers(new: &Value, old: Option<&Value>, warnings: &Warnings) {
-    let before: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect();
-    for finalizer in meta::finalizers(new).into_iter().filter(|finalizer| !before.contains(finalizer)) {
-        let standard =
-            matches!(finalizer, "kubernetes") || [meta::FOREGROUND, meta::ORPHAN].contains(&finalizer);
-        if !finalizer.contains('/') && !standard {
-            let path = if finalizer.contains('.') { " including a path (/)" } else { "" };
-            warnings.add(format!(
-                "metadata.finalizers: {finalizer:?}: prefer a domain-qualified finalizer name{path} to avoid accidental \
-                 conflicts with other finalizer writers"
-            ));
-        }
-    }
 }
 
 pub fn allow_create_on_update(resource: &Resource) -> bool {

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use kinds::strategy::GarbageCollection;
 use tree::{List, Map, Text, Value, json};
 
+use crate::meta;
 use crate::options::DeleteOptions;
 
 pub use kinds::object_meta::{FOREGROUND, ORPHAN};
@@ -386,6 +387,18 @@ pub fn same_but_version(object: &Value, old: &Value) -> bool {
         rest(m) == rest(n)
             && m.iter().filter(|(k, _)| *k != "resourceVersion").all(|(k, v)| n.get(k) == Some(v))
     })
+}
+
+/// Whether only owner references and finalizers change, which the garbage collector must be able to do.
+pub fn only_owners_change(new: &Value, old: &Value) -> bool {
+    let rest = |object: &Value| {
+        let mut object = object.clone();
+        for field in ["ownerReferences", "finalizers", "managedFields"] {
+            meta::set(&mut object, field, None);
+        }
+        object
+    };
+    rest(new) == rest(old)
 }
 
 #[cfg(test)]

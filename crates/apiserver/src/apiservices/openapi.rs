@@ -2,8 +2,10 @@
 //! only listed in the index and proxied, while their v2 documents are merged into the cluster's. For a server
 //! without v3, a v3 document is converted from its v2.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
 
 use bytes::Bytes;
 use etcd::Store;
@@ -11,9 +13,10 @@ use serde::de::Error as _;
 use sha2::{Digest as _, Sha256};
 use tree::{Map, Value, json};
 
-use super::registration::name_of;
-use super::service::group_version;
-use super::{Aggregator, Service};
+use super::{
+    Aggregator, Service,
+    service::{group_version, name_of},
+};
 
 const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
@@ -40,7 +43,7 @@ pub(crate) struct Merged(Mutex<Arc<Specification>>);
 
 impl Specification {
     /// Keeps the paths with this prefix, and the definitions that they reach.
-    pub(super) fn read(text: &[u8], prefix: &str) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(text: &[u8], prefix: &str) -> Result<Self, serde_json::Error> {
         let mut document =
             apimachinery::codec::json::parse_within(text, MEMORY).map_err(serde_json::Error::custom)?;
         let mut take = |key: &str| match document.get_mut(key).map(Value::take) {

@@ -17,13 +17,12 @@ use etcd::{Batch, Event, KeyValue};
 use tokio::time::Instant;
 use tree::{Value, json};
 
-use super::{Custom, definition::Conversion, object, of};
-use crate::apart;
+use super::ApiServer;
+use crate::crd::{Custom, needs_webhook, object, webhook_of};
 use crate::flights::Errands;
 use crate::metrics::conversions::Failure;
-use crate::registry::meta;
-use crate::server::ApiServer;
 use crate::webhook::{Limits, credentials::Credentials};
+use crate::{apart, meta};
 
 /// Timeout and response size limit of a conversion.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
@@ -35,20 +34,6 @@ const FULL: usize = 1 << 20;
 /// In-flight conversions, keyed by [`Custom::tag`] and the objects' revisions and values. All watchers need
 /// the same event at the same time.
 pub(crate) type Conversions = Errands<(u64, Vec<(i64, Bytes)>), Result<Vec<Arc<KeyValue>>, Status>>;
-
-/// The custom resource and its conversion webhook, if it has one.
-fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
-    let custom = of(resource)?;
-    match &custom.definition.conversion {
-        Conversion::Webhook(webhook) => Some((custom, webhook)),
-        Conversion::None => None,
-    }
-}
-
-/// Whether stored objects of a resource may need a conversion webhook.
-pub fn needs_webhook(resource: &Resource) -> bool {
-    webhook_of(resource).is_some()
-}
 
 impl ApiServer {
     /// Converts a stored object to the resource's version.

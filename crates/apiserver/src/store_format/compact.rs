@@ -16,7 +16,7 @@ fn find(json: &[u8], mut at: usize, wanted: &[u8]) -> Option<usize> {
 }
 
 /// The range of the digits of `metadata.resourceVersion`. `from` is inside the object, before `metadata`.
-pub(super) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
+pub(crate) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
     let metadata = find(json, from, b"metadata")?;
     let version = find(json, metadata + 1, b"resourceVersion")?;
     let end = skip(json, version)?;
@@ -24,7 +24,7 @@ pub(super) fn version_in(json: &[u8], from: usize) -> Option<Range<usize>> {
 }
 
 /// The range of the value of `metadata`; empty if there is none.
-pub(super) fn metadata_in(json: &[u8], from: usize) -> Range<usize> {
+pub(crate) fn metadata_in(json: &[u8], from: usize) -> Range<usize> {
     let found = find(json, from, b"metadata").and_then(|start| Some(start..skip(json, start)?));
     found.unwrap_or(0..0)
 }
@@ -43,7 +43,7 @@ fn skip_comma(json: &[u8], at: usize) -> Option<usize> {
 }
 
 /// The labels of an object that is stored as JSON, in stored order. Keys and values of labels need no escapes.
-pub(super) fn labels(json: &[u8]) -> Vec<(&str, &str)> {
+pub(crate) fn labels(json: &[u8]) -> Vec<(&str, &str)> {
     let mut all = Vec::new();
     let place = || find(json, find(json, 1, b"metadata")? + 1, b"labels");
     let Some(start) = place().filter(|at| json.get(*at) == Some(&b'{')) else { return all };

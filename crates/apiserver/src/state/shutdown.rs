@@ -19,10 +19,9 @@ use http::{HeaderValue, Response, header};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::Peer;
 use crate::body::Body;
 use crate::negotiation::Output;
-use crate::request::RequestInfo;
+use crate::request::{Peer, RequestInfo};
 use crate::response;
 
 /// The longest interval between closing two watches, so that a few watches do not use the whole grace period.
@@ -32,7 +31,7 @@ const PROBES: [&str; 4] = ["/healthz", "/livez", "/metrics", "/readyz"];
 
 pub(crate) struct Ending {
     grace: Duration,
-    pub(super) sends_retry_after: bool,
+    pub(crate) sends_retry_after: bool,
     /// Tracked only if there is a grace period.
     watches: TaskTracker,
     /// Set when shutdown begins.
@@ -46,7 +45,7 @@ struct Pace {
 }
 
 impl Ending {
-    pub(super) fn new(grace: Duration, sends_retry_after: bool) -> Arc<Self> {
+    pub(crate) fn new(grace: Duration, sends_retry_after: bool) -> Arc<Self> {
         Arc::new(Self { grace, sends_retry_after, watches: TaskTracker::new(), pace: OnceLock::new() })
     }
 
@@ -60,7 +59,7 @@ impl Ending {
     }
 
     /// Must be called before the watches are cancelled. Only the first call has an effect.
-    pub(super) fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.pace.get_or_init(|| {
             let count = u32::try_from(self.watches.len()).unwrap_or(u32::MAX).max(1);
             let step = (self.grace / count).min(LONGEST_STEP);
@@ -78,14 +77,14 @@ impl Ending {
 
     /// Waits until every watch is closed, but no longer than the grace period, since a client may not be
     /// reading.
-    pub(super) async fn watches_are_over(&self) {
+    pub(crate) async fn watches_are_over(&self) {
         if let Some(pace) = self.pace.get() {
             let _ = timeout_at(pace.began + self.grace, self.watches.wait()).await;
         }
     }
 
     /// The rejection for a request that arrives during shutdown, if it is rejected.
-    pub(super) fn refusal(&self, peer: &Peer, info: &RequestInfo) -> Option<Response<Body>> {
+    pub(crate) fn refusal(&self, peer: &Peer, info: &RequestInfo) -> Option<Response<Body>> {
         self.pace.get()?;
         // A loopback request may be part of a request in flight.
         let is_spared =

@@ -5,7 +5,7 @@ use apimachinery::schema::TypeId;
 use tree::Value;
 
 use super::{codec, scan};
-use crate::registry::conversion::retired;
+use crate::conversion::retired;
 
 /// Decodes a message of an old version, with the type from [`retired::type_of`].
 pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
@@ -42,8 +42,9 @@ mod tests {
     use base64::{Engine, engine::general_purpose::STANDARD};
     use tree::{Value, json};
 
-    use crate::registry::conversion::retired::{CLASSES, ROLES, SLICES};
-    use crate::storage::{codec, decode};
+    use crate::conversion::retired::{CLASSES, ROLES, SLICES};
+    use crate::storage::decode;
+    use crate::store_format::codec;
 
     /// Stores an object with this spec in that version, and reads it as `v1`.
     fn read(api_version: &str, plural: &str, spec: Value) -> Option<Value> {

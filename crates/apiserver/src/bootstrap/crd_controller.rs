@@ -18,18 +18,14 @@ use http::Method;
 use tree::Value;
 
 use crate::options::DeleteOptions;
-use crate::registry::{
-    deletion::AT_ONCE,
-    generic::{Scope, Warnings},
-    meta,
-    owners_versions::Versions,
-};
+use crate::registry::{definition::FINALIZER, deletion::AT_ONCE};
 use crate::request::UserInfo;
-use crate::server::ApiServer;
-use crate::storage;
-
-/// The finalizer that keeps a CRD until its objects are deleted.
-pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+use crate::state::{
+    ApiServer,
+    manager_conversions::Versions,
+    scope::{Scope, Warnings},
+};
+use crate::{meta, storage};
 
 /// Delay before a retry.
 const RETRY: Duration = Duration::from_secs(1);

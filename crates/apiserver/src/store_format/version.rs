@@ -1,12 +1,14 @@
 //! Converts a stored object, in protobuf or JSON, from the version that it was written in to the requested
 //! one.
 
-use apimachinery::gvk;
-use apimachinery::schema::{Resource, Storage as Location, TypeId};
+use apimachinery::{
+    gvk,
+    schema::{Resource, Storage as Location, TypeId},
+};
 use tree::Value;
 
 use super::{codec, retired};
-use crate::registry::{conversion, strategy};
+use crate::conversion;
 
 /// The version that an object was written in.
 pub struct Written<'a> {
@@ -61,7 +63,7 @@ impl<'a> Written<'a> {
     /// Converts a value of this version to the resource's version. As upstream, it first gets the defaults of
     /// its own version, since an absent field may mean something else in another.
     pub fn shown_as(&self, resource: &Resource, mut object: Value) -> Result<Value, String> {
-        if let Some(complete) = strategy::of(resource).complete {
+        if let Some(complete) = kinds::strategy(&resource.group, &resource.kind).complete {
             complete(&mut object);
         }
         if let Some(defaults) = self.defaults {

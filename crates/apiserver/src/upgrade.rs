@@ -1,8 +1,10 @@
 //! A client's connection after an HTTP upgrade.
 
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use http::Extensions;
 use hyper::upgrade::{OnUpgrade, Upgraded};

@@ -4,9 +4,11 @@
 //! Corten reads those as they are, and writes protobuf in `v1`, which upstream also reads. Other kinds are
 //! JSON in clusters that started on etcd 2, or were configured to store JSON.
 
-use apimachinery::codec::json;
-use apimachinery::managed_fields;
-use apimachinery::schema::{Resource, Storage as Location};
+use apimachinery::{
+    codec::json,
+    managed_fields,
+    schema::{Resource, Storage as Location},
+};
 use tree::{Value, json};
 
 use super::{codec, version::Written};

@@ -2,8 +2,10 @@
 //! stored request may predate those fields.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kinds::certificates::signers::{Asked, KUBELET_CLIENT, LEGACY, SERVING, fault};
-use kinds::check::{items, text};
+use kinds::{
+    certificates::signers::{Asked, KUBELET_CLIENT, LEGACY, SERVING, fault},
+    check::{items, text},
+};
 use tree::{Value, json};
 
 /// Applies the `v1beta1` defaults to a stored request.

@@ -9,8 +9,7 @@ use apimachinery::{
 };
 use tree::{Value, json};
 
-use super::meta;
-use crate::crd;
+use crate::{crd, meta};
 
 /// Sentinel for a custom object without replicas, to detect a patch that does not set them either.
 const UNSAID: i64 = i32::MIN as i64;

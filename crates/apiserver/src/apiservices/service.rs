@@ -1,8 +1,10 @@
 //! The aggregator's view of an APIService, and the order of groups and versions in discovery. Pure.
 
-use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BTreeMap,
+    sync::LazyLock,
+};
 
 use tree::Value;
 
@@ -225,6 +227,14 @@ fn parts_of(version: &str) -> Option<(u8, u64, u64)> {
         }
     }
     rest.is_empty().then_some((2, major, 0))
+}
+
+/// A group and a version.
+pub type GroupVersion = (String, String);
+
+/// The name of the APIService of a group and version.
+pub fn name_of(group: &str, version: &str) -> String {
+    format!("{version}.{group}")
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! Decides which built-in resources are served: the stable versions, as modified by `--runtime-config`
 //! (upstream's `apiserver/pkg/server/resourceconfig`).
 
-use apimachinery::gvk;
-use apimachinery::schema::Resource;
+use apimachinery::{gvk, schema::Resource};
 
-use super::features::{Gates, boolean};
+use crate::feature_gates::{Gates, boolean};
 
 /// Resources that exist only while a feature is on, whatever their version (upstream's
 /// `registry/*/rest/storage_*.go`).

@@ -36,7 +36,7 @@ pub fn prefix(resource: &Resource, namespace: &str) -> Result<Bytes, Status> {
 }
 
 /// The prefix, with capacity for exactly `more` further bytes. The store keeps a key's allocation as it is.
-pub(super) fn prefix_string(resource: &Resource, namespace: &str, more: usize) -> Result<String, Status> {
+pub(crate) fn prefix_string(resource: &Resource, namespace: &str, more: usize) -> Result<String, Status> {
     let at = resource.storage.as_ref().ok_or_else(|| Status::internal("this resource is not stored"))?;
     let inner = if resource.namespaced && !namespace.is_empty() { namespace.len() + 1 } else { 0 };
     let mut key = String::with_capacity(ROOT.len() + at.prefix.len() + 2 + inner + more);

@@ -1,0 +1,140 @@
+//! The state that all requests share, and the context of one write.
+//!
+//! [`ApiServer`] holds the storage, the authenticator, the admission chain and the other long-lived parts.
+//! `server` builds it and implements the request pipeline on it. [`scope::Scope`] describes one write, and
+//! `registry` implements the write path on it.
+
+mod access;
+pub(crate) mod conversion_webhook;
+pub(crate) mod identity;
+pub(crate) mod kubelet_stats;
+pub(crate) mod loopback;
+pub mod manager_conversions;
+pub(crate) mod openapi_cache;
+pub mod scope;
+pub(crate) mod shutdown;
+pub(crate) mod store_health;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use apimachinery::{
+    clock::{Clock, Entropy},
+    schema::ResourceRef,
+};
+use client::LeaderConfig;
+use tokio_util::sync::CancellationToken;
+
+use crate::allocator::{Allocators, Cidr};
+use crate::apiservices::peers::Peers;
+use crate::connection::{Address, egress::Egress};
+use crate::proxy::Backend;
+use crate::runtime_config::Served;
+use crate::storage::Storage;
+use crate::{admission, audit, authentication, authorization};
+
+/// The API server. Cheap to call from many tasks; built once.
+pub struct ApiServer {
+    pub storage: Storage,
+    pub clock: Arc<dyn Clock>,
+    pub(crate) started: jiff::Timestamp,
+    pub entropy: Arc<dyn Entropy>,
+    pub authenticator: authentication::Authenticator,
+    pub authorizer: Arc<authorization::Authorizer>,
+    pub admission: admission::Chain,
+    pub issuer: Option<Arc<authentication::service_account::Issuer>>,
+    pub allocators: Arc<Allocators>,
+    pub kubelets: Backend,
+    /// Cancelled on shutdown, which ends all watches.
+    pub shutdown: CancellationToken,
+    pub(crate) ending: Arc<shutdown::Ending>,
+    /// Set once the bootstrap objects exist.
+    pub ready: AtomicBool,
+    /// This process's holder identity in its Lease. Locked while the Lease is written, so that no renewal
+    /// undoes its deletion.
+    pub(crate) lease_holder: tokio::sync::Mutex<String>,
+    /// Whether this server has written its port to the `kubernetes` Service, which it does once.
+    pub(crate) has_told_its_port: AtomicBool,
+    /// The server has not published its storage versions yet (`bootstrap::storage_versions`).
+    pub(crate) owes_versions: AtomicBool,
+    /// Set when shutdown begins. `/readyz` then fails, but requests are still served.
+    pub terminating: AtomicBool,
+    /// The post-start hooks of `bootstrap::run` that have finished.
+    pub(crate) hooks: Mutex<BTreeSet<String>>,
+    pub flow: crate::flowcontrol::FlowControl,
+    pub(crate) audit_ids: audit::ids::AuditIds,
+    pub(crate) auditor: Option<Arc<audit::Auditor>>,
+    pub settings: Settings,
+    pub metrics: crate::metrics::Metrics,
+    pub served: Served,
+    pub gates: crate::feature_gates::Gates,
+    pub openapi: openapi_cache::Documents,
+    /// Routes requests to extension servers.
+    pub aggregator: crate::apiservices::Aggregator,
+    /// The peer API servers, if proxying to them is enabled.
+    pub peers: Option<Peers>,
+    /// The cached kubelet statistics.
+    pub scrapes: kubelet_stats::Scrapes,
+    /// The custom resources.
+    pub catalog: crate::crd::Catalog,
+    /// Calls webhooks.
+    pub webhooks: crate::webhook::Client,
+    pub(crate) conversions: conversion_webhook::Conversions,
+}
+
+/// The plain values of [`Config`].
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub service_cidrs: Vec<Cidr>,
+    pub advertise: Option<(IpAddr, u16)>,
+    /// The address at which peers reach this server; `None` if it is not published.
+    pub peer_address: Option<Address>,
+    pub kubelet_address_types: Vec<String>,
+    pub kubelet_port: u16,
+    pub event_ttl: Duration,
+    pub request_timeout: Duration,
+    pub min_watch: Duration,
+    pub max_body: usize,
+    pub coordinator: LeaderConfig,
+    pub livez_grace: Duration,
+    pub jwks_uri: Option<String>,
+    pub headers: crate::browser_headers::Extra,
+    pub allow_privileged: bool,
+    pub hostname: String,
+    pub publish_endpoints: bool,
+    pub goaway_chance: f64,
+    pub compaction: Duration,
+    pub egress: Egress,
+    pub whole: bool,
+    pub flags: BTreeMap<String, String>,
+}
+
+impl ApiServer {
+    /// Everything that is served, built-in kinds first.
+    pub fn resources(&self) -> Vec<ResourceRef> {
+        let custom = self.catalog.all().into_iter().map(ResourceRef::Custom);
+        self.served.iter().map(ResourceRef::from).chain(custom).collect()
+    }
+
+    /// Makes `/readyz` fail, so that load balancers stop sending requests. Requests are still served.
+    pub fn begin_shutdown(&self) {
+        self.terminating.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn finish_hooks(&self, names: impl Iterator<Item = &'static str>) {
+        let mut hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
+        hooks.extend(names.map(str::to_owned));
+    }
+
+    /// Whether a post-start hook has finished.
+    pub(crate) fn hook_is_finished(&self, name: &str) -> bool {
+        self.hooks.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
+    }
+}
