@@ -64,7 +64,8 @@ impl Options<'_> {
         }
     }
 
-    /// `CreateOptions`, `UpdateOptions` (of a patch, too) or `DeleteOptions` of `meta.k8s.io/v1`; `Null` for none.
+    /// `CreateOptions`, `UpdateOptions` (of a patch, too) or `DeleteOptions` of `meta.k8s.io/v1`; `Null` for
+    /// none.
     pub fn describe(self, operation: Operation) -> tree::Value {
         match self {
             Options::Write(options) => options.describe(match operation {

@@ -21,12 +21,12 @@ const ALLOWED: [(header::HeaderName, &str); 4] = [
 
 /// The CORS and HSTS settings for all responses.
 #[derive(Clone, Debug, Default)]
-pub struct Extra {
+pub struct BrowserHeaders {
     origins: Vec<regex::Regex>,
     strict_transport: Option<HeaderValue>,
 }
 
-impl Extra {
+impl BrowserHeaders {
     /// Parses the regular expressions of `--cors-allowed-origins`, and
     /// `--strict-transport-security-directives`.
     ///
@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn origins() {
-        let extra = Extra::new(&strings(&[r"//example\.com(:|$)", r"^https://.*\.corp$"]), &[]).unwrap();
+        let extra =
+            BrowserHeaders::new(&strings(&[r"//example\.com(:|$)", r"^https://.*\.corp$"]), &[]).unwrap();
         for (origin, allowed) in [
             ("https://example.com", true),
             ("http://example.com:8080", true),
@@ -130,7 +131,7 @@ mod tests {
             ("^https://example.com", ""),
             ("//(", "invalid regular expression"),
         ] {
-            match Extra::new(&strings(&[origin]), &[]) {
+            match BrowserHeaders::new(&strings(&[origin]), &[]) {
                 Err(text) => assert!(!why.is_empty() && text.contains(why), "{origin}: {text}"),
                 Ok(_) => assert_eq!(why, "", "{origin}"),
             }
@@ -146,7 +147,7 @@ mod tests {
             (&["max-age=1=2"][..], Err("allowed values")),
             (&[" "][..], Err("empty value")),
         ] {
-            match (Extra::new(&[], &strings(directives)), expect) {
+            match (BrowserHeaders::new(&[], &strings(directives)), expect) {
                 (Ok(extra), Ok(expect)) => {
                     let mut answer = HeaderMap::new();
                     extra.add(None, &mut answer);

@@ -15,7 +15,7 @@ pub(crate) const GROUP: &str = "apiserver.config.k8s.io";
 /// # Errors
 /// If the text is invalid or of another kind.
 pub(crate) fn document(text: &str, group: &str, kind: &str, versions: &[&str]) -> Result<Value, String> {
-    let mut value = crate::config_file::parse(text)?;
+    let mut value = parse(text)?;
     let object = value.as_object_mut().ok_or_else(|| format!("expected {kind}"))?;
     let mut take = |key: &str| match object.remove(key) {
         Some(Value::String(text)) => text,

@@ -1,5 +1,5 @@
-//! The `continue` token of lists, in upstream's format (`apiserver/pkg/storage/continue.go`): base64url without
-//! padding of `{"v":"meta.k8s.io/v1","rv":…,"start":"…"}`.
+//! The `continue` token of lists, in upstream's format (`apiserver/pkg/storage/continue.go`): base64url
+//! without padding of `{"v":"meta.k8s.io/v1","rv":…,"start":"…"}`.
 
 use apimachinery::status::Status;
 use base64::{
@@ -31,7 +31,7 @@ struct Token {
 
 /// A decoded token: the next key, relative to the list's prefix, and the list's revision (-1 for the latest).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Continue {
+pub struct ContinuePosition {
     pub start: String,
     pub revision: i64,
 }
@@ -49,7 +49,7 @@ pub fn encode(start: &str, revision: i64) -> String {
 
 /// # Errors
 /// 400, in upstream's wording.
-pub fn decode(text: &str) -> Result<Continue, Status> {
+pub fn decode(text: &str) -> Result<ContinuePosition, Status> {
     let bad =
         |why: &str| Status::bad_request(format!("invalid continue token: continue key is not valid{why}"));
     let bytes = LENIENT.decode(text).map_err(|e| bad(&format!(": {e}")))?;
@@ -73,7 +73,7 @@ pub fn decode(text: &str) -> Result<Continue, Status> {
     if !clean {
         return Err(bad(&format!(": {}", token.start)));
     }
-    Ok(Continue { start: relative.to_owned(), revision: token.rv })
+    Ok(ContinuePosition { start: relative.to_owned(), revision: token.rv })
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
     fn tokens() {
         let token = encode_after("ns/a", 7);
         let decoded = decode(&token).unwrap();
-        assert_eq!(decoded, Continue { start: "ns/a\0".into(), revision: 7 });
+        assert_eq!(decoded, ContinuePosition { start: "ns/a\0".into(), revision: 7 });
         let raw = |json: &str| URL_SAFE_NO_PAD.encode(json);
         for bad in [
             "!".to_owned(),

@@ -7,7 +7,7 @@ use http::{HeaderValue, Response, header};
 
 use crate::body::Body;
 use crate::request::{Query, RequestInfo};
-use crate::state::{ApiServer, store_health::etcd};
+use crate::state::{ApiServer, store_health};
 use crate::{bootstrap, response};
 
 /// A health check, which returns the reason if it fails.
@@ -24,7 +24,7 @@ async fn etcd_is_heard(server: &ApiServer) -> Result<(), String> {
     tokio::select! {
         biased;
         Ok(()) = store.wait_for(store.revision() + 1) => Ok(()),
-        answer = etcd(server) => answer,
+        answer = store_health::check(server) => answer,
     }
 }
 
@@ -36,7 +36,7 @@ fn informers(server: &ApiServer) -> Result<(), String> {
 }
 
 fn kms(server: &ApiServer) -> Result<(), String> {
-    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.plugins_are_well())
+    server.storage.encryption.as_ref().map_or(Ok(()), |encryption| encryption.check_plugins())
 }
 
 fn shutdown(server: &ApiServer) -> Result<(), String> {
@@ -118,7 +118,7 @@ pub async fn handle(server: &ApiServer, info: &RequestInfo, query: &Query) -> Op
     let etcd = match root {
         _ if !is_asked("etcd") && !is_asked("etcd-readiness") => Ok(()),
         "livez" => etcd_is_heard(server).await,
-        _ => etcd(server).await,
+        _ => store_health::check(server).await,
     };
     if name.is_empty() {
         return Some(all(server, root, &names, query, &etcd));

@@ -1,23 +1,47 @@
-//! The API server: one resource engine for all kinds, over the store.
+//! The Kubernetes API server (upstream's kube-apiserver, with apiextensions and the aggregator): one resource
+//! engine for all kinds, built-in and custom.
 //!
-//! Start at [`crate::state::ApiServer::handle`]: a request goes through plain calls in a visible order, authenticate →
-//! authorize → dispatch → handler. `handlers` has one file per verb, [`registry::generic`] is the write path of
-//! every kind, [`registry`] the rules that need storage, [`storage`] the keys, bytes and encodings, [`proxy`] the
-//! way to the nodes.
+//! Start at [`server::ApiServer::handle`]. A request passes through plain function calls:
 //!
 //! ```text
-//! connections (server::serve) ─┐
-//! in-process transport ────────┴─ ApiServer::handle ─ authentication ─ authorization ─ handlers ─┬─ storage (reads)
-//!                                                                                               └─ registry ─ admission,
-//!                                                                                                  kinds, storage (writes)
+//! listener (server::serve) ─┐
+//! in-process transport ─────┴─ authentication ─ flowcontrol ─ authorization ─ handlers ─┬─ storage (reads)
+//!                                                                                       └─ registry (writes)
 //! ```
 //!
-//! **Invariants.** No `match` on a kind outside [`registry`], but in admission plugins and authorizers.
-//! Nothing answers from a revision that is not durable:
-//! the store shows no other. GET, LIST and watches of plain JSON are put together from bytes; a `Value` is made
-//! only to write, to convert, or to print a table.
+//! `handlers` has one file per verb. [`registry::generic`] is the write path of every kind: it runs admission
+//! and the kind's strategy, and writes through [`storage`]. Rules that need no storage are in crate `kinds`,
+//! and the store itself is crate `etcd`.
 //!
-//! Not here: rules of a kind that need no storage (crate `kinds`), the store itself (crate `etcd`).
+//! # Layers
+//!
+//! From top to bottom. A module imports only the modules listed after it, except that `state` holds the
+//! admission chain and so imports `admission`.
+//!
+//! - server: `server`
+//! - endpoints: `discovery`, `zpages`, `health`, `openapi`, `handlers`, `streaming`
+//! - controllers: `bootstrap`, `aggregator`, `metrics_api`
+//! - engine: `registry`, `admission`, `state`
+//! - services: `apiservices`, `flowcontrol`, `webhook`, `proxy`, `upgrade`, `audit`, `authentication`,
+//!   `authorization`
+//! - storage: `storage`, `strategy`, `scale`, `crd`, `encryption`, `allocator`
+//! - plumbing: `metrics`, `remote`, `connection`, `response`, `store_format`, `conversion`, `meta`
+//! - basics: `negotiation`, `admission_attributes`, `options`, `continue_token`, `request`, `runtime_config`,
+//!   `feature_gates`, `browser_headers`, `config_file`, `synced_revision`, `single_flight`, `body`
+//!
+//! Some method calls go upward without an import. The server's own requests re-enter the pipeline through
+//! `ApiServer::call`, and admission calls methods that `registry` implements on `Scope`.
+//!
+//! # Invariants
+//!
+//! - No code matches on a kind outside [`registry`], [`conversion`], [`store_format`], admission plugins and
+//!   authorizers. The engine knows only the protocol's kinds: Status, Scale, the options, and the Namespace in
+//!   a path.
+//! - No response comes from a revision that is not durable, because the store exposes no other.
+//! - GET, LIST and watches in plain JSON are assembled from cached bytes. A `Value` is built only to write, to
+//!   convert, or to print a table.
+//! - What is checked is what is executed: each input has one parser (`kinds::certificates::request_der`,
+//!   `proxy_subresource::path`), and a request is forwarded as it was parsed.
 
 #![allow(
     clippy::result_large_err,
@@ -44,7 +68,6 @@ pub mod crd;
 pub mod discovery;
 pub mod encryption;
 pub mod feature_gates;
-mod flights;
 pub mod flowcontrol;
 mod handlers;
 pub mod health;
@@ -62,6 +85,7 @@ pub mod response;
 pub mod runtime_config;
 pub mod scale;
 pub mod server;
+mod single_flight;
 pub mod state;
 pub mod storage;
 pub mod store_format;
@@ -77,6 +101,6 @@ mod zpages;
 /// An awaited future enlarges its caller's future on every request, and boxing it inline still needs that
 /// much stack. Some futures are 10 KiB, for paths that few requests take.
 #[inline(never)]
-fn apart<F: Future>(make: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
+fn boxed_future<F: Future>(make: impl FnOnce() -> F) -> std::pin::Pin<Box<F>> {
     Box::pin(make())
 }

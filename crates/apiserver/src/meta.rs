@@ -254,7 +254,7 @@ pub fn bump_generation(object: &mut Value) {
 
 /// The result of the graceful step of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Graceful {
+pub enum GracefulDeletion {
     /// Not graceful: the object is removed unless it has finalizers.
     No,
     /// The object has been given its deletion timestamp and period; store it.
@@ -276,22 +276,22 @@ pub fn before_delete(
     options: &mut DeleteOptions,
     now: Timestamp,
     grace: Option<Grace>,
-) -> Graceful {
+) -> GracefulDeletion {
     if options.grace_period_seconds.is_some_and(|s| s < 0) {
         options.grace_period_seconds = Some(1);
     }
     if object["metadata"]["deletionGracePeriodSeconds"].as_i64().is_some_and(|s| s < 0) {
         set(object, "deletionGracePeriodSeconds", Some(json!(1)));
     }
-    let Some(grace) = grace else { return Graceful::No };
+    let Some(grace) = grace else { return GracefulDeletion::No };
     if is_being_deleted(object) {
         let current = object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
         if current == 0 {
-            return Graceful::No;
+            return GracefulDeletion::No;
         }
         let Some(wanted) = options.grace_period_seconds.filter(|wanted| *wanted < current) else {
             options.grace_period_seconds = Some(current);
-            return Graceful::Pending;
+            return GracefulDeletion::Pending;
         };
         // The period can only shrink. The deletion timestamp moves by the difference, but no earlier than one
         // second from now, unless the deletion is immediate.
@@ -310,7 +310,7 @@ pub fn before_delete(
         let end = Timestamp::from_second(end).unwrap_or(now);
         set(object, "deletionTimestamp", Some(time(end)));
         set(object, "deletionGracePeriodSeconds", Some(json!(period)));
-        return Graceful::Update;
+        return GracefulDeletion::Update;
     }
     let period = grace(object, options.grace_period_seconds);
     options.grace_period_seconds = Some(period);
@@ -318,7 +318,7 @@ pub fn before_delete(
     set(object, "deletionTimestamp", Some(time(end)));
     set(object, "deletionGracePeriodSeconds", Some(json!(period)));
     bump_generation(object);
-    Graceful::Update
+    GracefulDeletion::Update
 }
 
 /// Checks a deletion's preconditions against the current object.
@@ -390,7 +390,7 @@ pub fn same_but_version(object: &Value, old: &Value) -> bool {
 }
 
 /// Whether only owner references and finalizers change, which the garbage collector must be able to do.
-pub fn only_owners_change(new: &Value, old: &Value) -> bool {
+pub fn only_gc_fields_change(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         for field in ["ownerReferences", "finalizers", "managedFields"] {

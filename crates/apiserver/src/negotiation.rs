@@ -239,14 +239,14 @@ fn negotiate_among(accept: &str, fits: fn(Format, Transform) -> bool) -> Option<
 /// The clauses of an `Accept` header, the best first.
 pub(crate) fn ranked(accept: &str) -> impl Iterator<Item = &str> {
     /// A client can send a mebibyte of clauses, and they are parsed before authentication.
-    const MOST: usize = 64;
+    const MAX_CLAUSES: usize = 64;
     // Higher quality first, then the more specific type, then the client's order.
     let rank = |clause: &str| match media_type(clause).as_str() {
         "*/*" | "*" => 2,
         t if t.ends_with("/*") => 1,
         _ => 0,
     };
-    let clauses = accept.split(',').map(str::trim).filter(|clause| !clause.is_empty()).take(MOST);
+    let clauses = accept.split(',').map(str::trim).filter(|clause| !clause.is_empty()).take(MAX_CLAUSES);
     let mut clauses: Vec<(f32, u8, &str)> =
         clauses.map(|clause| (quality(clause), rank(clause), clause)).collect();
     clauses.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));

@@ -11,18 +11,18 @@ use http::{Request, Response, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use tree::Value;
 
-use crate::connection::Way;
+use crate::connection::EgressRoute;
 use crate::response::with_causes;
 
 /// Response size limit.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The number of attempts, and the delay before the first retry. Each further delay is 1.5 times the previous
 /// one (upstream's `apiserver/pkg/util/webhook`).
 const TRIES: u32 = 5;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// Limit on the requests in a chain of redirects, as in Go.
 const LONGEST_CHAIN: usize = 10;
-const LATE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
+const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -40,16 +40,17 @@ pub enum Error {
 impl Error {
     /// Whether the call timed out, here or at a gateway.
     pub fn is_late(&self) -> bool {
-        matches!(self, Self::Code(504, _)) || matches!(self, Self::Transport(text) if text.ends_with(LATE))
+        matches!(self, Self::Code(504, _))
+            || matches!(self, Self::Transport(text) if text.ends_with(TIMEOUT_MESSAGE))
     }
 }
 
 /// The CA bundle and egress route for servers that are given only as a URL.
 #[derive(Clone, Debug, Default)]
-pub struct Reach {
+pub struct ConnectOptions {
     /// The CA bundle in PEM; `None` uses the system roots.
     pub authorities: Option<String>,
-    pub way: Way,
+    pub way: EgressRoute,
 }
 
 /// A client for one URL of an external service.
@@ -58,7 +59,7 @@ pub struct Endpoint {
     url: String,
     path: Uri,
     /// Used to follow redirects.
-    reach: Reach,
+    reach: ConnectOptions,
     first_wait: Duration,
 }
 
@@ -67,16 +68,16 @@ impl Endpoint {
     ///
     /// # Errors
     /// The file, or a file that it names, is unreadable or invalid.
-    pub fn from_kubeconfig(file: &Path, way: &Way) -> Result<Self, Error> {
+    pub fn from_kubeconfig(file: &Path, way: &EgressRoute) -> Result<Self, Error> {
         let access =
             Access::from_kubeconfig(file, None).map_err(|e| Error::Configuration(with_causes(&e)))?;
-        let reach = Reach { authorities: None, way: way.clone() };
+        let reach = ConnectOptions { authorities: None, way: way.clone() };
         Self::new(Access { server: with_clean_path(&access.server), ..access }, reach)
     }
 
     /// # Errors
     /// The URL or the CA bundle is invalid.
-    pub fn of(url: &str, reach: &Reach) -> Result<Self, Error> {
+    pub fn of(url: &str, reach: &ConnectOptions) -> Result<Self, Error> {
         let certificate_authority =
             reach.authorities.as_ref().map(|pem| Secret::Inline(pem.as_bytes().to_vec()));
         // A realm's name may contain spaces and non-ASCII letters.
@@ -85,7 +86,7 @@ impl Endpoint {
         Self::new(Access { server, certificate_authority, ..Access::default() }, reach.clone())
     }
 
-    fn new(mut access: Access, reach: Reach) -> Result<Self, Error> {
+    fn new(mut access: Access, reach: ConnectOptions) -> Result<Self, Error> {
         let url = access.server.clone();
         let wrong = |e: &dyn std::fmt::Display| Error::Configuration(format!("{url:?} is not a URL: {e}"));
         let parsed: Uri = url.parse().map_err(|e| wrong(&e))?;
@@ -111,9 +112,9 @@ impl Endpoint {
     ///
     /// # Errors
     /// The request fails, or the status is not 200.
-    pub async fn get(&self, token: Option<&str>, patience: Duration) -> Result<Bytes, Error> {
-        let followed = tokio::time::timeout(patience, self.follow(token));
-        followed.await.map_err(|_| self.failed("Get", LATE))?
+    pub async fn get(&self, token: Option<&str>, time_limit: Duration) -> Result<Bytes, Error> {
+        let followed = tokio::time::timeout(time_limit, self.follow(token));
+        followed.await.map_err(|_| self.failed("Get", TIMEOUT_MESSAGE))?
     }
 
     async fn follow(&self, mut token: Option<&str>) -> Result<Bytes, Error> {
@@ -142,12 +143,13 @@ impl Endpoint {
         Err(self.failed("Get", "too many redirects"))
     }
 
-    /// Posts JSON and parses the JSON response, retrying transient failures. `patience` limits each attempt.
+    /// Posts JSON and parses the JSON response, retrying transient failures. `time_limit` limits each
+    /// attempt.
     ///
     /// # Errors
     /// The last failure.
-    pub async fn post(&self, body: &Value, patience: Duration) -> Result<Value, Error> {
-        let answer = self.post_while(may_pass, body.to_string().into(), patience).await?;
+    pub async fn post(&self, body: &Value, time_limit: Duration) -> Result<Value, Error> {
+        let answer = self.post_while(may_pass, body.to_string().into(), time_limit).await?;
         match serde_json::from_slice(&answer).map_err(|e| self.unreadable(e))? {
             answer @ (Value::Object(_) | Value::Null) => Ok(answer),
             // It would be mistaken for a response with no opinion.
@@ -162,33 +164,34 @@ impl Endpoint {
     pub async fn review<T: DeserializeOwned + Default>(
         &self,
         review: &Value,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<T, Error> {
-        let answer = self.post(review, patience).await?;
+        let answer = self.post(review, time_limit).await?;
         tree::from_value::<Option<T>>(&answer["status"])
             .map(Option::unwrap_or_default)
             .map_err(|e| self.unreadable(e))
     }
 
-    /// Posts JSON that must not be lost, retrying every failure except a rejection of the body. `patience`
+    /// Posts JSON that must not be lost, retrying every failure except a rejection of the body. `time_limit`
     /// limits each attempt.
     ///
     /// # Errors
     /// The last failure.
-    pub async fn deliver(&self, bytes: Bytes, patience: Duration) -> Result<Bytes, Error> {
-        self.post_while(|failure| !matches!(failure, Error::Code(400 | 413 | 422, _)), bytes, patience).await
+    pub async fn deliver(&self, bytes: Bytes, time_limit: Duration) -> Result<Bytes, Error> {
+        self.post_while(|failure| !matches!(failure, Error::Code(400 | 413 | 422, _)), bytes, time_limit)
+            .await
     }
 
     async fn post_while(
         &self,
         again: fn(&Error) -> bool,
         bytes: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, Error> {
         let (mut wait, mut further) = (self.first_wait, 1..TRIES);
         loop {
-            let tried = tokio::time::timeout(patience, self.try_post(&bytes, patience)).await;
-            match tried.unwrap_or_else(|_| Err(self.failed("Post", LATE))) {
+            let tried = tokio::time::timeout(time_limit, self.try_post(&bytes, time_limit)).await;
+            match tried.unwrap_or_else(|_| Err(self.failed("Post", TIMEOUT_MESSAGE))) {
                 Err(failure) if again(&failure) && further.next().is_some() => tokio::time::sleep(wait).await,
                 last => return last,
             }
@@ -197,8 +200,8 @@ impl Endpoint {
     }
 
     /// One attempt, which follows same-server redirects and honors `Retry-After`.
-    async fn try_post(&self, bytes: &Bytes, patience: Duration) -> Result<Bytes, Error> {
-        let (mut target, mut further) = (with_timeout(self.path.path(), patience), 1..LONGEST_CHAIN);
+    async fn try_post(&self, bytes: &Bytes, time_limit: Duration) -> Result<Bytes, Error> {
+        let (mut target, mut further) = (with_timeout(self.path.path(), time_limit), 1..LONGEST_CHAIN);
         let (scheme, authority) = split_origin(&self.url).0.split_once("://").unwrap_or_default();
         loop {
             let request = Request::post(target.as_str())
@@ -208,7 +211,7 @@ impl Endpoint {
             match (moved_to(&answer, scheme, authority), client::retry_after(&answer)) {
                 _ if answer.status().is_success() => return Ok(answer.into_body()),
                 (Some(place), _) if further.next().is_some() => target = place,
-                (_, Some(pause)) if pause < patience && further.next().is_some() => {
+                (_, Some(pause)) if pause < time_limit && further.next().is_some() => {
                     tokio::time::sleep(pause).await
                 }
                 _ => return Err(self.refused("Post", &answer)),
@@ -227,7 +230,7 @@ impl Endpoint {
                 request.header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT).body(body);
             let answer = self.transport.send(request.map_err(|e| self.failed(verb, &e.to_string()))?).await;
             let (head, body) = answer.map_err(|e| self.failed(verb, &with_causes(&e)))?.into_parts();
-            let body = crate::response::read(body, LARGEST).await;
+            let body = crate::response::read(body, MAX_RESPONSE_BYTES).await;
             Ok(Response::from_parts(head, body.map_err(|e| self.failed(verb, &e.message))?))
         })
     }
@@ -253,13 +256,13 @@ fn with_clean_path(url: &str) -> String {
     let url = url.split('?').next().unwrap_or_default();
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let Some((host, path)) = rest.split_once('/') else { return url.to_owned() };
-    format!("{scheme}://{host}/{}", crate::request::cleaned(path).trim_matches('/'))
+    format!("{scheme}://{host}/{}", crate::request::clean_path(path).trim_matches('/'))
 }
 
 /// Adds the `timeout` parameter that webhooks receive.
-fn with_timeout(path: &str, patience: Duration) -> String {
-    let patience = format_duration(i64::try_from(patience.as_nanos()).unwrap_or(i64::MAX));
-    format!("{path}?timeout={}", percent::encode(patience.as_bytes(), const { &percent::all_except(b".") }))
+fn with_timeout(path: &str, time_limit: Duration) -> String {
+    let time_limit = format_duration(i64::try_from(time_limit.as_nanos()).unwrap_or(i64::MAX));
+    format!("{path}?timeout={}", percent::encode(time_limit.as_bytes(), const { &percent::all_except(b".") }))
 }
 
 /// Splits a URL into its origin and the rest.
@@ -287,7 +290,7 @@ fn redirected(from: &str, location: &str) -> Option<String> {
         Some('/') => "",
         Some(_) => own.trim_end_matches(|letter| letter != '/'),
     };
-    Some(format!("{origin}{}{query}", crate::request::cleaned(&format!("/{base}{path}"))))
+    Some(format!("{origin}{}{query}", crate::request::clean_path(&format!("/{base}{path}"))))
 }
 
 /// Whether a failure is worth a retry.
@@ -348,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_path_is_escaped_once() {
-        let endpoint = Endpoint::of("http://h/a b%20ü?c=d", &Reach::default()).unwrap();
+        let endpoint = Endpoint::of("http://h/a b%20ü?c=d", &ConnectOptions::default()).unwrap();
         assert_eq!(endpoint.path.to_string(), "/a%20b%20%C3%BC?c=d");
     }
 
@@ -358,17 +361,17 @@ mod tests {
         for (given, expect) in [("", "/"), ("/", "/"), ("/audit/", "/audit"), ("//a//b/?c=/", "/a/b")] {
             std::fs::write(&file, format!("clusters:\n- cluster: {{server: 'http://h{given}'}}\n")).unwrap();
             assert_eq!(
-                Endpoint::from_kubeconfig(file.path(), &Way::Direct).unwrap().path.to_string(),
+                Endpoint::from_kubeconfig(file.path(), &EgressRoute::Direct).unwrap().path.to_string(),
                 expect
             );
         }
     }
 
-    type Story = Arc<Mutex<Vec<(u64, &'static str)>>>;
+    type ConnectionLog = Arc<Mutex<Vec<(u64, &'static str)>>>;
 
     /// An in-memory server that starts HTTP/2 and then responds to nothing, not even pings. Also returns the
     /// virtual times at which its connections opened and closed.
-    fn mute() -> (Endpoint, Story) {
+    fn mute() -> (Endpoint, ConnectionLog) {
         const NO_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let made = rcgen::generate_simple_self_signed(["h".to_owned()]).unwrap();
         let config = rustls::ServerConfig::builder_with_provider(crate::connection::trust::provider());
@@ -377,7 +380,7 @@ mod tests {
             config.with_single_cert(vec![made.cert.der().clone()], made.signing_key.into()).unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
-        let (begun, story) = (Instant::now(), Story::default());
+        let (begun, story) = (Instant::now(), ConnectionLog::default());
         let told = story.clone();
         let dial: client::Dial = Arc::new(move |_, _| {
             let ((near, far), told) = (tokio::io::duplex(1 << 16), told.clone());
@@ -395,7 +398,7 @@ mod tests {
         let certificate_authority = Some(Secret::Inline(made.cert.pem().into_bytes()));
         let access = Access { server: "https://h".into(), certificate_authority, ..Access::default() };
         let transport = HttpTransport::through(access.clone(), Some(dial)).unwrap();
-        (Endpoint { transport, ..Endpoint::new(access, Reach::default()).unwrap() }, story)
+        (Endpoint { transport, ..Endpoint::new(access, ConnectOptions::default()).unwrap() }, story)
     }
 
     /// `may_pass` recognizes this failure by hyper's message.
@@ -410,7 +413,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dead_connection_is_found_while_nobody_uses_it() {
+    async fn a_dead_idle_connection_is_detected() {
         let (endpoint, story) = mute();
         assert!(endpoint.post(&Value::Null, Duration::from_secs(1)).await.unwrap_err().is_late());
         tokio::time::sleep(Duration::from_secs(60)).await;

@@ -213,8 +213,8 @@ impl Query {
 /// What the transport knows about the client.
 #[derive(Clone, Debug)]
 pub enum Peer {
-    /// Over TLS. The certificates are what the client sent, leaf first, in DER and *not verified*: that is the
-    /// authenticator's part.
+    /// Over TLS. The certificates are what the client sent, leaf first, in DER and *not verified*: that is
+    /// the authenticator's part.
     Tls { address: SocketAddr, certificates: Arc<[Vec<u8>]> },
     /// An in-process client, with an identity from the wiring. Authorization and admission apply as usual.
     Identity(Arc<UserInfo>),
@@ -242,7 +242,7 @@ pub fn user_info(user: &UserInfo) -> Value {
 }
 
 /// Removes `.`, `..` and empty segments, but keeps a trailing slash.
-pub fn cleaned(path: &str) -> String {
+pub fn clean_path(path: &str) -> String {
     let mut kept = Vec::new();
     for segment in path.split('/') {
         match segment {

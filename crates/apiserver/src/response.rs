@@ -215,7 +215,7 @@ pub fn set_gzip(headers: &mut HeaderMap) {
 
 /// Character limits for all warnings of a response, and for each warning once that total is exceeded
 /// (upstream's `filters/warning.go`).
-const MOST_WARNED: usize = 4096;
+const MAX_WARNING_CHARS: usize = 4096;
 const LONGEST_WARNING: usize = 256;
 
 /// Adds one `Warning: 299 - "text"` header per warning. Warnings that are empty, contain control characters
@@ -224,13 +224,13 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
     let is_said = |warning: &&String| !warning.is_empty() && !has_control(warning);
     let warnings: Vec<&String> = warnings.iter().filter(is_said).collect();
     // Characters need counting only if there are too many bytes.
-    let is_short = warnings.iter().map(|warning| warning.len()).sum::<usize>() <= MOST_WARNED;
+    let is_short = warnings.iter().map(|warning| warning.len()).sum::<usize>() <= MAX_WARNING_CHARS;
     let length = |text: &str| if is_short { text.len() } else { text.chars().count() };
     let total: usize = warnings.iter().map(|warning| length(warning)).sum();
-    let longest = if total > MOST_WARNED { LONGEST_WARNING } else { MOST_WARNED };
+    let longest = if total > MAX_WARNING_CHARS { LONGEST_WARNING } else { MAX_WARNING_CHARS };
     let mut written = 0;
     for warning in warnings {
-        if written >= MOST_WARNED {
+        if written >= MAX_WARNING_CHARS {
             break;
         }
         let end = (warning.len() > longest).then(|| warning.char_indices().nth(longest)).flatten();
@@ -352,7 +352,7 @@ mod tests {
         let got: Vec<_> = headers.get_all("warning").iter().map(|v| v.to_str().unwrap()).collect();
         assert_eq!(got, [r#"299 - "unknown field \"spec.x\"""#]);
         let mut headers = HeaderMap::new();
-        add_warnings(&mut headers, &["ä\\ö".into(), "é".repeat(MOST_WARNED)]);
+        add_warnings(&mut headers, &["ä\\ö".into(), "é".repeat(MAX_WARNING_CHARS)]);
         let got: Vec<_> = headers.get_all("warning").iter().map(HeaderValue::as_bytes).collect();
         let cut = format!("299 - \"{}\"", "é".repeat(LONGEST_WARNING));
         assert_eq!(got, [r#"299 - "ä\\ö""#.as_bytes(), cut.as_bytes()]);

@@ -3,7 +3,7 @@
 
 use apimachinery::{gvk, schema::Resource};
 
-use crate::feature_gates::{Gates, boolean};
+use crate::feature_gates::{Gates, parse_bool};
 
 /// Resources that exist only while a feature is on, whatever their version (upstream's
 /// `registry/*/rest/storage_*.go`).
@@ -78,11 +78,11 @@ pub enum Error {
 
 /// The set of served resources, stored as overrides of the defaults. There are usually none.
 #[derive(Clone, Debug, Default)]
-pub struct Served {
+pub struct ServedResources {
     except: Vec<(&'static Resource, bool)>,
 }
 
-impl Served {
+impl ServedResources {
     /// Parses `api/beta=true,group/version=false,group/version/resource=true`; `=true` is optional. The core
     /// group's version is `/v1`, `v1` or `api/v1`. `api/legacy` has no effect.
     ///
@@ -107,7 +107,7 @@ impl Served {
                     "false" => false,
                     other => return Err(Error::ClassValue(key.to_string(), other.to_owned())),
                 };
-                rules.push(Rule { of: Of::Class(matches), on });
+                rules.push(Rule { of: RuleScope::Class(matches), on });
             }
         }
         let mut exact: Vec<Rule<'_>> = Vec::new();
@@ -117,7 +117,7 @@ impl Served {
             }
         }
         // A key for a single resource takes precedence.
-        exact.sort_by_key(|rule| matches!(rule.of, Of::Resource(..)));
+        exact.sort_by_key(|rule| matches!(rule.of, RuleScope::Resource(..)));
         rules.extend(exact);
         let mut served = Self::default();
         for resource in api::resources() {
@@ -152,11 +152,11 @@ impl Served {
 }
 
 struct Rule<'a> {
-    of: Of<'a>,
+    of: RuleScope<'a>,
     on: bool,
 }
 
-enum Of<'a> {
+enum RuleScope<'a> {
     Class(fn(&str) -> bool),
     Version(&'a str, &'a str),
     Resource(&'a str, &'a str, &'a str),
@@ -182,23 +182,23 @@ impl<'a> Rule<'a> {
         }
         let on = match value {
             "" => true,
-            text => boolean(text).ok_or_else(|| Error::Value(key.to_owned(), text.to_owned()))?,
+            text => parse_bool(text).ok_or_else(|| Error::Value(key.to_owned(), text.to_owned()))?,
         };
         let of = match resource {
-            None => Of::Version(group, version),
+            None => RuleScope::Version(group, version),
             Some(name) if name.to_lowercase() != name => {
                 return Err(Error::Resource(key.to_owned(), name.to_owned()));
             }
-            Some(name) => Of::Resource(group, version, name),
+            Some(name) => RuleScope::Resource(group, version, name),
         };
         Ok(Self { of, on })
     }
 
     fn matches(&self, r: &Resource) -> bool {
         match self.of {
-            Of::Class(matches) => matches(&r.version),
-            Of::Version(group, version) => r.group == group && r.version == version,
-            Of::Resource(group, version, plural) => {
+            RuleScope::Class(matches) => matches(&r.version),
+            RuleScope::Version(group, version) => r.group == group && r.version == version,
+            RuleScope::Resource(group, version, plural) => {
                 r.group == group && r.version == version && r.plural == plural
             }
         }
@@ -259,7 +259,7 @@ mod tests {
         ];
         for (text, gates, expect) in table {
             let gates = Gates::parse(gates).unwrap();
-            let got = Served::parse(text, &gates).map_err(|e| e.to_string()).map(|served| {
+            let got = ServedResources::parse(text, &gates).map_err(|e| e.to_string()).map(|served| {
                 let mut versions: Vec<&str> = Vec::new();
                 for r in served.iter().filter(|r| r.group == "certificates.k8s.io") {
                     if !versions.contains(&&*r.version) {

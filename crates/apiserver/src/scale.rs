@@ -12,9 +12,9 @@ use tree::{Value, json};
 use crate::{crd, meta};
 
 /// Sentinel for a custom object without replicas, to detect a patch that does not set them either.
-const UNSAID: i64 = i32::MIN as i64;
+const UNSET_REPLICAS: i64 = i32::MIN as i64;
 /// Depth limit for `specReplicasPath`.
-const MOST_NAMES: usize = 100;
+const MAX_PATH_DEPTH: usize = 100;
 
 /// The Scale of a workload, or of a custom object with a scale subresource.
 pub fn of(resource: &Resource, object: &Value) -> Value {
@@ -41,7 +41,7 @@ pub fn to_read(resource: &Resource, object: &Value) -> Result<Value, Status> {
 pub fn to_change(resource: &Resource, object: &Value) -> Value {
     let mut scale = of(resource, object);
     if missing(resource, object).is_some() {
-        scale["spec"]["replicas"] = UNSAID.into();
+        scale["spec"]["replicas"] = UNSET_REPLICAS.into();
     }
     scale
 }
@@ -96,7 +96,7 @@ fn build(object: &Value, wanted: i64, there: i64, selector: &str) -> Value {
 /// 422 for a negative number or bad metadata.
 pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value, Status> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
-    if let Some(path) = missing(resource, object).filter(|_| replicas == UNSAID) {
+    if let Some(path) = missing(resource, object).filter(|_| replicas == UNSET_REPLICAS) {
         return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
     }
     let mut errors = ErrorList::new();
@@ -112,7 +112,7 @@ pub fn apply(resource: &Resource, scale: &Value, object: &Value) -> Result<Value
         return Err(Status::invalid("autoscaling", "Scale", meta::name(scale), &errors));
     }
     // Check before building the value: dropping an arbitrarily deep one overflows the stack.
-    if place(resource).len() > MOST_NAMES {
+    if place(resource).len() > MAX_PATH_DEPTH {
         return Err(Status::request_entity_too_large("specReplicasPath is nested too deeply"));
     }
     let mut object = object.clone();

@@ -1,4 +1,4 @@
-//! Wraps `kinds::strategy` with the preparation and validation steps that all kinds share.
+//! Wraps `kinds::strategy` with the preparation steps that all kinds share, and resolves field selectors.
 
 use std::{borrow::Cow, collections::BTreeMap};
 

@@ -326,7 +326,7 @@ async fn a_review_may_bring_what_any_new_object_loses() {
 }
 
 #[tokio::test]
-async fn nobody_grants_what_they_do_not_have() {
+async fn users_cannot_grant_permissions_that_they_lack() {
     let world = cluster(true).await;
     let group = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let bind = |role: &str, user: &str| {

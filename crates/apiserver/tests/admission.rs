@@ -125,9 +125,9 @@ async fn quotas() {
 }
 
 /// A source of random numbers distinct from that of the world's own server.
-struct Other(AtomicU64);
+struct OtherEntropy(AtomicU64);
 
-impl Entropy for Other {
+impl Entropy for OtherEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let number = self.0.fetch_add(0x2545_f491_4f6c_dd1d, Ordering::Relaxed);
@@ -148,7 +148,7 @@ fn another(w: &World) -> Arc<ApiServer> {
         ..authentication::Config::default()
     };
     let config = Config::new(authentication);
-    ApiServer::build(config, w.store.clone(), w.clock.clone(), Arc::new(Other(AtomicU64::new(7))))
+    ApiServer::build(config, w.store.clone(), w.clock.clone(), Arc::new(OtherEntropy(AtomicU64::new(7))))
 }
 
 /// The status code of a create.
@@ -226,7 +226,7 @@ async fn an_update_is_not_refused_for_what_its_object_has_got_meanwhile() {
 }
 
 #[tokio::test]
-async fn who_hangs_up_has_nobody_charged_twice() {
+async fn a_disconnect_does_not_cause_a_double_charge() {
     let (w, store) = stepped().await;
     quota(&w, "count", json!({"hard": {"pods": "3"}})).await;
     let mut requests = ["a", "b", "c"].map(|name| Box::pin(w.post(PODS, pod(name, "1"))));
@@ -341,7 +341,7 @@ async fn pod_security() {
 async fn a_claim_in_a_beta_version_counts_against_a_quota() {
     let mut config = crate::access::config(true);
     config.served =
-        apiserver::runtime_config::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+        apiserver::runtime_config::ServedResources::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     quota(&w, "q", json!({"hard": {"gpu.deviceclass.resource.k8s.io/devices": "1"}})).await;

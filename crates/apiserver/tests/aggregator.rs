@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use apiserver::aggregator;
+use apiserver::apiservices;
 use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::body::Body;
-use apiserver::connection::{Address, Server, Way, trust::Trust};
+use apiserver::connection::trust;
+use apiserver::connection::{Address, EgressRoute, Server, trust::Trust};
 use apiserver::request::Peer;
 use apiserver::request::UserInfo;
 use apiserver::response;
-use apiserver::server::tls;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -38,8 +38,6 @@ use tree::{Value, json};
 use crate::access;
 use crate::frames::{INTERNAL_ERROR, REFUSED_STREAM, goaway, reset, say_only};
 use crate::world::{Answer, Events, World};
-use apiserver::apiservices;
-use apiserver::connection::trust;
 
 const V1: &str = "/apis/ext.test/v1";
 const THINGS: &str = "/apis/ext.test/v1/namespaces/default/things";
@@ -55,9 +53,9 @@ fn text(code: u16, kind: &str, text: impl Into<Bytes>) -> Response<Content> {
 }
 
 /// Request futures are large and a long test would overflow its stack, so they are boxed.
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-fn boot(world: &World) -> Boxed<'_, ()> {
+fn boot(world: &World) -> BoxedFuture<'_, ()> {
     Box::pin(async { apiserver::bootstrap::run(&world.server).await.unwrap() })
 }
 
@@ -325,19 +323,19 @@ impl Extension {
         (mine.unwrap_or_default(), names)
     }
 
-    fn get<'a>(&'a self, path: &'a str) -> Boxed<'a, Answer> {
+    fn get<'a>(&'a self, path: &'a str) -> BoxedFuture<'a, Answer> {
         Box::pin(self.world.get(path))
     }
 
-    fn post<'a>(&'a self, path: &'a str, object: Value) -> Boxed<'a, Answer> {
+    fn post<'a>(&'a self, path: &'a str, object: Value) -> BoxedFuture<'a, Answer> {
         Box::pin(self.world.post(path, object))
     }
 
-    fn patch<'a>(&'a self, kind: &'a str, path: &'a str, patch: Value) -> Boxed<'a, Answer> {
+    fn patch<'a>(&'a self, kind: &'a str, path: &'a str, patch: Value) -> BoxedFuture<'a, Answer> {
         Box::pin(self.world.patch(kind, path, patch))
     }
 
-    fn delete<'a>(&'a self, path: &'a str) -> Boxed<'a, Answer> {
+    fn delete<'a>(&'a self, path: &'a str) -> BoxedFuture<'a, Answer> {
         Box::pin(self.world.delete(path))
     }
 
@@ -347,7 +345,7 @@ impl Extension {
         path: &'a str,
         headers: &'a [(&'a str, &'a str)],
         bytes: Vec<u8>,
-    ) -> Boxed<'a, Answer> {
+    ) -> BoxedFuture<'a, Answer> {
         Box::pin(self.world.send(method, path, headers, bytes))
     }
 
@@ -357,15 +355,15 @@ impl Extension {
         path: &'a str,
         headers: &'a [(&'a str, &'a str)],
         bytes: Vec<u8>,
-    ) -> Boxed<'a, Response<Body>> {
+    ) -> BoxedFuture<'a, Response<Body>> {
         Box::pin(self.world.raw(method, path, headers, bytes))
     }
 
-    fn watch<'a>(&'a self, path: &'a str) -> Boxed<'a, Events> {
+    fn watch<'a>(&'a self, path: &'a str) -> BoxedFuture<'a, Events> {
         Box::pin(self.world.watch(path))
     }
 
-    fn handle(&self, user: UserInfo, request: Request<Body>) -> Boxed<'_, Response<Body>> {
+    fn handle(&self, user: UserInfo, request: Request<Body>) -> BoxedFuture<'_, Response<Body>> {
         Box::pin(self.world.server.handle(Peer::Identity(user.into()), request))
     }
 
@@ -653,9 +651,9 @@ async fn hostile_servers() {
 
     // The server's certificate is not signed by the CA in the bundle.
     e.be(Mode::Good).await;
-    let stranger = Signer::new();
+    let untrusted = Signer::new();
     e.delete(&format!("{SERVICES}/v1.ext.test")).await.ok();
-    e.post(SERVICES, e.object("v1.ext.test", &stranger.pem)).await.ok();
+    e.post(SERVICES, e.object("v1.ext.test", &untrusted.pem)).await.ok();
     let condition = e.until("FailedDiscoveryCheck").await;
     assert!(condition["message"].as_str().unwrap().contains("tls: "), "{condition}");
     // No certificate at all in the bundle.
@@ -760,8 +758,8 @@ async fn endless_server(streams: u32, mut frames: Vec<Vec<u8>>) -> (Arc<Server>,
             });
         }
     });
-    let trust = Trust { anybody: true, ..Trust::default() };
-    (Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, true)), to, connections)
+    let trust = Trust { skip_verification: true, ..Trust::default() };
+    (Arc::new(Server::new(EgressRoute::Direct, "localhost".into(), &trust, true)), to, connections)
 }
 
 async fn listening(protocol: &str) -> (TlsAcceptor, TcpListener, Address) {
@@ -794,8 +792,8 @@ async fn a_read_that_meets_the_end_of_a_kept_connection_is_sent_again() {
             let _ = stream.read_u8().await;
         }
     });
-    let trust = Trust { anybody: true, ..Trust::default() };
-    let server = Arc::new(Server::new(Way::Direct, "localhost".into(), &trust, false));
+    let trust = Trust { skip_verification: true, ..Trust::default() };
+    let server = Arc::new(Server::new(EgressRoute::Direct, "localhost".into(), &trust, false));
     for (method, is_answered) in [("GET", true), ("GET", true), ("DELETE", false)] {
         let request = Request::builder().method(method).body(apiserver::body::body("")).unwrap();
         assert_eq!(server.send(&to, &|| Ok(to.clone()), request).await.is_ok(), is_answered, "{method}");
@@ -850,7 +848,7 @@ async fn what_was_turned_away_is_sent_again_if_it_has_no_body() {
 
 /// Unread responses exhaust neither a connection's flow control window nor its stream limit.
 #[tokio::test]
-async fn answers_that_nobody_reads_hold_up_no_others() {
+async fn unread_responses_block_no_others() {
     let (server, to, _) = endless_server(100, Vec::new()).await;
     let locate = || Ok::<_, String>(to.clone());
     let get = |path: &str| Request::get(path).body(apiserver::body::body("")).unwrap();

@@ -65,7 +65,7 @@ impl World {
         let (outcome, _) = scope.apply(&options, &unchanged).await.unwrap();
         meanwhile.await;
         scope.remember(&first, &outcome);
-        scope.answer_again(&come()).is_some()
+        scope.cached_outcome(&come()).is_some()
     }
 }
 
@@ -357,7 +357,7 @@ async fn lists_and_subresources() {
 async fn owners_in_a_version_that_was_turned_on() {
     let mut config = crate::access::config(true);
     config.served =
-        apiserver::runtime_config::Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+        apiserver::runtime_config::ServedResources::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let world = World::with(config);
     apiserver::bootstrap::run(&world.server).await.unwrap();
     for (version, code) in [("v1beta1", 201), ("v1", 409)] {

@@ -145,7 +145,7 @@ async fn what_is_taken_away_comes_back() {
 }
 
 #[tokio::test]
-async fn a_start_repairs_the_policy_but_for_what_somebody_has_taken_over() {
+async fn startup_repairs_the_policy_except_where_auto_update_is_off() {
     let mut world = cluster(true).await;
     let (role, taken) =
         (format!("{RBAC}/clusterroles/system:discovery"), format!("{RBAC}/clusterroles/system:heapster"));

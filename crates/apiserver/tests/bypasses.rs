@@ -2,7 +2,7 @@
 //! a client encodes it.
 
 use apiserver::request::UserInfo;
-use apiserver::runtime_config::Served;
+use apiserver::runtime_config::ServedResources;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -138,7 +138,7 @@ async fn a_node_reaches_nothing_through_what_it_writes() {
 #[tokio::test]
 async fn admin_access_needs_its_label_in_every_version() {
     let mut config = config(true);
-    config.served = Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    config.served = ServedResources::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     let requests = json!([{"name": "r", "deviceClassName": "gpu", "adminAccess": true}]);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use apiserver::connection::trust;
 use apiserver::{authentication::x509::Verifier, server::tls};
 use rustls::{
     ClientConfig,
@@ -12,7 +13,6 @@ use rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::tls::Authority;
-use apiserver::connection::trust;
 
 const AUTHORITY: &[u8] = include_bytes!("../src/authentication/testdata/v1-authority.pem");
 /// From `openssl x509 -req`, for a year from 2026-12-25.
@@ -49,7 +49,7 @@ fn one_that_is_marked_as_an_authority_is_checked_like_any() {
         (params, rcgen::KeyPair::generate().unwrap())
     };
     // Both CAs have the same name.
-    let (trusted, stranger) = (authority("root"), authority("root"));
+    let (trusted, untrusted) = (authority("root"), authority("root"));
     let root = trusted.0.self_signed(&trusted.1).unwrap();
     let name = |der: &[u8], year| who(root.pem().as_bytes(), der, year).map(|(name, _)| name);
     let jane = |by: &(_, _), change: &dyn Fn(&mut rcgen::CertificateParams), year| {
@@ -58,11 +58,11 @@ fn one_that_is_marked_as_an_authority_is_checked_like_any() {
         name(params.signed_by(&key, &rcgen::Issuer::from_params(&by.0, &by.1)).unwrap().der(), year).is_some()
     };
     assert_eq!(name(root.der(), 2027).as_deref(), Some("root"));
-    assert_eq!(name(stranger.0.self_signed(&stranger.1).unwrap().der(), 2027), None);
+    assert_eq!(name(untrusted.0.self_signed(&untrusted.1).unwrap().der(), 2027), None);
     assert!(jane(&trusted, &|_| (), 2027));
     assert!(jane(&trusted, &|it| it.extended_key_usages = vec![ServerAuth, ClientAuth], 2027));
     assert!(!jane(&trusted, &|_| (), 2029));
-    assert!(!jane(&stranger, &|_| (), 2027));
+    assert!(!jane(&untrusted, &|_| (), 2027));
     assert!(!jane(&trusted, &|it| it.extended_key_usages = vec![ServerAuth], 2027));
     let mut unknown = rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
     unknown.set_criticality(true);
@@ -146,7 +146,7 @@ async fn version_1_needs_its_key_in_a_handshake() {
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .dangerous()
-                .with_custom_certificate_verifier(trust::any_server())
+                .with_custom_certificate_verifier(trust::insecure_verifier())
                 .with_client_cert_resolver(shown(vec![CertificateDer::from_pem_slice(CLIENT).unwrap()], key));
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect =
@@ -217,9 +217,9 @@ fn certificates_without_an_end_have_long_left() {
 
 /// A client that records the CA names that the server sent.
 #[derive(Debug, Default)]
-struct Told(std::sync::Mutex<Vec<Vec<u8>>>);
+struct CaNameRecorder(std::sync::Mutex<Vec<Vec<u8>>>);
 
-impl rustls::client::ResolvesClientCert for Told {
+impl rustls::client::ResolvesClientCert for CaNameRecorder {
     fn resolve(&self, named: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         *self.0.lock().unwrap() = named.iter().map(|name| name.to_vec()).collect();
         None
@@ -237,12 +237,12 @@ async fn a_handshake_names_the_authorities_that_count_now() {
     let one = Verifier::new(AUTHORITY).unwrap().subjects();
     let two = [one.clone(), Verifier::new(Authority::new().pem().as_bytes()).unwrap().subjects()].concat();
     for (named, expect) in [(one.clone(), 1), (two, 2), (vec![one[0].clone(); 5000], 0)] {
-        let told = Arc::new(Told::default());
+        let told = Arc::new(CaNameRecorder::default());
         let config = ClientConfig::builder_with_provider(trust::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(trust::any_server())
+            .with_custom_certificate_verifier(trust::insecure_verifier())
             .with_client_cert_resolver(told.clone());
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
@@ -269,7 +269,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(trust::any_server())
+            .with_custom_certificate_verifier(trust::insecure_verifier())
             .with_no_client_auth();
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect =
@@ -280,7 +280,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
 }
 
 #[test]
-fn an_authority_that_has_expired_vouches_for_nobody() {
+fn an_expired_ca_verifies_no_client() {
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(2028, 1, 1);

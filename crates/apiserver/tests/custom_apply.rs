@@ -3,7 +3,7 @@
 
 use tree::{Value, json};
 
-use crate::custom::{DEFINITIONS, WIDGETS, serving, widget, widgets};
+use crate::custom_resources::{DEFINITIONS, WIDGETS, serving, widget, widgets};
 use crate::world::{Answer, World};
 
 /// A server of widgets whose `spec` has these fields.

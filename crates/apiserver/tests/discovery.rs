@@ -5,7 +5,7 @@ use std::sync::Arc;
 use apiserver::body::body;
 use apiserver::feature_gates::Gates;
 use apiserver::request::Peer;
-use apiserver::runtime_config::Served;
+use apiserver::runtime_config::ServedResources;
 use http::Request;
 use http_body_util::BodyExt as _;
 use tree::{Value, json};
@@ -55,7 +55,7 @@ async fn aggregated_discovery_is_sent_again_only_when_it_has_changed() {
     assert_eq!((again.code, again.text.as_str()), (304, ""));
 
     let mut more = config(true);
-    more.served = Served::parse("resource.k8s.io/v1beta1", &more.gates).unwrap();
+    more.served = ServedResources::parse("resource.k8s.io/v1beta1", &more.gates).unwrap();
     let changed = World::with(more).send("GET", "/apis", &known, Vec::new()).await;
     assert_eq!(changed.code, 200);
     assert_ne!(changed.headers["etag"], first.headers["etag"]);
@@ -98,7 +98,7 @@ async fn versions_that_are_off() {
     let mut config = config(true);
     config.gates = Gates::parse("ClusterTrustBundle=true").unwrap();
     config.served =
-        Served::parse("certificates.k8s.io/v1beta1,resource.k8s.io/v1beta1", &config.gates).unwrap();
+        ServedResources::parse("certificates.k8s.io/v1beta1,resource.k8s.io/v1beta1", &config.gates).unwrap();
     let world = World::with(config);
     apiserver::bootstrap::run(&world.server).await.unwrap();
     let group = world.get("/apis/certificates.k8s.io").await.ok();
@@ -294,7 +294,7 @@ async fn two_limits_without_fairness() {
 #[tokio::test]
 async fn a_beta_version_tells_when_it_goes() {
     let mut config = config(true);
-    config.served = Served::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
+    config.served = ServedResources::parse("resource.k8s.io/v1beta1", &config.gates).unwrap();
     let world = World::with(config);
     assert_eq!(
         world.get("/apis/resource.k8s.io/v1beta1/deviceclasses").await.headers["warning"],

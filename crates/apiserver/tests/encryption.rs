@@ -46,17 +46,17 @@ fn plain() -> Config {
 }
 
 /// A server's encryption, and its file.
-struct Running {
+struct EncryptionFixture {
     encryption: Arc<Encryption>,
     file: Arc<Mutex<String>>,
 }
 
-impl Running {
+impl EncryptionFixture {
     /// Replaces the world's server.
     async fn start(w: &mut World, text: String, prefix: &str) -> Self {
         let file = Arc::new(Mutex::new(text.clone()));
         let read = file.clone();
-        let reread: encryption::Reread = Box::new(move || Ok(read.lock().unwrap().clone()));
+        let reread: encryption::ConfigReader = Box::new(move || Ok(read.lock().unwrap().clone()));
         let config = encryption::Config { text: Some(text), reread: Some(reread), prefix: prefix.into() };
         let encryption =
             Encryption::start(config, &w.store, w.clock.clone(), Arc::new(Counter)).await.unwrap();
@@ -90,7 +90,7 @@ async fn is_rewritten(w: &World, path: &str) -> bool {
 #[tokio::test]
 async fn only_the_store_sees_it() {
     let mut w = World::new().await;
-    Running::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
+    EncryptionFixture::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
     let mut events = w.watch(&format!("{SECRETS}?watch=1&labelSelector=a")).await;
     let made = w.post(SECRETS, secret("a")).await.ok();
     assert_eq!(made["data"], secret("a")["data"]);
@@ -118,7 +118,7 @@ async fn only_the_store_sees_it() {
 async fn turning_it_on_changing_a_key_and_turning_it_off() {
     let mut w = World::new().await;
     let identity = || json!({"identity": {}});
-    let running = Running::start(&mut w, text("secrets", &[identity()]), "/registry").await;
+    let running = EncryptionFixture::start(&mut w, text("secrets", &[identity()]), "/registry").await;
     // A repeated apply, which is served from the cache while it is a no-op.
     let apply = format!("{A}?fieldManager=test");
     let yaml = [("content-type", "application/apply-patch+yaml")];
@@ -148,7 +148,7 @@ async fn turning_it_on_changing_a_key_and_turning_it_off() {
 #[tokio::test]
 async fn what_cannot_be_read_says_why_and_is_not_left_out() {
     let mut w = World::new().await;
-    let running = Running::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
+    let running = EncryptionFixture::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
     w.post(SECRETS, secret("a")).await.ok();
     let fails = async |w: &World, why: &str| {
         let protobuf = "application/vnd.kubernetes.protobuf";
@@ -171,7 +171,7 @@ async fn what_cannot_be_read_says_why_and_is_not_left_out() {
     running.change(text("secrets", &[key("two")])).await;
     fails(&w, "encrypted by k8s:enc:aesgcm:v1:one:, which is not among its providers").await;
     assert_eq!(w.get("/readyz/informer-sync").await.text, "ok");
-    let running = Running::start(&mut w, text("secrets", &[key("two")]), "/registry").await;
+    let running = EncryptionFixture::start(&mut w, text("secrets", &[key("two")]), "/registry").await;
     assert!(w.get("/readyz/informer-sync").await.text.contains("/registry/secrets/default/a is unreadable"));
     assert!(w.get("/metrics").await.text.contains("corten_storage_unreadable_objects 1\n"));
     w.post(MAPS, json!({"metadata": {"name": "a"}})).await.ok();
@@ -193,7 +193,7 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
     const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
     let mut w = World::new().await;
     let with = |name| text("*.admissionregistration.k8s.io", &[key(name)]);
-    Running::start(&mut w, with("one"), "/registry").await;
+    EncryptionFixture::start(&mut w, with("one"), "/registry").await;
     let rules = |plural: &str| json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": [plural]}]);
     let policy = json!({"metadata": {"name": "no"}, "spec": {"matchConstraints": {"resourceRules": rules("configmaps")},
         "validations": [{"expression": "false"}]}});
@@ -216,7 +216,7 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
     let (code, _, why) = w.post(SECRETS, secret("a")).await.fault();
     assert!(code == 503 && why.ends_with("there is no --encryption-provider-config"), "{why}");
 
-    let running = Running::start(&mut w, with("two"), "/registry").await;
+    let running = EncryptionFixture::start(&mut w, with("two"), "/registry").await;
     assert_eq!(codes(&w).await, (503, 503));
     // Both become readable again without any write.
     running.change(with("one")).await;
@@ -226,7 +226,7 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
 
 /// Any KMS v2 message. The second field is a string; the first and third depend on the method.
 #[derive(Clone, PartialEq, Message)]
-struct Asked {
+struct KmsRequest {
     #[prost(bytes = "vec", tag = "1")]
     text: Vec<u8>,
     #[prost(string, tag = "3")]
@@ -236,7 +236,7 @@ struct Asked {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Said {
+struct KmsResponse {
     #[prost(bytes = "vec", tag = "1")]
     first: Vec<u8>,
     #[prost(string, tag = "2")]
@@ -261,22 +261,24 @@ impl Plugin {
         let plugin = Self { key_id: Arc::new(Mutex::new(Some("k1"))), decrypted: Arc::default(), directory };
         let own = plugin.clone();
         let methods = move |path: &str, asked: &[u8]| {
-            own.answer(path, Asked::decode(asked).unwrap()).map(|said| said.encode_to_vec())
+            own.answer(path, KmsRequest::decode(asked).unwrap()).map(|said| said.encode_to_vec())
         };
         crate::plugin::serve(listener, Arc::new(methods));
         plugin
     }
 
-    fn answer(&self, path: &str, asked: Asked) -> Option<Said> {
+    fn answer(&self, path: &str, asked: KmsRequest) -> Option<KmsResponse> {
         let key_id = (*self.key_id.lock().unwrap())?;
         let first = asked.text.iter().map(|byte| byte ^ 0x5a).collect();
         Some(match path.strip_prefix("/v2.KeyManagementService/")? {
-            "Status" => Said { first: "v2".into(), second: "ok".into(), third: key_id.into() },
-            "Encrypt" => Said { first, second: key_id.into(), third: b"\n\ra.example.com\x12\x011".into() },
+            "Status" => KmsResponse { first: "v2".into(), second: "ok".into(), third: key_id.into() },
+            "Encrypt" => {
+                KmsResponse { first, second: key_id.into(), third: b"\n\ra.example.com\x12\x011".into() }
+            }
             _ => {
                 assert!(asked.key_id.starts_with('k') && asked.annotations["a.example.com"] == b"1");
                 self.decrypted.fetch_add(1, Ordering::Relaxed);
-                Said { first, ..Said::default() }
+                KmsResponse { first, ..KmsResponse::default() }
             }
         })
     }
@@ -296,12 +298,12 @@ impl Plugin {
 #[tokio::test]
 async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
     let (mut w, plugin) = (World::new().await, Plugin::start());
-    Running::start(&mut w, plugin.text(), "/registry").await;
+    EncryptionFixture::start(&mut w, plugin.text(), "/registry").await;
     w.post(SECRETS, secret("a")).await.ok();
     // The next round must decrypt that Secret's seed, but need not probe the plugin.
     let seen = w.store.get(b"/registry/secrets/default/a").unwrap().value.clone();
     w.delete(A).await.ok();
-    let running = Running::start(&mut w, plugin.text(), "/registry").await;
+    let running = EncryptionFixture::start(&mut w, plugin.text(), "/registry").await;
     w.store.put(etcd::Put::new("/registry/secrets/default/a", seen)).await.unwrap();
     assert_eq!(w.get(A).await.code, 500);
     let mut round = std::pin::pin!(running.encryption.tend());
@@ -311,13 +313,13 @@ async fn a_rule_that_comes_during_a_round_is_not_forgotten_by_it() {
     assert_eq!(w.get("/api/v1/namespaces/default/limitranges/a").await.code, 500);
     round.await;
     let (encryption, era) = (&running.encryption, running.encryption.era());
-    assert!(encryption.knew_the_rules(era).is_err());
+    assert!(encryption.check_rules_readable(era).is_err());
 
     // Nor is a request admitted that skipped the rule and is still in flight when it becomes readable.
     w.store.delete(etcd::KeyRange::key("/registry/limitranges/default/a")).await.unwrap();
     encryption.tend().await;
-    encryption.knew_the_rules(encryption.era()).unwrap();
-    assert_eq!(encryption.knew_the_rules(era).unwrap_err().code, 503);
+    encryption.check_rules_readable(encryption.era()).unwrap();
+    assert_eq!(encryption.check_rules_readable(era).unwrap_err().code, 503);
 }
 
 #[tokio::test]
@@ -330,7 +332,7 @@ async fn a_kms_plugin() {
         .put(etcd::Put::new("/registry/events/default/a", STANDARD.decode(event.unwrap()).unwrap()))
         .await
         .unwrap();
-    let running = Running::start(&mut w, plugin.text(), "/other").await;
+    let running = EncryptionFixture::start(&mut w, plugin.text(), "/other").await;
     assert_eq!(w.get("/api/v1/namespaces/default/events/a").await.ok()["metadata"]["labels"]["of"], "events");
     for name in ["a", "b"] {
         w.post(SECRETS, secret(name)).await.ok();
@@ -361,7 +363,7 @@ async fn a_kms_plugin() {
 
     // A server that starts meanwhile can read once the plugin is back, with one call for each of the three
     // seeds.
-    let running = Running::start(&mut w, plugin.text(), "/other").await;
+    let running = EncryptionFixture::start(&mut w, plugin.text(), "/other").await;
     assert!(w.get(A).await.fault().2.contains("the vault is shut"));
     plugin.set(Some("k2"));
     running.encryption.tend().await;

@@ -1,7 +1,7 @@
 //! Tests of what feature gates add beyond the resources that `--runtime-config` serves.
 
 use apiserver::feature_gates::Gates;
-use apiserver::runtime_config::Served;
+use apiserver::runtime_config::ServedResources;
 use apiserver::server::Config;
 use tree::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::world::World;
 fn config(gates: &str, versions: &str) -> Config {
     let mut config = crate::access::config(true);
     config.gates = Gates::parse(gates).unwrap();
-    config.served = Served::parse(versions, &config.gates).unwrap();
+    config.served = ServedResources::parse(versions, &config.gates).unwrap();
     config
 }
 

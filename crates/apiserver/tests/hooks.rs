@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use apiserver::server::tls;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{Request, Response, header};
@@ -136,13 +135,13 @@ impl Hooks {
     }
 }
 
-type Out = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, std::io::Error>>;
+type HookResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, std::io::Error>>;
 
 async fn respond(
     request: Request<Incoming>,
     answer: Arc<Answer>,
     record: Arc<Mutex<Vec<(String, Value)>>>,
-) -> Result<Out, std::io::Error> {
+) -> Result<HookResponse, std::io::Error> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     assert!(request.uri().query().unwrap_or_default().starts_with("timeout="));
     assert_eq!(request.headers()[header::CONTENT_TYPE], "application/json");

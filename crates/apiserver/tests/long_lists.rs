@@ -131,12 +131,12 @@ async fn nothing_is_stored_that_cannot_be_read() {
     w.delete(&format!("{PODS}/p")).await.ok();
 
     // Managed fields are nested deeper than the fields that they describe.
-    let w = crate::custom::serving(crate::custom::widgets()).await;
+    let w = crate::custom_resources::serving(crate::custom_resources::widgets()).await;
     for (depth, code) in [(188, 413), (100, 201)] {
         let free = (0..depth).fold(json!(1), |inner, _| json!({ "a": inner }));
-        let widget = crate::custom::widget("w", json!({"size": 1, "free": free}));
-        assert_eq!(w.post(crate::custom::WIDGETS, widget).await.code, code);
-        assert_eq!(w.get(crate::custom::WIDGETS).await.code, 200);
+        let widget = crate::custom_resources::widget("w", json!({"size": 1, "free": free}));
+        assert_eq!(w.post(crate::custom_resources::WIDGETS, widget).await.code, code);
+        assert_eq!(w.get(crate::custom_resources::WIDGETS).await.code, 200);
     }
 }
 
@@ -218,7 +218,7 @@ async fn many_owners_many_labels_and_many_ports() {
 }
 
 #[tokio::test]
-async fn owners_of_a_review_that_anybody_may_ask_for() {
+async fn owners_of_a_review_that_any_user_may_create() {
     let w = world().await;
     let entry = |manager: &str, operation: &str, fields: &str| {
         format!(
@@ -290,7 +290,7 @@ async fn a_long_accept_and_many_ports_in_a_dry_run() {
 
 #[tokio::test]
 async fn nothing_in_a_custom_object_is_walked_for_each_of_its_parts() {
-    use crate::custom::{WIDGETS, serving, widget, widgets};
+    use crate::custom_resources::{WIDGETS, serving, widget, widgets};
     let list = |more: Value| {
         json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
             "items": {"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "inner": more}}})

@@ -4,7 +4,7 @@ use apiserver::server::Config;
 use tree::json;
 
 use crate::access::{cluster, config, get};
-use crate::custom::{WIDGETS, serving, widget, widgets};
+use crate::custom_resources::{WIDGETS, serving, widget, widgets};
 use crate::hooks::{Hooks, Reply};
 use crate::world::{World, config_map};
 

@@ -7,7 +7,6 @@ use std::sync::{
 };
 use std::time::Duration;
 
-use apiserver::server::tls;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -170,7 +169,7 @@ async fn with_nothing_installed() {
 }
 
 #[tokio::test]
-async fn a_kubelet_that_hangs_is_found_out_though_nobody_waits_for_it() {
+async fn a_hanging_kubelet_is_detected_without_a_waiting_client() {
     let mut config = access::config(true);
     config.metrics_api = true;
     let world = World::with(config);

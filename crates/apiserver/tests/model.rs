@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use http_body_util::BodyExt;
 use tree::{Value, json};
 
-use crate::custom::{serving, widgets};
+use crate::custom_resources::{serving, widgets};
 use crate::watch::{Frames, unpacked};
 use crate::world::{Events, World};
 

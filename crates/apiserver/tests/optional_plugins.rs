@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tree::{Value, json};
 
-use crate::outside::Outside;
+use crate::external_auth::MockServer;
 use crate::world::World;
 
 fn read(text: &Value) -> Result<Configuration, String> {
@@ -159,7 +159,7 @@ async fn an_event_that_is_applied_again_counts_again() {
 
 #[tokio::test]
 async fn image_policy_webhook() {
-    let backend = Outside::new().await;
+    let backend = MockServer::new().await;
     let kubeconfig = tempfile::NamedTempFile::new().unwrap();
     let cluster = json!({"server": format!("{}/images", backend.url), "certificate-authority-data": STANDARD.encode(&backend.pem)});
     let access = json!({"clusters": [{"name": "c", "cluster": cluster}], "users": [{"name": "u", "user": {}}],
@@ -249,7 +249,8 @@ async fn a_gang_has_its_template_and_keeps_its_size() {
     let mut config = crate::access::config(true);
     config.gates = apiserver::feature_gates::Gates::parse("GenericWorkload=true").unwrap();
     config.served =
-        apiserver::runtime_config::Served::parse("scheduling.k8s.io/v1alpha2", &config.gates).unwrap();
+        apiserver::runtime_config::ServedResources::parse("scheduling.k8s.io/v1alpha2", &config.gates)
+            .unwrap();
     let mut w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     let path = |plural: &str| format!("/apis/scheduling.k8s.io/v1alpha2/namespaces/default/{plural}");

@@ -11,7 +11,7 @@ use apiserver::connection::Address;
 use apiserver::feature_gates::Gates;
 use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::runtime_config::Served;
+use apiserver::runtime_config::ServedResources;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use http::Request;
 use rustls::sign::SingleCertAndKey;
@@ -66,7 +66,7 @@ impl Cluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut config = self.config();
         config.hostname = "second".into();
-        config.served = Served::parse("coordination.k8s.io/v1beta1=true", &config.gates).unwrap();
+        config.served = ServedResources::parse("coordination.k8s.io/v1beta1=true", &config.gates).unwrap();
         let port = listener.local_addr().unwrap().port();
         config.peers.advertise = Some(Address { host: "127.0.0.1".into(), port });
         let server = world.another(config);

@@ -2,7 +2,7 @@
 
 use apiserver::feature_gates::Gates;
 use apiserver::request::UserInfo;
-use apiserver::runtime_config::Served;
+use apiserver::runtime_config::ServedResources;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -19,7 +19,7 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1beta1/namespaces/default/pod
 async fn cluster(key: &KeyPair) -> (World, Value) {
     let mut config = config(true);
     config.gates = Gates::parse("PodCertificateRequest=true").unwrap();
-    config.served = Served::parse("certificates.k8s.io/v1beta1", &config.gates).unwrap();
+    config.served = ServedResources::parse("certificates.k8s.io/v1beta1", &config.gates).unwrap();
     let w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
     let uid = async |path: &str, name: &str| {

@@ -290,7 +290,7 @@ async fn more_node_ports_than_a_transaction_has_room_for() {
 }
 
 #[tokio::test]
-async fn keys_of_node_ports_are_mended_at_the_start() {
+async fn node_port_keys_are_repaired_at_startup() {
     let w = crate::access::cluster(true).await;
     w.post(SERVICES, on_ports("a", [30007])).await.ok();
     let key = |port: u16| format!("/registry/ranges/nodeports/{port}");

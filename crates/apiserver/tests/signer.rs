@@ -139,16 +139,16 @@ impl State {
     }
 }
 
-struct Program {
+struct MockSigner {
     state: Arc<Mutex<State>>,
     endpoint: String,
     listening: JoinHandle<()>,
     /// How long servers wait for the signer while it is down.
-    patience: Duration,
+    time_limit: Duration,
     _directory: tempfile::TempDir,
 }
 
-impl Program {
+impl MockSigner {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         Self::at(directory.path().join("signer").display().to_string(), directory)
@@ -163,7 +163,7 @@ impl Program {
         let own = state.clone();
         let methods = move |path: &str, asked: &[u8]| own.lock().unwrap().answer(path, asked);
         let listening = crate::plugin::serve(listener, Arc::new(methods));
-        Self { state, endpoint, listening, patience: Duration::ZERO, _directory: directory }
+        Self { state, endpoint, listening, time_limit: Duration::ZERO, _directory: directory }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -172,7 +172,7 @@ impl Program {
 
     async fn world(&self, longest: Option<i64>) -> Result<World, String> {
         let (mut w, mut config) = (World::with(config(true)), config(true));
-        let signer = Signer::start(&self.endpoint, self.patience, w.clock.clone()).await?;
+        let signer = Signer::start(&self.endpoint, self.time_limit, w.clock.clone()).await?;
         config.issuer = Some(Arc::new(Issuer::of_signer(ISSUER.into(), signer.clone(), longest)?));
         let verifier = Verifier::of_signer(vec![ISSUER.into()], vec![ISSUER.into()], signer, false);
         config.authentication.service_accounts = Some(Arc::new(verifier));
@@ -209,7 +209,7 @@ async fn published(w: &World) -> String {
 
 #[tokio::test]
 async fn tokens_and_the_change_of_a_key() {
-    let program = Program::new();
+    let program = MockSigner::new();
     let w = program.world(None).await.unwrap();
     let old = token(&ask(&w).await);
     assert_eq!(review(&w, &old).await, SUBJECT);
@@ -260,7 +260,7 @@ async fn tokens_and_the_change_of_a_key() {
 
 #[tokio::test]
 async fn the_keys_are_fetched_when_the_signer_has_said() {
-    let program = Program::new();
+    let program = MockSigner::new();
     program.state().hint = 1;
     program.state().keys = vec![(EC, true)];
     let w = program.world(None).await.unwrap();
@@ -277,7 +277,7 @@ async fn the_keys_are_fetched_when_the_signer_has_said() {
 
 #[tokio::test]
 async fn a_signer_that_is_hostile_then_shut_then_gone() {
-    let mut program = Program::new();
+    let mut program = MockSigner::new();
     let w = program.world(None).await.unwrap();
     let good = token(&ask(&w).await);
     let encode = |header: &str| URL_SAFE_NO_PAD.encode(header);
@@ -313,8 +313,8 @@ async fn a_signer_that_is_hostile_then_shut_then_gone() {
 
 #[tokio::test]
 async fn a_token_of_an_unknown_key_is_refused_before_the_fetch_gives_up() {
-    let mut program = Program::new();
-    program.patience = TIMEOUT;
+    let mut program = MockSigner::new();
+    program.time_limit = TIMEOUT;
     let w = program.world(None).await.unwrap();
     program.listening.abort();
     assert!((&mut program.listening).await.is_err());
@@ -329,7 +329,7 @@ async fn a_token_of_an_unknown_key_is_refused_before_the_fetch_gives_up() {
 
 #[tokio::test]
 async fn no_token_lasts_longer_than_the_signer_allows() {
-    let program = Program::new();
+    let program = MockSigner::new();
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
     // The signer's limit and the flag's; then the lifetime of a token requested for a day, and of an extended
     // one.
@@ -355,7 +355,7 @@ async fn what_keeps_a_server_from_starting() {
         (3600, 900, Some(3601), "is 1h0m1s, but the signer's maximum is 1h0m0s"),
         (3600, 0, None, "while fetching its keys: found invalid refresh hint (0s)"),
     ] {
-        let program = Program::new();
+        let program = MockSigner::new();
         program.state().longest = limit;
         program.state().hint = hint;
         let why = program.world(flag).await.err().unwrap();
@@ -369,6 +369,6 @@ async fn a_signer_at_an_abstract_socket_starts_late() {
     let endpoint = format!("@{}", directory.path().display());
     let mut start = std::pin::pin!(Signer::start(&endpoint, TIMEOUT, w.clock.clone()));
     assert!(futures::poll!(&mut start).is_pending());
-    let _program = Program::at(endpoint.clone(), directory);
+    let _program = MockSigner::at(endpoint.clone(), directory);
     assert_eq!(start.await.err(), None);
 }

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use apiserver::request::{Peer, UserInfo};
-use apiserver::server::{Config, tls};
+use apiserver::server::Config;
 use apiserver::{authentication, response};
 use base64::{
     Engine as _,
@@ -40,7 +40,7 @@ const V5: &str = "v5.channel.k8s.io";
 type Socket = TokioIo<Upgraded>;
 
 /// A request as the kubelet got it, and the connection if it was upgraded.
-struct Got {
+struct KubeletRequest {
     line: String,
     headers: HeaderMap,
     io: Option<Socket>,
@@ -48,12 +48,12 @@ struct Got {
 
 struct Streams {
     world: World,
-    kubelet: mpsc::Receiver<Got>,
+    kubelet: mpsc::Receiver<KubeletRequest>,
 }
 
 /// A `POST` with SPDY is upgraded to the first offered protocol, and a WebSocket to any. A pod's log has two
 /// lines. A container named `none` does not exist.
-async fn answer(mut request: Request<Incoming>, got: mpsc::Sender<Got>) -> Response<Full<Bytes>> {
+async fn answer(mut request: Request<Incoming>, got: mpsc::Sender<KubeletRequest>) -> Response<Full<Bytes>> {
     let line = format!("{} {}", request.method(), request.uri());
     let headers = request.headers().clone();
     let mut answer = Response::new(Full::default());
@@ -83,7 +83,7 @@ async fn answer(mut request: Request<Incoming>, got: mpsc::Sender<Got>) -> Respo
             Some(upgrade) => Some(TokioIo::new(upgrade.await.unwrap())),
             None => None,
         };
-        let _ = got.send(Got { line, headers, io }).await;
+        let _ = got.send(KubeletRequest { line, headers, io }).await;
     });
     answer
 }

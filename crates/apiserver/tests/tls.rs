@@ -168,7 +168,7 @@ pub async fn listen(
 }
 
 #[tokio::test]
-async fn strangers_keep_no_connection() {
+async fn unauthenticated_clients_keep_no_connection() {
     let (authority, shutdown) = (Authority::new(), CancellationToken::new());
     let w = World::with(access::config(false));
     let (address, _) = listen(&w, &authority, &shutdown).await;
@@ -392,7 +392,7 @@ async fn a_connection_without_streams_is_told_to_go() {
 }
 
 #[tokio::test]
-async fn logs_of_a_kubelet_that_nobody_vouches_for() {
+async fn logs_of_an_unverified_kubelet() {
     let mut config = access::config(false);
     config.kubelet_tls = Arc::new(Authority::new().client(&[]));
     let w = World::with(config);

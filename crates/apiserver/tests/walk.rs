@@ -301,7 +301,7 @@ async fn every_role() {
 
 /// The same through the pipeline: on any path, a client without permissions gets 403 before any other error.
 #[tokio::test]
-async fn strangers_see_nothing() {
+async fn unauthenticated_clients_see_nothing() {
     let world = cluster(true).await;
     for resource in api::resources().iter().filter(|r| r.default_on) {
         let prefix = match &*resource.group {

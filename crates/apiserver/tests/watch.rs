@@ -433,7 +433,7 @@ async fn one_object() {
 /// A watcher that does not read delays no others. When it resumes, it gets all events from the log, or an
 /// expiry error.
 #[tokio::test]
-async fn a_slow_watcher_harms_nobody() {
+async fn a_slow_watcher_delays_no_other() {
     const WRITES: usize = 420;
     let w = World::new().await;
     let path = format!("{MAPS}?watch=true&resourceVersion={}", w.store.revision());

@@ -769,7 +769,7 @@ async fn a_hook_moves_nothing_into_another_namespace() {
 
 #[tokio::test]
 async fn a_hook_may_remove_the_kind_of_a_built_in_object() {
-    use crate::custom::{WIDGETS, serving, widget, widgets};
+    use crate::custom_resources::{WIDGETS, serving, widget, widgets};
     let hooks = Hooks::new(|_, _| {
         Reply::Response(patch(
             json!([{"op": "remove", "path": "/kind"}, {"op": "remove", "path": "/apiVersion"},
@@ -984,7 +984,7 @@ async fn nothing_comes_into_a_namespace_that_was_deleted_while_a_hook_was_asked(
 
 #[tokio::test]
 async fn what_waits_for_a_hook_does_not_outlive_its_definition() {
-    use crate::custom::{WIDGETS, serving, widget, widgets};
+    use crate::custom_resources::{WIDGETS, serving, widget, widgets};
     let asked = std::sync::Arc::new(tokio::sync::Notify::new());
     let tell = asked.clone();
     let hooks = Hooks::new(move |_, _| {

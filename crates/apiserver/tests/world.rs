@@ -20,9 +20,9 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use tree::{Map, Value, json};
 
-pub struct Hand(AtomicI64);
+pub struct ManualClock(AtomicI64);
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(self.0.load(Ordering::Relaxed)).unwrap()
     }
@@ -44,7 +44,7 @@ impl Entropy for Counter {
 pub struct World {
     pub server: Arc<ApiServer>,
     pub store: etcd::Store,
-    pub clock: Arc<Hand>,
+    pub clock: Arc<ManualClock>,
     writer: Option<JoinHandle<()>>,
     _directory: tempfile::TempDir,
 }
@@ -141,7 +141,7 @@ impl World {
             Ok(urls) => elsewhere(&urls, directory.path()),
             Err(_) => here(directory.path()),
         };
-        let clock = Arc::new(Hand(AtomicI64::new(1_700_000_000)));
+        let clock = Arc::new(ManualClock(AtomicI64::new(1_700_000_000)));
         let server =
             ApiServer::build(config, store.clone(), clock.clone(), Arc::new(Counter(AtomicU64::new(1))));
         Self { server, store, clock, writer: Some(writer), _directory: directory }

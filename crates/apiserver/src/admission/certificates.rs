@@ -39,7 +39,7 @@ pub fn attest(view: &View<'_>, a: &AdmissionAttributes<'_>, bundle: &Value) -> R
     if !writes || !is_about(a, GROUP, "clustertrustbundles", a.subresource) || signer.is_empty() {
         return Ok(());
     }
-    if a.old.is_some_and(|old| crate::meta::only_owners_change(bundle, old)) {
+    if a.old.is_some_and(|old| crate::meta::only_gc_fields_change(bundle, old)) {
         return Ok(());
     }
     may(view, a, bundle, ("attest", "attest for"), signer)

@@ -17,7 +17,7 @@ pub const NAME: &str = "EventRateLimit";
 
 /// Default number of token buckets per limit.
 const CACHE_SIZE: usize = 4096;
-/// The fields that form the bucket key for [`Sort::SourceAndObject`].
+/// The fields that form the bucket key for [`LimitType::SourceAndObject`].
 const SOURCE_AND_OBJECT: [&str; 7] = [
     "/source/component",
     "/source/host",
@@ -30,7 +30,7 @@ const SOURCE_AND_OBJECT: [&str; 7] = [
 
 /// The limit type: what gets its own bucket.
 #[derive(Clone, Copy, Debug, Deserialize)]
-enum Sort {
+enum LimitType {
     Server,
     Namespace,
     User,
@@ -42,7 +42,7 @@ enum Sort {
 #[serde(rename_all = "camelCase")]
 pub struct Limit {
     #[serde(rename = "type")]
-    sort: Sort,
+    sort: LimitType,
     /// The refill rate in tokens per second, and the bucket size.
     qps: NonZeroU32,
     burst: NonZeroU32,
@@ -104,10 +104,10 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, event: &Value) -> 
     }
     let reached = view.configuration.event_limits.iter().filter_map(|limit| {
         let key = match limit.sort {
-            Sort::Server => String::new(),
-            Sort::Namespace => a.namespace.to_owned(),
-            Sort::User => a.user.name.clone(),
-            Sort::SourceAndObject => SOURCE_AND_OBJECT.map(|pointer| text(event, pointer)).concat(),
+            LimitType::Server => String::new(),
+            LimitType::Namespace => a.namespace.to_owned(),
+            LimitType::User => a.user.name.clone(),
+            LimitType::SourceAndObject => SOURCE_AND_OBJECT.map(|pointer| text(event, pointer)).concat(),
         };
         (!limit.take(&key, Instant::now()))
             .then(|| format!("limit reached on type {:?} for key {key}", limit.sort))

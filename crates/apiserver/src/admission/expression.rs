@@ -101,7 +101,7 @@ pub struct Input<'a> {
     /// `Null` if the binding has no parameters.
     pub params: &'a Value,
     /// The `authorizer` variable; `None` where expressions may not use it.
-    pub authorizer: Option<&'a Deciding<'a>>,
+    pub authorizer: Option<&'a ExpressionAuthorizer<'a>>,
 }
 
 /// The `request` variable, built lazily when an expression reads it.
@@ -189,12 +189,12 @@ impl Lookup for Request<'_> {
 }
 
 /// Performs the authorization checks of expressions.
-pub struct Deciding<'a> {
+pub struct ExpressionAuthorizer<'a> {
     pub user: &'a UserInfo,
     pub decide: &'a (dyn Fn(&UserInfo, &authorization::Attributes<'_>) -> Decision + Send + Sync),
 }
 
-impl authz::Authorizer for Deciding<'_> {
+impl authz::Authorizer for ExpressionAuthorizer<'_> {
     fn decide(&self, check: &Check) -> Option<authz::Decision> {
         let account;
         let user = match &check.asker {
@@ -242,7 +242,7 @@ pub const OUT_OF_BUDGET: &str =
 /// The evaluation of one request by expressions that share a cost budget and variable values.
 pub struct Session<'a, 'e: 'a> {
     values: &'a [Option<Cel<'a>>],
-    lazy: &'a Lazy<'a>,
+    lazy: &'a LazyVariables<'a>,
     expressions: std::marker::PhantomData<&'e Expression>,
 }
 
@@ -277,7 +277,7 @@ pub fn look<'e, T>(
     look: impl for<'s> FnOnce(&Session<'s, 'e>) -> T,
 ) -> T {
     let variables = composition.map_or(&[][..], |all| &all.variables);
-    let lazy = Lazy {
+    let lazy = LazyVariables {
         variables,
         places: composition.map(|all| &all.places),
         allowance: Allowance::default(),
@@ -286,7 +286,7 @@ pub fn look<'e, T>(
         spent: AtomicU64::new(0),
         begun: Mutex::default(),
     };
-    let handle = Handle(&lazy);
+    let handle = VariablesHandle(&lazy);
     let mut values = Vec::with_capacity(8);
     values.push(Some(Cel::json(input.object)));
     values.push(Some(Cel::json(input.old)));
@@ -316,7 +316,7 @@ pub fn look<'e, T>(
 }
 
 /// Policy variables, each evaluated once, on first use.
-struct Lazy<'a> {
+struct LazyVariables<'a> {
     variables: &'a [(String, Expression)],
     places: Option<&'a BTreeMap<String, usize>>,
     allowance: Allowance,
@@ -329,18 +329,18 @@ struct Lazy<'a> {
 }
 
 /// Maximum number of nested variable evaluations.
-const LONGEST_CHAIN: usize = 64;
+const MAX_CHAIN_LENGTH: usize = 64;
 /// Maximum combined expression depth of nested variables.
-const TALLEST_CHAIN: usize = 1024;
+const MAX_CHAIN_DEPTH: usize = 1024;
 
-struct Handle<'a>(&'a Lazy<'a>);
+struct VariablesHandle<'a>(&'a LazyVariables<'a>);
 
-impl<'a> Lazy<'a> {
+impl<'a> LazyVariables<'a> {
     /// Whether evaluating one more variable stays within the nesting limits.
     fn has_room(&self, begun: &[usize], next: usize) -> bool {
         let height = |at: usize| self.variables[at].1.program.as_ref().map_or(0, Program::height);
         let below: usize = begun.iter().map(|at| height(*at)).sum();
-        begun.is_empty() || begun.len() < LONGEST_CHAIN && below + height(next) <= TALLEST_CHAIN
+        begun.is_empty() || begun.len() < MAX_CHAIN_LENGTH && below + height(next) <= MAX_CHAIN_DEPTH
     }
 
     fn get(&'a self, name: &str) -> Option<cel::Result<Cel<'a>>> {
@@ -382,7 +382,7 @@ impl<'a> Lazy<'a> {
     }
 }
 
-impl Lookup for Handle<'_> {
+impl Lookup for VariablesHandle<'_> {
     fn get(&self, name: &str) -> Option<cel::Result<Cel<'_>>> {
         self.0.get(name)
     }

@@ -9,7 +9,7 @@ use tree::{List, Map, Value, json};
 
 use super::{AdmissionAttributes, Operation, forbidden, is_about, is_pod, items};
 use crate::authentication::Cache;
-use crate::connection::Way;
+use crate::connection::EgressRoute;
 use crate::remote::Endpoint;
 use crate::state::scope::Scope;
 
@@ -17,10 +17,10 @@ pub const NAME: &str = "ImagePolicyWebhook";
 /// The top-level key of the plugin's configuration.
 pub const SECTION: &str = "imagePolicy";
 /// Pod annotations whose key contains this are sent to the backend.
-const SHOWN: &str = ".image-policy.k8s.io/";
+const ANNOTATION_MARKER: &str = ".image-policy.k8s.io/";
 /// Prefix of audit annotations.
 const PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// For each number, 0 selects the default and -1 disables it.
 #[derive(Default, Deserialize)]
@@ -68,7 +68,7 @@ impl Backend {
         let allowed = Duration::from_secs(number("allowTTL", given.allow_seconds, 300, 1800)?);
         let denied = Duration::from_secs(number("denyTTL", given.deny_seconds, 30, 1800)?);
         let wait = Duration::from_millis(number("retryBackoff", given.retry_milliseconds, 500, 300_000)?);
-        let endpoint = Endpoint::from_kubeconfig(&given.kube_config_file, &Way::Direct)
+        let endpoint = Endpoint::from_kubeconfig(&given.kube_config_file, &EgressRoute::Direct)
             .map_err(|error| error.to_string())?;
         let endpoint = endpoint.retrying_after(wait);
         Ok(Self { endpoint, allowed, denied, fails_open: given.default_allow, cache: Cache::default() })
@@ -88,7 +88,7 @@ impl Backend {
             "status": {"allowed": false},
         });
         let status =
-            self.endpoint.post(&review, PATIENCE).await.map_err(|error| error.to_string())?["status"].clone();
+            self.endpoint.post(&review, TIMEOUT).await.map_err(|error| error.to_string())?["status"].clone();
         let holds = if status["allowed"] == true { self.allowed } else { self.denied };
         self.cache.put(&key, now, now + holds, status.clone());
         Ok(status)
@@ -106,7 +106,7 @@ fn spec(a: &AdmissionAttributes<'_>, pod: &Value) -> Option<Value> {
     let containers = lists.iter().flat_map(|list| items(pod, list));
     let containers: List = containers.map(|container| json!({"image": container["image"].clone()})).collect();
     let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
-    let shown = annotations.filter(|(key, _)| key.contains(SHOWN));
+    let shown = annotations.filter(|(key, _)| key.contains(ANNOTATION_MARKER));
     let annotations: Map = shown.map(|(key, value)| (key.clone(), value.clone())).collect();
     let mut spec = json!({"namespace": a.namespace});
     if !containers.is_empty() {

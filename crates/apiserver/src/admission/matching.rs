@@ -77,7 +77,7 @@ impl<'a> Request<'a> {
 
 /// Another version or group of the same stored resource, with the kind that its requests use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Equivalent {
+pub struct EquivalentResource {
     pub resource: GroupVersionResource,
     pub kind: GroupVersionKind,
 }
@@ -87,18 +87,18 @@ pub struct Equivalent {
 pub enum Match {
     /// The request in its original version.
     Itself,
-    As(Equivalent),
+    As(EquivalentResource),
 }
 
 /// The inputs of matching beyond the request attributes.
-pub struct Facts<'a> {
+pub struct MatchInputs<'a> {
     /// The new object; `Null` where there is none.
     pub object: &'a Value,
     pub old: Option<&'a Value>,
     /// The labels of the namespace, see [`namespace_labels`].
     pub namespace_labels: &'a (dyn Fn() -> Result<BTreeMap<String, String>, Status> + Sync),
     /// The other versions of the resource, see [`equivalents`].
-    pub equivalents: &'a (dyn Fn() -> Vec<Equivalent> + Sync),
+    pub equivalents: &'a (dyn Fn() -> Vec<EquivalentResource> + Sync),
 }
 
 /// The match criteria of a webhook or a policy.
@@ -110,7 +110,7 @@ pub struct Criteria {
     rules: Vec<Rule>,
     without_rules: bool,
     exclude: Vec<Rule>,
-    /// `matchPolicy: Equivalent`.
+    /// `matchPolicy: EquivalentResource`.
     equivalent: bool,
 }
 
@@ -152,8 +152,8 @@ impl Criteria {
     /// Whether a request matches, and in which version.
     ///
     /// # Errors
-    /// The error of [`Facts::namespace_labels`], if everything else matches.
-    pub fn matches(&self, request: &Request<'_>, facts: &Facts<'_>) -> Result<Option<Match>, Status> {
+    /// The error of [`MatchInputs::namespace_labels`], if everything else matches.
+    pub fn matches(&self, request: &Request<'_>, facts: &MatchInputs<'_>) -> Result<Option<Match>, Status> {
         let found = match self.rules.is_empty() && self.without_rules {
             true => Match::Itself,
             false => match self.find(&self.rules, request, facts) {
@@ -184,7 +184,7 @@ impl Criteria {
     }
 
     /// An exact match of any rule wins, otherwise the first equivalent of the first rule that has one.
-    fn find(&self, rules: &[Rule], request: &Request<'_>, facts: &Facts<'_>) -> Option<Match> {
+    fn find(&self, rules: &[Rule], request: &Request<'_>, facts: &MatchInputs<'_>) -> Option<Match> {
         if rules.iter().any(|rule| rule.matches(request)) {
             return Some(Match::Itself);
         }
@@ -195,7 +195,7 @@ impl Criteria {
         candidates.peek()?;
         let equivalents = (facts.equivalents)();
         candidates.find_map(|rule| {
-            let fits = |other: &&Equivalent| {
+            let fits = |other: &&EquivalentResource| {
                 let GroupVersionResource { group, version, resource } = &other.resource;
                 rule.matches(&Request { group, version, resource, ..*request })
             };
@@ -316,7 +316,7 @@ pub fn equivalents<'a>(
     served: impl Iterator<Item = &'a Resource>,
     resource: &Resource,
     subresource: &str,
-) -> Vec<Equivalent> {
+) -> Vec<EquivalentResource> {
     let Some(at) = resource.storage.as_ref().filter(|at| at.converts) else { return Vec::new() };
     let is_other = |other: &&Resource| {
         other.storage.as_ref().is_some_and(|its| its.prefix == at.prefix)
@@ -328,9 +328,9 @@ pub fn equivalents<'a>(
         .collect()
 }
 
-fn equivalent(resource: &Resource, kind: GroupVersionKind) -> Equivalent {
+fn equivalent(resource: &Resource, kind: GroupVersionKind) -> EquivalentResource {
     let version = apimachinery::gvk::GroupVersion::new(resource.group.clone(), resource.version.clone());
-    Equivalent { resource: version.with_resource(resource.plural.clone()), kind }
+    EquivalentResource { resource: version.with_resource(resource.plural.clone()), kind }
 }
 
 /// The kind in requests for a resource, or for a subresource of it; `None` if there is no such subresource.
@@ -379,7 +379,7 @@ mod tests {
         let request = request(text);
         let resource = api::resource(request.group, request.version, request.resource);
         let labels = |name: &str| (name == "ns").then(|| BTreeMap::from([("a".to_owned(), "b".to_owned())]));
-        let facts = Facts {
+        let facts = MatchInputs {
             object,
             old,
             namespace_labels: &|| namespace_labels(&request, object, labels),

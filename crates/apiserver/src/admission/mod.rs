@@ -18,6 +18,7 @@ pub mod event_rate_limit;
 pub mod expression;
 pub mod extended_resource_toleration;
 pub mod image_policy_webhook;
+mod latency;
 pub mod limit_pod_hard_anti_affinity_topology;
 pub mod limit_ranger;
 pub mod matching;
@@ -41,7 +42,6 @@ pub mod runtime_class;
 pub mod service_account;
 pub mod storage_object_in_use_protection;
 pub mod taint_nodes_by_condition;
-mod times;
 mod tolerations;
 pub mod version;
 pub mod webhook;
@@ -54,21 +54,21 @@ use tree::{Map, Value};
 use crate::authorization;
 use crate::state::scope::Scope;
 
-pub use self::times::{Step, Stopwatch};
+pub use self::latency::{Step, Stopwatch};
 pub use crate::admission_attributes::{AdmissionAttributes, Operation, Options};
 
 /// Looks an object up by group, resource, namespace and name.
-type Find<'a, T> = &'a (dyn Fn(&str, &str, &str, &str) -> Option<T> + Send + Sync);
+type FindFn<'a, T> = &'a (dyn Fn(&str, &str, &str, &str) -> Option<T> + Send + Sync);
 /// Lists the objects of a group and resource in a namespace, or in all of them if it is empty.
 type List<'a, T> = &'a (dyn Fn(&str, &str, &str) -> Vec<T> + Send + Sync);
 
 /// The state that plugins may read besides the request.
 pub struct View<'a> {
     /// The newest stored object.
-    pub get: Find<'a, Value>,
+    pub get: FindFn<'a, Value>,
     /// The same, from a cache of decoded objects shared by all requests. Meant for kinds that have few
     /// objects and that many writes read.
-    pub kept: Find<'a, Arc<Value>>,
+    pub kept: FindFn<'a, Arc<Value>>,
     /// Every stored object of such a kind, in order.
     pub list: List<'a, Arc<Value>>,
     /// The pods of a namespace.
@@ -76,7 +76,7 @@ pub struct View<'a> {
     /// A namespace's phase; `None` if it does not exist. Called on every write, so it decodes nothing.
     pub phase: &'a (dyn Fn(&str) -> Option<String> + Send + Sync),
     /// The labels of a stored object, also without decoding; `None` if it does not exist.
-    pub labels: Find<'a, BTreeMap<String, String>>,
+    pub labels: FindFn<'a, BTreeMap<String, String>>,
     /// Whether the requesting user is authorized for another action.
     pub may: &'a (dyn Fn(&authorization::Attributes<'_>) -> bool + Send + Sync),
     /// Adds a warning to the response.
@@ -87,30 +87,30 @@ pub struct View<'a> {
     /// The metrics of Pod Security.
     pub judged: &'a crate::metrics::PodSecurity,
     /// Additional inputs for policies.
-    pub policies: policy::Around<'a>,
+    pub policies: policy::PolicyContext<'a>,
 }
 
 /// Mutates the object, which is `Null` on delete and connect.
-type Mutate = fn(&View<'_>, &AdmissionAttributes<'_>, &mut Value) -> Result<(), Status>;
+type MutateFn = fn(&View<'_>, &AdmissionAttributes<'_>, &mut Value) -> Result<(), Status>;
 /// Validates the object, which is `Null` on delete and connect.
-type Validate = fn(&View<'_>, &AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
+type ValidateFn = fn(&View<'_>, &AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
 /// Checks the result of mutating admission, webhooks included.
-type Conclude = fn(&AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
+type ConcludeFn = fn(&AdmissionAttributes<'_>, &Value) -> Result<(), Status>;
 
 struct Plugin {
     /// Upstream's name, for `--enable-admission-plugins` and `--disable-admission-plugins`.
     name: &'static str,
     is_default: bool,
-    mutate: Option<Mutate>,
-    conclude: Option<Conclude>,
-    validate: Option<Validate>,
+    mutate: Option<MutateFn>,
+    conclude: Option<ConcludeFn>,
+    validate: Option<ValidateFn>,
 }
 
-const fn on(name: &'static str, mutate: Option<Mutate>, validate: Option<Validate>) -> Plugin {
+const fn on(name: &'static str, mutate: Option<MutateFn>, validate: Option<ValidateFn>) -> Plugin {
     Plugin { name, is_default: true, mutate, conclude: None, validate }
 }
 
-const fn off(name: &'static str, mutate: Option<Mutate>, validate: Option<Validate>) -> Plugin {
+const fn off(name: &'static str, mutate: Option<MutateFn>, validate: Option<ValidateFn>) -> Plugin {
     Plugin { name, is_default: false, mutate, conclude: None, validate }
 }
 
@@ -193,7 +193,7 @@ pub struct Chain {
     ledger: Option<resource_quota::Ledger>,
     pub policies: policy::Policies,
     webhooks: webhook::Webhooks,
-    times: times::Times,
+    times: latency::Times,
 }
 
 impl Chain {
@@ -205,7 +205,7 @@ impl Chain {
         let ledger = has(resource_quota::NAME).then(resource_quota::Ledger::default);
         let webhooks = webhook::Webhooks::new(has(webhook::MUTATING), has(webhook::VALIDATING));
         let policies = policy::Policies::default();
-        Self { plugins, configuration, ledger, policies, webhooks, times: times::Times::default() }
+        Self { plugins, configuration, ledger, policies, webhooks, times: latency::Times::default() }
     }
 
     pub fn configuration(&self) -> &configuration::Configuration {
@@ -271,7 +271,7 @@ impl Chain {
         scope: &Scope<'a>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
-    ) -> Result<Charged<'a>, Status> {
+    ) -> Result<QuotaGuard<'a>, Status> {
         match &self.ledger {
             Some(ledger) => ledger.charge(scope, a, object, &self.configuration.limited_resources).await,
             None => Ok(None),
@@ -279,7 +279,7 @@ impl Chain {
     }
 
     /// Waits for all pending writes of a resource that have already been charged to the namespace's quotas.
-    pub async fn charged_are_written(&self, resource: &apimachinery::schema::Resource, namespace: &str) {
+    pub async fn wait_for_charged_writes(&self, resource: &apimachinery::schema::Resource, namespace: &str) {
         if let Some(ledger) = &self.ledger {
             ledger.written(resource, namespace).await;
         }
@@ -287,7 +287,7 @@ impl Chain {
 }
 
 /// A guard that is held from the quota charge until the write ends.
-pub type Charged<'a> = Option<resource_quota::Place<'a>>;
+pub type QuotaGuard<'a> = Option<resource_quota::QueueEntry<'a>>;
 
 impl Default for Chain {
     fn default() -> Self {

@@ -11,10 +11,10 @@ pub const NAME: &str = "NamespaceLifecycle";
 const IMMORTAL: [&str; 3] = ["default", "kube-public", "kube-system"];
 
 pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) -> Result<(), Status> {
-    judge(view, a, object)
+    check_namespace(view, a, object)
 }
 
-pub fn judge(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
+pub fn check_namespace(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Result<(), Status> {
     let is_namespace = a.group.is_empty() && a.resource == "namespaces";
     if a.operation == Operation::Delete && is_namespace && IMMORTAL.contains(&a.name) {
         return Err(Status::forbidden(a.group, a.resource, a.name, "this namespace may not be deleted"));

@@ -8,10 +8,10 @@ use tree::Value;
 use super::{AdmissionAttributes, Operation, View, forbidden, is_about, items, text};
 
 /// Whether the change from one spec to another needs a feature.
-type Needs = fn(&Value, &Value) -> bool;
+type NeedsFeature = fn(&Value, &Value) -> bool;
 
 /// The features that an update can need, by name.
-const FEATURES: [(&str, Needs); 2] = [
+const FEATURES: [(&str, NeedsFeature); 2] = [
     ("InPlacePodLevelResourcesVerticalScaling", resizes_pod),
     ("InPlacePodVerticalScalingInitContainers", resizes_init_containers),
 ];

@@ -13,7 +13,8 @@ use crate::request::UserInfo;
 use crate::server::Config;
 use crate::state::ApiServer;
 
-/// `AllOrderedPlugins` of `pkg/kubeapiserver/options/plugins.go`. `d`: on by default, `m`: mutates, `v`: validates.
+/// `AllOrderedPlugins` of `pkg/kubeapiserver/options/plugins.go`. `d`: on by default, `m`: mutates, `v`:
+/// validates.
 const UPSTREAM: &[(&str, &str)] = &[
     ("AlwaysAdmit", "mv"),
     ("NamespaceAutoProvision", "m"),
@@ -62,44 +63,44 @@ const UPSTREAM: &[(&str, &str)] = &[
 const UNSEEN: [&str; 2] = ["AlwaysAdmit", namespace_auto_provision::NAME];
 
 /// A plugin, and `m` or `v`.
-type Turn = (&'static str, char);
+type PluginCall = (&'static str, char);
 
 thread_local! {
-    static ANSWERED: RefCell<Vec<Turn>> = const { RefCell::new(Vec::new()) };
+    static ANSWERED: RefCell<Vec<PluginCall>> = const { RefCell::new(Vec::new()) };
 }
 
 pub(super) fn note(name: &'static str, step: Step) {
     ANSWERED.with_borrow_mut(|all| all.push((name, if step == Step::Admit { 'm' } else { 'v' })));
 }
 
-struct Still;
+struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(1_700_000_000).unwrap()
     }
 }
 
-impl Entropy for Still {
+impl Entropy for FixedClock {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(1);
     }
 }
 
 /// The plugins that run when a namespace is created, and the status code if the request is rejected.
-async fn ours(enabled: &[&str], namespace: &str) -> (Vec<Turn>, Option<u16>) {
+async fn ours(enabled: &[&str], namespace: &str) -> (Vec<PluginCall>, Option<u16>) {
     // A dry run writes nothing, so the writer need not run.
     let (store, _writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
     let mut config = Config::new(crate::authentication::Config::default());
     config.admission = Chain::new(enabled, &[], Configuration::default());
-    let server = ApiServer::build(config, store, Arc::new(Still), Arc::new(Still));
+    let server = ApiServer::build(config, store, Arc::new(FixedClock), Arc::new(FixedClock));
     let admin = UserInfo::new("admin", &["system:masters", "system:authenticated"]);
     let object = json!({"metadata": {"name": namespace}});
     let answer = server.call(admin, http::Method::POST, "/api/v1/namespaces?dryRun=All", Some(&object)).await;
     (ANSWERED.take(), answer.err().map(|status| status.code))
 }
 
-fn upstreams(enabled: &[&str], steps: &str) -> Vec<Turn> {
+fn upstreams(enabled: &[&str], steps: &str) -> Vec<PluginCall> {
     let mut turns = Vec::new();
     for step in steps.chars() {
         for &(name, does) in UPSTREAM {

@@ -11,8 +11,8 @@ use tree::Value;
 pub struct Rounds {
     is_second: bool,
     wants_second: bool,
-    pub policies: Invoked,
-    pub webhooks: Invoked,
+    pub policies: InvokedHooks,
+    pub webhooks: InvokedHooks,
 }
 
 impl Rounds {
@@ -35,14 +35,14 @@ impl Rounds {
 
 /// The hooks of one plugin that have run and must be reinvoked if the object changes afterwards.
 #[derive(Clone, Debug, Default)]
-pub struct Invoked {
+pub struct InvokedHooks {
     before: BTreeSet<String>,
     again: BTreeSet<String>,
     /// The object as this plugin left it; kept only if a hook may be reinvoked.
     left: Option<Value>,
 }
 
-impl Invoked {
+impl InvokedHooks {
     /// Records that a reinvocable hook has run.
     pub fn add(&mut self, who: &str) {
         self.before.insert(who.to_owned());
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn who_is_asked_again() {
-        let mut invoked = Invoked::default();
+        let mut invoked = InvokedHooks::default();
         invoked.add("a");
         invoked.object_changed();
         invoked.add("b");

@@ -36,20 +36,20 @@ pub const NAME: &str = "ResourceQuota";
 /// Maximum attempts for a batch when a quota write conflicts.
 const ATTEMPTS: usize = 10;
 /// How long a request waits to be charged.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CHARGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a list waits for charged writes. It is bounded because a write may wait for a webhook that waits
 /// for the list.
-const WRITING: Duration = Duration::from_secs(2);
+const WRITE_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The requests that wait to be charged, by namespace.
 #[derive(Default)]
 pub struct Ledger {
-    namespaces: Mutex<HashMap<String, Arc<Line>>>,
+    namespaces: Mutex<HashMap<String, Arc<NamespaceQueue>>>,
 }
 
 /// The queue of one namespace's requests, in arrival order.
 #[derive(Default)]
-struct Line {
+struct NamespaceQueue {
     /// Held by the request that charges the batch. If that request is cancelled, its future stays here for
     /// the next one to resume: the write may already have reached the store, so a restart would charge the
     /// others twice.
@@ -67,15 +67,15 @@ struct Charge {
     resource: String,
     is_status: bool,
     dry_run: bool,
-    answer: Mutex<Option<Answer>>,
+    answer: Mutex<Option<ChargeResult>>,
     /// Cancelled when the request's write ends, with any outcome.
     over: CancellationToken,
 }
 
-type Answer = Result<(), Refused>;
+type ChargeResult = Result<(), ChargeError>;
 
 #[derive(Clone)]
-enum Refused {
+enum ChargeError {
     ByQuota(Refusal),
     ByStore(Box<Status>),
 }
@@ -96,7 +96,7 @@ impl Ledger {
         a: &AdmissionAttributes<'_>,
         object: &Value,
         limited: &[Limited],
-    ) -> Result<Option<Place<'a>>, Status> {
+    ) -> Result<Option<QueueEntry<'a>>, Status> {
         let write = match a.operation {
             Operation::Create => Write::Create,
             Operation::Update => Write::Update,
@@ -139,12 +139,14 @@ impl Ledger {
             over: CancellationToken::new(),
         });
         let place = self.enter(scope.namespace, charge);
-        let answer = tokio::time::timeout(PATIENCE, crate::apart(|| place.wait(scope.server, quotas))).await;
+        let answer =
+            tokio::time::timeout(CHARGE_TIMEOUT, crate::boxed_future(|| place.wait(scope.server, quotas)))
+                .await;
         match answer.map_err(|_| Status::internal("resource quota evaluation timed out"))? {
             Ok(()) => Ok(Some(place)),
-            Err(Refused::ByQuota(Refusal::Forbidden(why))) => Err(forbidden(a, object, why)),
-            Err(Refused::ByQuota(Refusal::Plain(why))) => Err(Status::failure(500, "", why)),
-            Err(Refused::ByStore(status)) => Err(*status),
+            Err(ChargeError::ByQuota(Refusal::Forbidden(why))) => Err(forbidden(a, object, why)),
+            Err(ChargeError::ByQuota(Refusal::Plain(why))) => Err(Status::failure(500, "", why)),
+            Err(ChargeError::ByStore(status)) => Err(*status),
         }
     }
 
@@ -161,17 +163,17 @@ impl Ledger {
                 charge.over.cancelled().await;
             }
         };
-        let _ = tokio::time::timeout(WRITING, all).await;
+        let _ = tokio::time::timeout(WRITE_WAIT_TIMEOUT, all).await;
     }
 
-    fn enter<'a>(&'a self, namespace: &'a str, charge: Arc<Charge>) -> Place<'a> {
+    fn enter<'a>(&'a self, namespace: &'a str, charge: Arc<Charge>) -> QueueEntry<'a> {
         let mut all = lock(&self.namespaces);
         let line = all.entry(namespace.to_owned()).or_default().clone();
         // Push before unlocking the map, or a departing request would see an empty queue and remove it.
         lock(&line.unwritten).push(charge.clone());
         drop(all);
         lock(&line.waiting).push(charge.clone());
-        Place { ledger: self, namespace, line, charge }
+        QueueEntry { ledger: self, namespace, line, charge }
     }
 }
 
@@ -189,20 +191,20 @@ fn with_extended(scope: &Scope<'_>, object: Object<'static>) -> Object<'static> 
         all.extend(Object::read("", "pods", &pod));
     }
     all.push(object);
-    let classes = resource("deviceclasses").map(|it| server.storage.kept_all(it, "")).unwrap_or_default();
+    let classes = resource("deviceclasses").map(|it| server.storage.cached_all(it, "")).unwrap_or_default();
     quota::charge_extended(&mut all, classes.iter().map(|class| &**class), server.clock.now());
     all.swap_remove(all.len() - 1)
 }
 
 /// A request's entry in the queue, removed on drop.
-pub struct Place<'a> {
+pub struct QueueEntry<'a> {
     ledger: &'a Ledger,
     namespace: &'a str,
-    line: Arc<Line>,
+    line: Arc<NamespaceQueue>,
     charge: Arc<Charge>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         for list in [&self.line.waiting, &self.line.unwritten] {
             lock(list).retain(|other| !Arc::ptr_eq(other, &self.charge));
@@ -217,16 +219,17 @@ impl Drop for Place<'_> {
     }
 }
 
-impl Place<'_> {
+impl QueueEntry<'_> {
     /// Waits until another request has charged this one, or charges all waiting requests.
-    async fn wait(&self, server: &Arc<ApiServer>, quotas: &'static Resource) -> Answer {
+    async fn wait(&self, server: &Arc<ApiServer>, quotas: &'static Resource) -> ChargeResult {
         let mut turn = self.line.turn.lock().await;
         loop {
             if let Some(answer) = lock(&self.charge.answer).take() {
                 return answer;
             }
             let charging = turn.get_or_insert_with(|| {
-                let book = Book { server: server.clone(), quotas, namespace: self.namespace.to_owned() };
+                let book =
+                    NamespaceQuotas { server: server.clone(), quotas, namespace: self.namespace.to_owned() };
                 book.charge(lock(&self.line.waiting).clone())
             });
             charging.await;
@@ -237,13 +240,13 @@ impl Place<'_> {
 }
 
 /// The quotas of a namespace while they are charged.
-struct Book {
+struct NamespaceQuotas {
     server: Arc<ApiServer>,
     quotas: &'static Resource,
     namespace: String,
 }
 
-impl Book {
+impl NamespaceQuotas {
     /// Charges a batch, and gives each request its result.
     fn charge(self, batch: Vec<Arc<Charge>>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -254,8 +257,8 @@ impl Book {
         })
     }
 
-    async fn settle(&self, batch: &[Arc<Charge>]) -> Vec<Answer> {
-        let mut answers: Vec<Option<Answer>> = vec![None; batch.len()];
+    async fn settle(&self, batch: &[Arc<Charge>]) -> Vec<ChargeResult> {
+        let mut answers: Vec<Option<ChargeResult>> = vec![None; batch.len()];
         let mut stored = self.stored();
         for attempt in 1..=ATTEMPTS {
             let mut quotas: Vec<Quota> = stored.iter().map(|(_, quota)| quota.clone()).collect();
@@ -283,14 +286,14 @@ impl Book {
                 stored.retain(|(_, quota)| failed.iter().any(|(name, _)| *name == quota.name));
                 continue;
             };
-            let refused = Err(Refused::ByStore(Box::new(status.clone())));
+            let refused = Err(ChargeError::ByStore(Box::new(status.clone())));
             answers.iter_mut().filter(|answer| answer.is_none()).for_each(|a| *a = Some(refused.clone()));
         }
         answers.into_iter().map(|answer| answer.unwrap_or(Ok(()))).collect()
     }
 
     /// The result, unless it depends on writing the quotas.
-    fn try_one(&self, charge: &Charge, quotas: &mut Vec<Quota>) -> Option<Answer> {
+    fn try_one(&self, charge: &Charge, quotas: &mut Vec<Quota>) -> Option<ChargeResult> {
         let request = Request {
             object: &charge.object,
             old: charge.old.as_ref(),
@@ -306,7 +309,7 @@ impl Book {
             *quotas = before;
         }
         match charged {
-            Err(refusal) => Some(Err(Refused::ByQuota(refusal))),
+            Err(refusal) => Some(Err(ChargeError::ByQuota(refusal))),
             Ok(changed) if !changed || charge.dry_run => Some(Ok(())),
             Ok(_) => None,
         }

@@ -7,9 +7,9 @@ use tree::json;
 use super::*;
 use crate::request::UserInfo;
 
-struct Zero;
+struct ZeroEntropy;
 
-impl Entropy for Zero {
+impl Entropy for ZeroEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(0);
     }
@@ -154,11 +154,11 @@ fn with_view<T>(
         labels: &|group, resource, namespace, name| stored(group, resource, namespace, name).map(labels),
         may: &|_| false,
         warn: &|text| said.lock().unwrap().push(text),
-        entropy: &Zero,
+        entropy: &ZeroEntropy,
         configuration,
         gates: &Default::default(),
         judged: &Default::default(),
-        policies: policy::Around {
+        policies: policy::PolicyContext {
             policies: &policy::Policies::default(),
             storage: None,
             metrics: None,

@@ -5,8 +5,8 @@ use tree::{List, Value};
 /// Removes tolerations that another one includes. Of equal ones, the first is kept.
 pub(super) fn merged(all: &[Value]) -> List {
     // Merging is quadratic, and redundant tolerations are harmless, so its size is capped.
-    const MOST: usize = 256;
-    if all.len() > MOST {
+    const MAX_TOLERATIONS: usize = 256;
+    if all.len() > MAX_TOLERATIONS {
         return all.iter().cloned().collect();
     }
     let mut kept = List::new();

@@ -13,7 +13,7 @@ use crate::{conversion, crd, scale, store_format};
 ///
 /// # Errors
 /// 500 if the object cannot be converted.
-pub async fn shown<'v>(
+pub async fn to_matched_version<'v>(
     scope: &Scope<'_>,
     object: &'v Value,
     kind: &GroupVersionKind,
@@ -34,7 +34,7 @@ pub async fn shown<'v>(
 
 /// Whether a mutated object is still of `kind`. A built-in object need not state it: a hook that builds its
 /// patch by diffing against its own struct may remove `kind` and `apiVersion`.
-pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> bool {
+pub fn has_kind(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> bool {
     let is_custom = crd::of(scope.resource).is_some() && !is_scale(scope);
     let says = |field: &str, expect: &str| match changed[field].as_str().unwrap_or_default() {
         "" => !is_custom,
@@ -43,12 +43,13 @@ pub fn is_still(scope: &Scope<'_>, changed: &Value, kind: &GroupVersionKind) -> 
     says("kind", &kind.kind) && says("apiVersion", &kind.group_version().to_string())
 }
 
-/// Converts a mutated object from [`shown`] back to the request's version, decoded again and defaulted.
+/// Converts a mutated object from [`to_matched_version`] back to the request's version, decoded again and
+/// defaulted.
 /// `before` is the request's object before the mutation.
 ///
 /// # Errors
 /// 500 if the object is no longer of the kind; 422 and others for an invalid Scale.
-pub async fn taken(
+pub async fn from_matched_version(
     scope: &Scope<'_>,
     before: &Value,
     changed: Value,
@@ -72,7 +73,7 @@ async fn converted(
 ) -> Result<Value, Status> {
     let api_version = to.group_version().to_string();
     if crd::of(scope.resource).is_some() {
-        object = scope.server.shown_in(scope.resource, object, &api_version).await?;
+        object = scope.server.convert_to_version(scope.resource, object, &api_version).await?;
     } else {
         conversion::convert(&mut object, &to.kind, (&from.group, &from.version), (&to.group, &to.version));
         object["apiVersion"] = api_version.into();

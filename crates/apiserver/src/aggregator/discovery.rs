@@ -10,13 +10,13 @@ use tree::{Map, Value, json};
 use super::merge::text;
 use crate::apiservices::{
     Aggregator,
-    service::{CUSTOM_PRIORITY, Place, by_version, group_rank, priority},
+    service::{CUSTOM_PRIORITY, VersionPriority, by_version, group_rank, priority},
 };
 use crate::metrics_api;
 
 /// A group version that is not in the resource tables.
-pub(crate) struct Extra {
-    place: Place,
+pub(crate) struct ExtraVersion {
+    place: VersionPriority,
     /// In the aggregated form, with `freshness`.
     entry: Value,
 }
@@ -24,16 +24,16 @@ pub(crate) struct Extra {
 impl Aggregator {
     /// The versions that are not in the tables: those of extension servers, and the built-in metrics API
     /// unless another server provides it.
-    pub(crate) fn extras(&self, store: &Store) -> Vec<Extra> {
+    pub(crate) fn extras(&self, store: &Store) -> Vec<ExtraVersion> {
         let services = self.services(store);
         let mut extras = Vec::new();
         if self.has_metrics && !services.iter().any(|service| service.description.name == metrics_api::NAME) {
-            let place = Place {
+            let place = VersionPriority {
                 group: metrics_api::GROUP.into(),
                 version: metrics_api::VERSION.into(),
                 priority: metrics_api::PRIORITY,
             };
-            extras.push(Extra { place, entry: metrics_api::entry() });
+            extras.push(ExtraVersion { place, entry: metrics_api::entry() });
         }
         for service in services {
             let of = &service.description;
@@ -42,15 +42,19 @@ impl Aggregator {
             let mut entry = documents.discovery.clone().unwrap_or_else(|| json!({ "version": of.version }));
             let fresh = documents.fresh && of.available;
             entry["freshness"] = if fresh { "Current" } else { "Stale" }.into();
-            let place = Place { group: of.group.clone(), version: of.version.clone(), priority: of.priority };
-            extras.push(Extra { place, entry });
+            let place = VersionPriority {
+                group: of.group.clone(),
+                version: of.version.clone(),
+                priority: of.priority,
+            };
+            extras.push(ExtraVersion { place, entry });
         }
         extras
     }
 
     /// The paths of the extra versions.
     pub(crate) fn paths(&self, store: &Store) -> Vec<String> {
-        let both = |extra: Extra| {
+        let both = |extra: ExtraVersion| {
             let of = extra.place;
             [format!("/apis/{}", of.group), format!("/apis/{}/{}", of.group, of.version)]
         };
@@ -122,17 +126,22 @@ impl Aggregator {
 }
 
 /// A version's sort position.
-fn place(extras: &[Extra], group: &str, version: &str) -> Place {
+fn place(extras: &[ExtraVersion], group: &str, version: &str) -> VersionPriority {
     let extra = extras.iter().find(|e| e.place.group == group && e.place.version == version);
     let priority = match extra {
         Some(extra) => extra.place.priority,
         None => priority(group, version).unwrap_or(CUSTOM_PRIORITY),
     };
-    Place { group: group.into(), version: version.into(), priority }
+    VersionPriority { group: group.into(), version: version.into(), priority }
 }
 
 /// Sorts groups, and the versions in each.
-fn order(extras: &[Extra], groups: &mut [Value], name: impl Fn(&Value) -> String, by_group_name: bool) {
+fn order(
+    extras: &[ExtraVersion],
+    groups: &mut [Value],
+    name: impl Fn(&Value) -> String,
+    by_group_name: bool,
+) {
     for group in groups.iter_mut() {
         let name = name(group);
         if let Some(versions) = group["versions"].as_array_mut() {
@@ -142,20 +151,21 @@ fn order(extras: &[Extra], groups: &mut [Value], name: impl Fn(&Value) -> String
     groups.sort_by_cached_key(|group| {
         let name = name(group);
         let versions = group["versions"].as_array().map(tree::List::as_slice).unwrap_or_default();
-        let places: Vec<Place> = versions.iter().map(|v| place(extras, &name, text(&v["version"]))).collect();
+        let places: Vec<VersionPriority> =
+            versions.iter().map(|v| place(extras, &name, text(&v["version"]))).collect();
         group_rank(&places.iter().collect::<Vec<_>>(), by_group_name)
     });
 }
 
 /// Sorts versions.
-fn sort_versions(versions: &mut tree::List, place: impl Fn(&Value) -> Place) {
-    let mut placed: Vec<(Place, Value)> =
+fn sort_versions(versions: &mut tree::List, place: impl Fn(&Value) -> VersionPriority) {
+    let mut placed: Vec<(VersionPriority, Value)> =
         std::mem::take(versions).into_iter().map(|version| (place(&version), version)).collect();
     placed.sort_by(|(a, _), (b, _)| by_version(a, b));
     *versions = placed.into_iter().map(|(_, version)| version).collect();
 }
 
-fn add_version(group: &mut Value, of: &Place) {
+fn add_version(group: &mut Value, of: &VersionPriority) {
     let Some(versions) = group["versions"].as_array_mut() else { return };
     if !versions.iter().any(|version| version["version"] == of.version) {
         versions.push(json!({"groupVersion": api_version(&of.group, &of.version), "version": of.version}));

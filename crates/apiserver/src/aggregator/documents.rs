@@ -1,6 +1,6 @@
-//! Fetches an extension server's discovery and OpenAPI documents. [`super::follow`] does so when the server
-//! becomes available and then once a minute, so that no client waits. The documents are untrusted: they are
-//! limited in size and read field by field.
+//! Fetches an extension server's discovery and OpenAPI documents. [`super::controller`] does so when the
+//! server becomes available and then once a minute, so that no client waits. The documents are untrusted:
+//! they are limited in size and read field by field.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tree::Value;
 
 use super::discovery;
-use crate::apiservices::{Remote, Service, openapi};
+use crate::apiservices::{RemoteServer, Service, openapi};
 use crate::body::body;
 use crate::connection::{Address, Server};
 use crate::request::UserInfo;
@@ -18,23 +18,23 @@ use crate::response;
 use crate::state::ApiServer;
 
 /// Timeout for fetching one document.
-pub(super) const DISCOVERY: Duration = Duration::from_secs(5);
-const SPECIFICATION: Duration = Duration::from_secs(60);
+pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const SPECIFICATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum document size, in bytes.
-pub(super) const LARGEST_DISCOVERY: usize = 8 << 20;
-const LARGEST_SPECIFICATION: usize = 64 << 20;
+pub(super) const MAX_DISCOVERY_BYTES: usize = 8 << 20;
+const MAX_SPECIFICATION_BYTES: usize = 64 << 20;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
 
 /// A response.
-pub(super) struct Got {
+pub(super) struct DocumentResponse {
     pub code: u16,
     headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Got {
+impl DocumentResponse {
     fn header(&self, name: header::HeaderName) -> String {
         self.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned()
     }
@@ -42,7 +42,7 @@ impl Got {
 
 /// A request for a document: its path, the accepted media types, and the cached ETag.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Question<'a> {
+pub(super) struct DocumentRequest<'a> {
     pub path: &'a str,
     pub accept: &'a str,
     pub tag: &'a str,
@@ -54,25 +54,25 @@ pub(super) struct Question<'a> {
 ///
 /// # Errors
 /// Transport errors.
-pub(super) async fn ask(
+pub(super) async fn fetch_document(
     server: &ApiServer,
-    remote: &Arc<Remote>,
+    remote: &Arc<RemoteServer>,
     user: &UserInfo,
-    question: Question<'_>,
-    patience: Duration,
-) -> Result<Got, String> {
+    question: DocumentRequest<'_>,
+    time_limit: Duration,
+) -> Result<DocumentResponse, String> {
     let address = server.aggregator.resolve(server, &remote.reference)?;
-    ask_at(&remote.server, &address, user, question, patience).await
+    fetch_document_at(&remote.server, &address, user, question, time_limit).await
 }
 
-/// Like [`ask`], for any server that trusts this one as a front proxy.
-pub(super) async fn ask_at(
+/// Like [`fetch_document`], for any server that trusts this one as a front proxy.
+pub(super) async fn fetch_document_at(
     there: &Arc<Server>,
     address: &Address,
     user: &UserInfo,
-    question: Question<'_>,
-    patience: Duration,
-) -> Result<Got, String> {
+    question: DocumentRequest<'_>,
+    time_limit: Duration,
+) -> Result<DocumentResponse, String> {
     let mut request = Request::get(question.path).body(body(Bytes::new())).map_err(|e| e.to_string())?;
     let headers = request.headers_mut();
     headers.insert(header::USER_AGENT, HeaderValue::from_static(apimachinery::version::API_SERVER_AGENT));
@@ -89,9 +89,9 @@ pub(super) async fn ask_at(
             0 => Bytes::new(),
             longest => response::read(content, longest).await.map_err(|status| status.message)?,
         };
-        Ok(Got { code: parts.status.as_u16(), headers: parts.headers, body })
+        Ok(DocumentResponse { code: parts.status.as_u16(), headers: parts.headers, body })
     };
-    timeout(patience, whole).await.map_err(|_| "context deadline exceeded".to_owned())?
+    timeout(time_limit, whole).await.map_err(|_| "context deadline exceeded".to_owned())?
 }
 
 fn aggregator() -> UserInfo {
@@ -129,12 +129,13 @@ pub(super) async fn refresh(server: &ApiServer, service: &Service) {
 async fn found(
     server: &ApiServer,
     service: &Service,
-    remote: &Arc<Remote>,
+    remote: &Arc<RemoteServer>,
 ) -> Result<Option<(Value, String)>, String> {
     let of = &service.description;
     let tag = remote.documents().discovery_tag.clone();
-    let question = Question { path: "/apis", accept: AGGREGATED, tag: &tag, longest: LARGEST_DISCOVERY };
-    let got = ask(server, remote, &aggregator(), question, DISCOVERY).await?;
+    let question =
+        DocumentRequest { path: "/apis", accept: AGGREGATED, tag: &tag, longest: MAX_DISCOVERY_BYTES };
+    let got = fetch_document(server, remote, &aggregator(), question, DISCOVERY_TIMEOUT).await?;
     let form = got.header(header::CONTENT_TYPE).to_ascii_lowercase();
     let aggregated = form.contains("g=apidiscovery.k8s.io") && form.contains("as=apigroupdiscoverylist");
     match got.code {
@@ -149,8 +150,9 @@ async fn found(
     }
     // Older servers support only legacy discovery.
     let path = format!("/apis/{}/{}", of.group, of.version);
-    let question = Question { path: &path, accept: "application/json", tag: "", longest: LARGEST_DISCOVERY };
-    let got = ask(server, remote, &aggregator(), question, DISCOVERY).await?;
+    let question =
+        DocumentRequest { path: &path, accept: "application/json", tag: "", longest: MAX_DISCOVERY_BYTES };
+    let got = fetch_document(server, remote, &aggregator(), question, DISCOVERY_TIMEOUT).await?;
     if got.code != 200 {
         return Err(format!("{path}: status {}", got.code));
     }
@@ -162,12 +164,16 @@ async fn found(
 async fn newer(
     server: &ApiServer,
     service: &Service,
-    remote: &Arc<Remote>,
+    remote: &Arc<RemoteServer>,
 ) -> Result<Option<String>, String> {
     let of = &service.description;
-    let question =
-        Question { path: "/openapi/v3", accept: "application/json", tag: "", longest: LARGEST_DISCOVERY };
-    let got = ask(server, remote, &reader(), question, DISCOVERY).await?;
+    let question = DocumentRequest {
+        path: "/openapi/v3",
+        accept: "application/json",
+        tag: "",
+        longest: MAX_DISCOVERY_BYTES,
+    };
+    let got = fetch_document(server, remote, &reader(), question, DISCOVERY_TIMEOUT).await?;
     if got.code != 200 {
         return Ok(None);
     }
@@ -180,17 +186,17 @@ async fn newer(
 }
 
 /// Fetches the version's part of the server's OpenAPI v2 document.
-pub(super) async fn refresh_older(server: &ApiServer, service: &Service) {
+pub(super) async fn refresh_openapi_v2(server: &ApiServer, service: &Service) {
     let Some(remote) = &service.remote else { return };
     let of = &service.description;
     let tag = remote.documents().older_tag.clone();
-    let question = Question {
+    let question = DocumentRequest {
         path: "/openapi/v2",
         accept: "application/json",
         tag: &tag,
-        longest: LARGEST_SPECIFICATION,
+        longest: MAX_SPECIFICATION_BYTES,
     };
-    let got = match ask(server, remote, &reader(), question, SPECIFICATION).await {
+    let got = match fetch_document(server, remote, &reader(), question, SPECIFICATION_TIMEOUT).await {
         Ok(got) if got.code == 200 => got,
         Ok(got) if got.code == 304 => return,
         Ok(_) => {

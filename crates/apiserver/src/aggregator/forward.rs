@@ -36,7 +36,7 @@ impl Aggregator {
     /// # Errors
     /// In upstream's wording.
     pub(crate) fn resolve(&self, server: &ApiServer, reference: &Reference) -> Result<Address, String> {
-        let (service, slices) = behind(server, reference, self.config.to_endpoints);
+        let (service, slices) = service_and_slices(server, reference, self.config.to_endpoints);
         let (name, port) = (&reference.name, reference.port);
         if !self.config.to_endpoints {
             let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
@@ -51,7 +51,11 @@ impl Aggregator {
 }
 
 /// A Service and, if they are asked for, its endpoint slices.
-pub(super) fn behind(server: &ApiServer, reference: &Reference, slices: bool) -> (Option<Value>, tree::List) {
+pub(super) fn service_and_slices(
+    server: &ApiServer,
+    reference: &Reference,
+    slices: bool,
+) -> (Option<Value>, tree::List) {
     let storage = &server.storage;
     let Some(services) = api::resource("", "v1", "services") else { return (None, tree::List::new()) };
     let service = storage.read(services, &reference.namespace, &reference.name).ok().flatten();
@@ -116,11 +120,11 @@ pub(crate) async fn forward(
             return response::text(503, "service unavailable");
         }
     };
-    to(server, (&remote.server, &address), user, info, query, request).await
+    forward_to(server, (&remote.server, &address), user, info, query, request).await
 }
 
 /// Proxies a request to a server at this address.
-pub(super) async fn to(
+pub(super) async fn forward_to(
     server: &Arc<ApiServer>,
     (there, address): (&Arc<Server>, &Address),
     user: &UserInfo,
@@ -199,11 +203,11 @@ async fn passed_on(
 }
 
 /// A body that fails if it is not complete within the timeout.
-fn bounded(content: Body, patience: Duration) -> Body {
+fn bounded(content: Body, time_limit: Duration) -> Body {
     if http_body::Body::is_end_stream(&content) {
         return content;
     }
-    let end = Instant::now() + patience;
+    let end = Instant::now() + time_limit;
     let frames = futures::stream::unfold(Some(content), move |content| async move {
         let mut content = content?;
         match timeout_at(end, content.frame()).await {

@@ -2,9 +2,10 @@
 //! (upstream's kube-aggregator, KEP-263).
 //!
 //! Every group version has an APIService. [`registration`] creates the local ones. An APIService with a
-//! Service is remote: [`follow`] probes its server and updates the status, [`forward`] proxies requests with
-//! the user's identity, and [`documents`] caches its discovery and OpenAPI, which [`discovery`] and
-//! [`crate::apiservices::openapi`] merge with the local ones. [`peers`] handles the cluster's other API servers in the same way.
+//! Service is remote: [`controller`] probes its server and updates the status, [`forward`] proxies requests
+//! with the user's identity, and [`documents`] caches its discovery and OpenAPI, which [`discovery`] and
+//! [`crate::apiservices::openapi`] merge with the local ones. [`peers`] handles the cluster's other API
+//! servers in the same way.
 //!
 //! The APIService cache watches the store, and catches up when a request arrives. Without extension servers
 //! nothing runs, and a request costs one comparison.
@@ -13,9 +14,9 @@
 //! is always forwarded with the user's identity.
 
 pub(crate) mod availability;
+pub(crate) mod controller;
 pub(crate) mod discovery;
 mod documents;
-pub(crate) mod follow;
 mod forward;
 mod merge;
 pub mod peers;

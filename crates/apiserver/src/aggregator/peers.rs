@@ -2,7 +2,7 @@
 //! or `--runtime-config`. Resources that only they serve appear in this server's aggregated discovery, and
 //! requests for them are proxied to a peer.
 //!
-//! Peers are identified by their Leases, their addresses come from the store ([`presence`]), and their
+//! Peers are identified by their Leases, their addresses come from the store ([`identity`]), and their
 //! resources from their discovery. None of this runs without `--peer-ca-file`.
 //!
 //! **Invariant.** A request is proxied at most once, and only for a resource that is not served locally. A
@@ -23,9 +23,8 @@ use tokio_util::sync::DropGuard;
 use tree::{List, Value, json};
 
 use super::{
-    discovery,
-    documents::{self, Question},
-    follow,
+    controller, discovery,
+    documents::{self, DocumentRequest},
     merge::{self, items, name_of_group, text},
 };
 use crate::apiservices::{peers::Peers, service::GroupVersion};
@@ -43,7 +42,7 @@ const OWN_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIG
 const RETRY: Duration = Duration::from_millis(50);
 const LONGEST_RETRY: Duration = Duration::from_secs(4);
 /// Refresh interval for a peer that responds: it may have listed a custom resource just as that was deleted.
-const FRESH: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Peers {
     /// Adds what the peers serve to the `APIGroupDiscoveryList` of `/apis`.
@@ -98,7 +97,7 @@ impl Peers {
     ) -> Response<Body> {
         request.headers_mut().insert(PASSED_ON, HeaderValue::from_static("true"));
         let connections = self.connections().clone();
-        super::forward::to(server, (&connections, address), user, info, query, request).await
+        super::forward::forward_to(server, (&connections, address), user, info, query, request).await
     }
 }
 
@@ -111,18 +110,18 @@ fn has(groups: &[Value], info: &RequestInfo) -> bool {
 
 /// Fetches each peer's discovery once before this server is ready. Until then it would return 404 for their
 /// resources.
-pub(crate) async fn meet(server: &ApiServer) {
+pub(crate) async fn discover_once(server: &ApiServer) {
     let Some(peers) = &server.peers else { return };
     let first = identity::others(server).into_keys().map(|name| async move {
         if let Ok(groups) = fetch(server, peers, &name).await {
             peers.served().insert(name, groups);
         }
     });
-    let _ = tokio::time::timeout(documents::DISCOVERY, futures::future::join_all(first)).await;
+    let _ = tokio::time::timeout(documents::DISCOVERY_TIMEOUT, futures::future::join_all(first)).await;
 }
 
 /// Tracks the set of peers until shutdown.
-pub(crate) async fn keep(server: Arc<ApiServer>) {
+pub(crate) async fn run_discovery(server: Arc<ApiServer>) {
     let Some(peers) = &server.peers else { return };
     // Keyed by name and holder, because a restarted peer may serve other resources.
     let mut asked: BTreeMap<(String, String), DropGuard> = BTreeMap::new();
@@ -138,7 +137,8 @@ pub(crate) async fn keep(server: Arc<ApiServer>) {
                 until.drop_guard()
             });
         }
-        let Some(good) = server.shutdown.run_until_cancelled(follow::woken(&mut stream)).await else {
+        let Some(good) = server.shutdown.run_until_cancelled(controller::wait_for_change(&mut stream)).await
+        else {
             return;
         };
         if !good {
@@ -163,7 +163,7 @@ async fn learn(server: Arc<ApiServer>, name: String) {
                 peers.served().insert(name.clone(), groups);
                 backoff.reset();
                 told.clear();
-                FRESH
+                REFRESH_INTERVAL
             }
             Err(why) => {
                 // The Lease of a server that was killed stays for an hour or two.
@@ -186,8 +186,15 @@ async fn fetch(server: &ApiServer, peers: &Peers, name: &str) -> Result<List, St
     let mut groups = Vec::new();
     for path in ["/api", "/apis"] {
         let question =
-            Question { path, accept: OWN_DISCOVERY, tag: "", longest: documents::LARGEST_DISCOVERY };
-        let got = documents::ask_at(&connections, &address, &user, question, documents::DISCOVERY).await?;
+            DocumentRequest { path, accept: OWN_DISCOVERY, tag: "", longest: documents::MAX_DISCOVERY_BYTES };
+        let got = documents::fetch_document_at(
+            &connections,
+            &address,
+            &user,
+            question,
+            documents::DISCOVERY_TIMEOUT,
+        )
+        .await?;
         if got.code != 200 {
             return Err(format!("{path}: status {}", got.code));
         }

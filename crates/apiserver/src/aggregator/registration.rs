@@ -30,7 +30,7 @@ pub fn built_in<'a>(served: impl Iterator<Item = (&'a str, &'a str)>) -> tree::L
 }
 
 /// At startup, resets an auto-managed APIService to its expected state. Others are left unchanged.
-pub fn put_right(existing: &Value, expected: &Value) -> Change {
+pub fn reconcile(existing: &Value, expected: &Value) -> Change {
     let managed = existing["metadata"]["labels"][MANAGED].as_str().unwrap_or_default();
     if !matches!(managed, "onstart" | "true") || existing["spec"] == expected["spec"] {
         return Change::Nothing;
@@ -111,10 +111,10 @@ mod tests {
         taken["spec"]["service"] = json!({"namespace": "n", "name": "s"});
         let mut changed = taken.clone();
         changed["metadata"]["labels"] = json!({MANAGED: "onstart"});
-        assert!(matches!(put_right(&expected, &expected), Change::Nothing));
-        assert!(matches!(put_right(&taken, &expected), Change::Nothing));
+        assert!(matches!(reconcile(&expected, &expected), Change::Nothing));
+        assert!(matches!(reconcile(&taken, &expected), Change::Nothing));
         assert!(
-            matches!(put_right(&changed, &expected), Change::Update(object) if object["spec"]["service"].is_null())
+            matches!(reconcile(&changed, &expected), Change::Update(object) if object["spec"]["service"].is_null())
         );
     }
 }

@@ -5,14 +5,14 @@
 //! write releases its reservation.
 //!
 //! An IP is held by its IPAddress object, which is created and deleted in the same transaction as its Service
-//! ([`crate::registry::core::service::addresses`]). So servers that share a store cannot allocate an IP twice, and none leaks. IPs come from
-//! the ServiceCIDRs that are ready. [`crate::registry::core::service::repair`] undoes outside changes to IPAddresses, and creates them for
-//! Services that predate them. A node port is held in the same way, by a key that is not an API object
-//! ([`crate::registry::core::service::node_ports`]).
+//! (`registry::core::service::addresses`). So servers that share a store cannot allocate an IP twice, and
+//! none leaks. IPs come from the ServiceCIDRs that are ready. `service::repair` undoes outside changes to
+//! IPAddresses, and creates them for Services that predate them. A node port is held in the same way, by a
+//! key that is not an API object (`service::node_ports`).
 
+mod carry_over;
 pub(crate) mod counts;
 mod families;
-mod kept;
 pub(crate) mod range;
 
 use std::{
@@ -138,7 +138,8 @@ pub struct Addresses<'a> {
 }
 
 impl Allocators {
-    /// `cidrs`: one range, or one of each family (the first is the default); `ports`: first and last node port.
+    /// `cidrs`: one range, or one of each family (the first is the default); `ports`: first and last node
+    /// port.
     pub fn new(cidrs: &[Cidr], ports: (u16, u16), entropy: Arc<dyn Entropy>) -> Self {
         let size = u128::from(ports.1.saturating_sub(ports.0)) + 1;
         let range = Range::new(ports.0.into(), size, static_band(size, 32, 128));
@@ -174,7 +175,7 @@ impl Allocators {
     /// Adds the dual-stack fields to a Service from before v1.20, which has only `clusterIP`.
     pub fn fill_old(&self, service: &mut Value) {
         if service["spec"]["type"] != "ExternalName" && service["spec"]["ipFamilies"][0].is_null() {
-            kept::addresses(service, &Value::Null);
+            carry_over::addresses(service, &Value::Null);
             families::fill_old(&self.families, service);
         }
     }
@@ -217,9 +218,9 @@ impl Allocators {
             obsolete_addresses: Vec::new(),
             obsolete_ports: Vec::new(),
         };
-        kept::addresses(service, old.unwrap_or(&Value::Null));
+        carry_over::addresses(service, old.unwrap_or(&Value::Null));
         if let Some(old) = old {
-            kept::ports(service, old);
+            carry_over::ports(service, old);
         }
         let mut state = self.lock();
         families::fill(&self.families, service, old)?;

@@ -52,8 +52,8 @@ pub fn static_band(size: u128, step: u128, max: u128) -> u128 {
 mod tests {
     use super::*;
 
-    struct Zero;
-    impl Entropy for Zero {
+    struct ZeroEntropy;
+    impl Entropy for ZeroEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(0);
         }
@@ -64,7 +64,7 @@ mod tests {
         let range = Range::new(10, 4, 2);
         assert_eq!([9, 10, 13, 14].map(|number| range.contains(number)), [false, true, true, false]);
         let mut taken = vec![13];
-        while let Some(next) = range.free(&Zero, |number| taken.contains(&number)) {
+        while let Some(next) = range.free(&ZeroEntropy, |number| taken.contains(&number)) {
             taken.push(next);
         }
         assert_eq!(taken, [13, 12, 10, 11]);

@@ -21,8 +21,8 @@ use tokio::sync::Notify;
 use tree::Value;
 
 use self::service::{Description, Reference, group_version};
-use crate::authorization::Set;
-use crate::connection::{Server, Way, trust::Trust};
+use crate::authorization::SyncedResources;
+use crate::connection::{EgressRoute, Server, trust::Trust};
 
 /// The aggregator's configuration.
 #[derive(Clone, Default)]
@@ -39,17 +39,17 @@ pub struct Config {
 /// An APIService and, if it is remote, the state of its server.
 pub(crate) struct Service {
     pub description: Description,
-    pub remote: Option<Arc<Remote>>,
+    pub remote: Option<Arc<RemoteServer>>,
 }
 
 /// An extension server as one APIService names it.
-pub(crate) struct Remote {
+pub(crate) struct RemoteServer {
     pub reference: Reference,
     pub server: Arc<Server>,
     pub documents: Mutex<Documents>,
 }
 
-impl Remote {
+impl RemoteServer {
     pub(crate) fn documents(&self) -> MutexGuard<'_, Documents> {
         self.documents.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -59,10 +59,10 @@ impl Remote {
 pub struct Aggregator {
     pub(crate) config: Config,
     /// How extension servers are reached.
-    way: Way,
+    way: EgressRoute,
     /// Whether this server can serve `metrics.k8s.io` itself, which needs kubelet credentials.
     pub(crate) has_metrics: bool,
-    followed: Set,
+    followed: SyncedResources,
     /// By name.
     known: RwLock<BTreeMap<String, Arc<Service>>>,
     /// The number of remote APIServices.
@@ -73,22 +73,24 @@ pub struct Aggregator {
     pub(crate) changed: Notify,
     /// Transitions to unavailable, counted by name and reason.
     lost: Mutex<BTreeMap<(String, String), u64>>,
-    merged: openapi::Merged,
+    merged: openapi::MergeCache,
 }
 
 impl Aggregator {
-    pub fn new(config: Config, way: Way, has_metrics: bool) -> Self {
+    pub fn new(config: Config, way: EgressRoute, has_metrics: bool) -> Self {
         Self {
             config,
             way,
             has_metrics,
-            followed: Set::new(api::resource(service::OWN_GROUP, "v1", "apiservices").into_iter().collect()),
+            followed: SyncedResources::new(
+                api::resource(service::OWN_GROUP, "v1", "apiservices").into_iter().collect(),
+            ),
             known: RwLock::default(),
             remote: AtomicUsize::new(0),
             custom: Mutex::default(),
             changed: Notify::new(),
             lost: Mutex::default(),
-            merged: openapi::Merged::default(),
+            merged: openapi::MergeCache::default(),
         }
     }
 
@@ -132,11 +134,12 @@ impl Aggregator {
         });
     }
 
-    fn remote(&self, reference: &Reference) -> Arc<Remote> {
+    fn remote(&self, reference: &Reference) -> Arc<RemoteServer> {
         let identity = self.config.identity.clone();
-        let trust = Trust { authorities: &reference.authority, anybody: reference.insecure, identity };
+        let trust =
+            Trust { authorities: &reference.authority, skip_verification: reference.insecure, identity };
         let server = Server::new(self.way.clone(), reference.server_name(), &trust, true);
-        Arc::new(Remote {
+        Arc::new(RemoteServer {
             reference: reference.clone(),
             server: Arc::new(server),
             documents: Mutex::default(),
@@ -156,7 +159,7 @@ impl Aggregator {
     }
 
     /// The remote APIService that handles a path.
-    pub(crate) fn elsewhere(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
+    pub(crate) fn remote_service(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
         self.catch_up(store);
         if self.remote.load(Ordering::Acquire) == 0 {
             return None;

@@ -22,7 +22,7 @@ const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
 /// Maximum size in bytes of shared parameters after inlining, because a long one can be referenced many
 /// times.
-const MOST_IN_PLACE: usize = 64 << 20;
+const MAX_INLINED_BYTES: usize = 64 << 20;
 /// Maximum memory in bytes for a document's maps and lists, because a few bytes of JSON can need hundreds.
 const MEMORY: usize = 128 << 20;
 
@@ -39,7 +39,7 @@ pub(crate) struct Specification {
 
 /// The specifications that were merged last.
 #[derive(Default)]
-pub(crate) struct Merged(Mutex<Arc<Specification>>);
+pub(crate) struct MergeCache(Mutex<Arc<Specification>>);
 
 impl Specification {
     /// Keeps the paths with this prefix, and the definitions that they reach.
@@ -81,7 +81,7 @@ fn put_in_place(paths: &mut Map, shared: &Map) -> Result<(), serde_json::Error> 
             let name = parameter["$ref"].as_str().and_then(|to| to.strip_prefix(PARAMETER));
             let Some(&(one, size)) = name.and_then(|name| sized.get(name)) else { continue };
             added += size;
-            if added > MOST_IN_PLACE {
+            if added > MAX_INLINED_BYTES {
                 return Err(serde_json::Error::custom("its shared parameters are too large when inlined"));
             }
             *parameter = one.clone();
@@ -246,7 +246,7 @@ impl Aggregator {
     }
 
     /// The APIService whose server has the OpenAPI v3 document at this path.
-    pub(crate) fn document_elsewhere(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
+    pub(crate) fn remote_document_service(&self, store: &Store, path: &str) -> Option<Arc<Service>> {
         let path = path.strip_prefix("/openapi/v3").filter(|path| path.split('/').count() == 4)?;
         let (group, version) = group_version(path).filter(|(group, _)| !group.is_empty())?;
         let service = self.service(store, &name_of(group, version))?;

@@ -9,7 +9,7 @@ use std::{
 use rustls::client::ResolvesClientCert;
 use tree::List;
 
-use crate::connection::{Address, Server, Way, trust::Trust};
+use crate::connection::{Address, EgressRoute, Server, trust::Trust};
 
 pub const GATE: &str = "UnknownVersionInteroperabilityProxy";
 
@@ -28,15 +28,19 @@ pub struct Config {
 
 /// The transport to the peers, and the resources that they serve.
 pub struct Peers {
-    way: Way,
+    way: EgressRoute,
     identity: Option<Arc<dyn ResolvesClientCert>>,
     connections: Mutex<Arc<Server>>,
     /// By the name of its Lease, a peer's built-in groups in the aggregated form; the core group too.
     served: Mutex<BTreeMap<String, List>>,
 }
 
-fn connections(way: &Way, authority: &str, identity: Option<Arc<dyn ResolvesClientCert>>) -> Arc<Server> {
-    let trust = Trust { authorities: authority.as_bytes(), anybody: false, identity };
+fn connections(
+    way: &EgressRoute,
+    authority: &str,
+    identity: Option<Arc<dyn ResolvesClientCert>>,
+) -> Arc<Server> {
+    let trust = Trust { authorities: authority.as_bytes(), skip_verification: false, identity };
     Arc::new(Server::new(way.clone(), NAME.to_owned(), &trust, true))
 }
 
@@ -44,7 +48,7 @@ impl Peers {
     /// `None` if the peer proxy is disabled.
     pub(crate) fn new(
         config: &Config,
-        way: &Way,
+        way: &EgressRoute,
         identity: Option<&Arc<dyn ResolvesClientCert>>,
     ) -> Option<Self> {
         let authority = config.authority.as_deref()?;

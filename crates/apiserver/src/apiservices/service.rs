@@ -165,7 +165,8 @@ fn decoded(text: &str) -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(text).unwrap_or_default()
 }
 
-/// Which group and version a path belongs to: `/apis/GROUP/VERSION` and below. The core group's is `("", "v1")`.
+/// Which group and version a path belongs to: `/apis/GROUP/VERSION` and below. The core group's is `("",
+/// "v1")`.
 pub fn group_version(path: &str) -> Option<(&str, &str)> {
     let mut parts = path.strip_prefix('/')?.split('/');
     match parts.next()? {
@@ -180,20 +181,20 @@ pub fn group_version(path: &str) -> Option<(&str, &str)> {
 
 /// A version in a list of groups: `(priority of the group, of the version)` and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct VersionPriority {
     pub group: String,
     pub version: String,
     pub priority: (i64, i64),
 }
 
 /// Orders the versions of a group: the highest priority first, then the newest (`v2`, `v1`, `v1beta1`, …).
-pub fn by_version(a: &Place, b: &Place) -> Ordering {
+pub fn by_version(a: &VersionPriority, b: &VersionPriority) -> Ordering {
     b.priority.1.cmp(&a.priority.1).then_with(|| compare_versions(&b.version, &a.version))
 }
 
 /// A group's sort key; smaller is earlier. With `by_group_name` (aggregated discovery), ties are broken by
 /// group name. Legacy discovery uses the name of the APIService with the highest priority.
-pub fn group_rank(places: &[&Place], by_group_name: bool) -> (Reverse<i64>, String) {
+pub fn group_rank(places: &[&VersionPriority], by_group_name: bool) -> (Reverse<i64>, String) {
     let most = places.iter().map(|place| place.priority.0).max().unwrap_or_default();
     let best = places.iter().filter(|place| place.priority.0 == most);
     let name = match by_group_name {

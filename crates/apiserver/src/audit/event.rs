@@ -15,7 +15,7 @@ use crate::store_format;
 /// A longer User-Agent is truncated.
 const LONGEST_USER_AGENT: usize = 1024;
 /// Responses that decompress to more than this are not recorded.
-const LARGEST: u64 = 64 << 20;
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 
 /// Field order and omissions are upstream's.
 #[derive(Clone, Debug, Serialize)]
@@ -97,7 +97,7 @@ struct ObjectReference {
 }
 
 /// The initial data of an event.
-pub(super) struct Begun<'a> {
+pub(super) struct EventStart<'a> {
     pub level: Level,
     pub audit_id: &'a str,
     pub uri: &'a http::Uri,
@@ -110,7 +110,7 @@ pub(super) struct Begun<'a> {
 }
 
 impl Event {
-    pub fn new(begun: Begun<'_>) -> Self {
+    pub fn new(begun: EventStart<'_>) -> Self {
         let info = begun.info;
         let object_ref = info.is_resource_request.then(|| ObjectReference {
             resource: info.resource.clone(),
@@ -234,7 +234,7 @@ pub(super) fn answer(bytes: &[u8], headers: &HeaderMap, without_managed_fields: 
         None => object(bytes, without_managed_fields),
         Some(encoding) if encoding == "gzip" => {
             let mut out = Vec::new();
-            flate2::read::GzDecoder::new(bytes).take(LARGEST).read_to_end(&mut out).ok()?;
+            flate2::read::GzDecoder::new(bytes).take(MAX_RESPONSE_BYTES).read_to_end(&mut out).ok()?;
             object(&out, without_managed_fields)
         }
         Some(_) => None,

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 pub const HEADER: HeaderName = HeaderName::from_static("audit-id");
 
 /// A client's ID is truncated to this length.
-const LONGEST: usize = 64;
+const MAX_ID_LENGTH: usize = 64;
 
 /// Generates unique IDs. They need not be secret, so they are mixed from a counter and a random start.
 pub struct AuditIds {
@@ -36,7 +36,7 @@ impl AuditIds {
     pub fn of(&self, headers: &HeaderMap) -> HeaderValue {
         let given = headers.get(HEADER).filter(|id| !id.is_empty());
         if let Some(id) = given {
-            let short = id.as_bytes().get(..LONGEST).map(HeaderValue::from_bytes);
+            let short = id.as_bytes().get(..MAX_ID_LENGTH).map(HeaderValue::from_bytes);
             return short.and_then(Result::ok).unwrap_or_else(|| id.clone());
         }
         let count = self.count.fetch_add(1, Ordering::Relaxed);
@@ -61,9 +61,9 @@ impl AuditIds {
 mod tests {
     use super::*;
 
-    struct Zero;
+    struct ZeroEntropy;
 
-    impl Entropy for Zero {
+    impl Entropy for ZeroEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(0);
         }
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn ids() {
-        let ids = AuditIds::new(&Zero);
+        let ids = AuditIds::new(&ZeroEntropy);
         let mut headers = HeaderMap::new();
         let [first, second] = [(), ()].map(|()| ids.of(&headers).to_str().unwrap().to_owned());
         assert_eq!(first, "00000000-0000-4000-8000-000000000000");

@@ -1,5 +1,5 @@
-//! The file of `--audit-log-path`: one event a line. When it has reached its size it is put aside under the time, as
-//! upstream's files are: `audit-2026-01-31T12-00-00.000.log`.
+//! The audit log file of `--audit-log-path`, with one event per line. At its size limit it is rotated to a
+//! name with a timestamp, as upstream: `audit-2026-01-31T12-00-00.000.log`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 
 use super::Entry;
 
-/// So many events are written with one call.
-const MOST_AT_ONCE: usize = 256;
+/// How many events are written with one system call.
+const MAX_BATCH: usize = 256;
 
-/// When a file is put aside, and what becomes of it. Zeros mean never, all, for ever.
+/// When the file is rotated, and which backups are kept. Zero disables each limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rotation {
     pub bytes: u64,
@@ -26,14 +26,14 @@ pub struct Rotation {
 
 /// An open log.
 pub struct AuditLog {
-    /// None for standard output.
+    /// `None` for standard output.
     path: Option<PathBuf>,
     out: Box<dyn Write + Send>,
     written: u64,
     /// A write has failed in the middle of a line.
     is_torn: bool,
     rotation: Rotation,
-    /// The last that was begun.
+    /// The most recently started cleanup thread.
     tidying: Option<JoinHandle<()>>,
 }
 
@@ -46,7 +46,7 @@ fn append(path: &Path) -> io::Result<(File, u64)> {
 
 impl AuditLog {
     /// # Errors
-    /// When the file, or its directory, cannot be made or written.
+    /// The file or its directory cannot be created or written.
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<AuditLog> {
         if path == Path::new("-") {
             return Ok(AuditLog {
@@ -72,18 +72,18 @@ impl AuditLog {
         })
     }
 
-    /// Writes what comes, until nobody sends any more.
+    /// Writes entries until the channel is closed.
     pub fn run(mut self, mut entries: mpsc::Receiver<Entry>, clock: &dyn Clock) {
         while let Some(first) = entries.blocking_recv() {
             let mut batch = vec![first];
-            while batch.len() < MOST_AT_ONCE
+            while batch.len() < MAX_BATCH
                 && let Ok(next) = entries.try_recv()
             {
                 batch.push(next);
             }
             let written = self.write(&batch, clock.now());
             if let Err(error) = &written {
-                tracing::error!(events = batch.len(), "writing audit events: {error}");
+                tracing::error!(events = batch.len(), "failed to write audit events: {error}");
             }
             for entry in batch {
                 entry.done(written.is_ok());
@@ -101,7 +101,7 @@ impl AuditLog {
         let full = self.rotation.bytes > 0 && self.written > 0 && self.written + length > self.rotation.bytes;
         if let Some(path) = self.path.clone().filter(|_| full) {
             match fs::rename(&path, aside(&path, now)) {
-                // Somebody has taken it away, or the last attempt ended here.
+                // The file was removed, or the previous rotation stopped here.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 renamed => renamed?,
             }
@@ -110,17 +110,18 @@ impl AuditLog {
             self.begin_to_tidy(path, now);
         }
         if self.is_torn {
-            // Or the next event, which counts as kept, could not be read.
+            // End the torn line, or the next event would be unreadable although it counts as written.
             self.put(b"\n")?;
         }
         self.put(&text)?;
         self.out.flush()
     }
 
-    /// On a thread of its own, after the one before: compressing takes long, and requests wait for this one.
+    /// Starts the cleanup on its own thread, after the previous one. Compression is slow, and requests wait
+    /// for the writer thread.
     fn begin_to_tidy(&mut self, path: PathBuf, now: Timestamp) {
         let (before, rotation) = (self.tidying.take(), self.rotation);
-        let warn = |error: &io::Error| tracing::warn!("tidying up old audit logs: {error}");
+        let warn = |error: &io::Error| tracing::warn!("failed to clean up old audit logs: {error}");
         let work = move || {
             if let Some(before) = before {
                 let _ = before.join();
@@ -132,7 +133,7 @@ impl AuditLog {
         self.tidying = thread::Builder::new().spawn(work).inspect_err(warn).ok();
     }
 
-    /// As `write_all`, and knows how far it has come.
+    /// Like `write_all`, but records a partial write.
     fn put(&mut self, mut text: &[u8]) -> io::Result<()> {
         while !text.is_empty() {
             let (done, rest) = match self.out.write(text) {
@@ -149,7 +150,7 @@ impl AuditLog {
     }
 }
 
-/// What a file is called before and after the time.
+/// The parts of a backup's name before and after the timestamp.
 fn around(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let end = path.extension().map(|_| format!(".{}", text(path.extension()))).unwrap_or_default();
@@ -164,7 +165,7 @@ fn aside(path: &Path, now: Timestamp) -> PathBuf {
     path.with_file_name(format!("{start}{}.{milliseconds:03}{end}", now.strftime(TIME)))
 }
 
-/// The files put aside, the newest first, with their times.
+/// The backups with their timestamps, newest first.
 fn old_files(path: &Path) -> io::Result<Vec<(Timestamp, PathBuf)>> {
     let (start, end) = around(path);
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
@@ -184,14 +185,14 @@ fn old_files(path: &Path) -> io::Result<Vec<(Timestamp, PathBuf)>> {
     Ok(found)
 }
 
-/// Deletes what is too old or too much, and compresses the rest if wanted.
+/// Deletes the backups beyond the age and count limits, and compresses the rest if configured.
 fn tidy(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
     let age = SignedDuration::from_hours(24 * i64::from(rotation.days));
     let oldest = now.checked_sub(age).unwrap_or(Timestamp::MIN);
     for (index, (at, file)) in old_files(path)?.into_iter().enumerate() {
         let too_many = rotation.files > 0 && index >= rotation.files;
         if too_many || rotation.days > 0 && at < oldest {
-            // The server may have ended while it compressed this one.
+            // The server may have stopped while it compressed this one.
             let _ = fs::remove_file(file.with_added_extension("gz.tmp"));
             fs::remove_file(&file)?;
         } else if rotation.compress && file.extension().is_none_or(|end| end != "gz") {
@@ -201,7 +202,7 @@ fn tidy(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
     Ok(())
 }
 
-/// Beside the file first, so that a crash leaves one that is whole.
+/// Compresses into a temporary file first, so that a crash leaves a complete file.
 fn compress(file: &Path) -> io::Result<()> {
     let named = |end: &str| PathBuf::from(format!("{}{end}", file.display()));
     let (unfinished, packed) = (named(".gz.tmp"), named(".gz"));
@@ -241,7 +242,7 @@ mod tests {
         let (text, names) = write("third", 1);
         assert_eq!((&*text, &*names[0]), ("third\n", "audit-2026-01-31T13-00-00.500.log.gz"));
         write("fourth", 1);
-        // The third file aside is one too many.
+        // The third backup exceeds the limit.
         assert_eq!(
             write("a line that is longer than a file", 1).1,
             ["audit-2026-01-31T14-00-00.500.log.gz", "audit-2026-01-31T15-00-00.500.log.gz", "audit.log"]
@@ -258,7 +259,7 @@ mod tests {
         let path = directory.path().join("audit.log");
         let mut log = AuditLog::open(&path, Rotation::default()).unwrap();
         let event = || [Entry::new("event".into())];
-        // With room for nothing, and for a part.
+        // With space for no bytes, and for part of a line.
         for (room, expect) in [(0, "event\n"), (3, "event\n\nevent\n")] {
             let full = Box::new(io::Cursor::new(vec![0_u8; room].into_boxed_slice()));
             let file = std::mem::replace(&mut log.out, full);

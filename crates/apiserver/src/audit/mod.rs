@@ -5,11 +5,11 @@
 //! after the response has ended. None of this happens without an auditor, or for requests that the policy
 //! does not record.
 
+mod body_recorder;
 mod event;
 pub mod ids;
 mod log_file;
 mod policy;
-mod recorded;
 mod sink;
 mod webhook;
 
@@ -33,9 +33,9 @@ use tokio_util::{
 use tree::Value;
 
 use self::{
-    event::{Begun, Event},
-    policy::{Stage, Wanted},
-    recorded::recorded,
+    body_recorder::record_body,
+    event::{Event, EventStart},
+    policy::{AuditDecision, Stage},
 };
 use crate::authentication::impersonation::Impersonation;
 use crate::body::Body;
@@ -47,7 +47,7 @@ pub use self::sink::{Entry, Mode, Sink};
 pub use self::webhook::{Batches, deliver};
 
 /// Maximum size in bytes of a response that is held back until its event is written.
-const HELD_BACK: usize = 1 << 20;
+const MAX_BUFFERED_RESPONSE: usize = 1 << 20;
 
 /// The audit policy and its backends.
 pub struct Auditor {
@@ -76,12 +76,12 @@ pub(crate) struct Arrival<'a> {
 
 /// The audit state of one request. Cheap to clone.
 #[derive(Clone)]
-pub struct Trail(Arc<Inner>);
+pub struct Trail(Arc<TrailState>);
 
-struct Inner {
+struct TrailState {
     auditor: Arc<Auditor>,
     clock: Arc<dyn Clock>,
-    wanted: Wanted,
+    wanted: AuditDecision,
     is_opaque: bool,
     /// The request failed authentication. As upstream, it has one event, with the stage `ResponseStarted`.
     is_unknown: bool,
@@ -122,7 +122,7 @@ impl Auditor {
         if wanted.level == Level::None {
             return None;
         }
-        let event = Event::new(Begun {
+        let event = Event::new(EventStart {
             level: wanted.level,
             audit_id: arrival.audit_id,
             uri: request.uri(),
@@ -134,7 +134,7 @@ impl Auditor {
         });
         let (auditor, clock) = (self.clone(), clock.clone());
         let event = Mutex::new(event);
-        Some(Trail(Arc::new(Inner {
+        Some(Trail(Arc::new(TrailState {
             auditor,
             clock,
             wanted,
@@ -161,7 +161,7 @@ impl Auditor {
     }
 }
 
-impl Inner {
+impl TrailState {
     fn event(&self) -> MutexGuard<'_, Event> {
         self.event.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -197,7 +197,7 @@ impl Inner {
     }
 }
 
-impl Drop for Inner {
+impl Drop for TrailState {
     fn drop(&mut self) {
         if !*self.ended.get_mut() {
             self.event().response_status.get_or_insert_with(event::unanswered);
@@ -242,7 +242,7 @@ impl Trail {
         let (mut parts, mut body) = request.into_parts();
         if reads_object && !self.0.is_opaque {
             let trail = self.clone();
-            body = recorded(body, true, move |bytes| trail.event().sent = Some(bytes));
+            body = record_body(body, true, move |bytes| trail.event().sent = Some(bytes));
         }
         parts.extensions.insert(self.clone());
         Ok(Request::from_parts(parts, body))
@@ -274,7 +274,9 @@ impl Trail {
         if code == 101 {
             return Response::from_parts(parts, body);
         }
-        let is_short = http_body::Body::size_hint(&body).exact().is_some_and(|size| size <= HELD_BACK as u64);
+        let is_short = http_body::Body::size_hint(&body)
+            .exact()
+            .is_some_and(|size| size <= MAX_BUFFERED_RESPONSE as u64);
         // A failure's status is always recorded. If it may come from another server, it must be known to be
         // short.
         let is_told = match self.0.is_opaque {
@@ -291,7 +293,7 @@ impl Trail {
         let awaited = self.0.auditor.sinks.iter().filter(|sink| waits && sink.blocks());
         let (tell, told): (Vec<_>, Vec<_>) = awaited.map(|_| oneshot::channel::<bool>()).unzip();
         let (trail, headers) = (self.clone(), parts.headers.clone());
-        let body = recorded(body, reads, move |bytes| {
+        let body = record_body(body, reads, move |bytes| {
             if is_whole {
                 let omit = trail.0.wanted.omit_managed_fields;
                 let object = if bytes.is_empty() { None } else { event::answer(&bytes, &headers, omit) };
@@ -302,7 +304,7 @@ impl Trail {
         if told.is_empty() {
             return Response::from_parts(parts, body);
         }
-        let whole = crate::response::read(body, HELD_BACK).await;
+        let whole = crate::response::read(body, MAX_BUFFERED_RESPONSE).await;
         for kept in told {
             let _ = kept.await;
         }

@@ -70,13 +70,13 @@ struct GroupResources {
 
 /// The policy's decision for one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct AuditDecision {
     pub level: Level,
     omitted: Vec<Stage>,
     pub omit_managed_fields: bool,
 }
 
-impl Wanted {
+impl AuditDecision {
     /// Whether an event is written at this stage.
     pub fn has(&self, stage: Stage) -> bool {
         !self.omitted.contains(&stage)
@@ -128,10 +128,10 @@ impl Policy {
     }
 
     /// Decides what is recorded of a request from `user`.
-    pub fn wanted(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Wanted {
+    pub fn wanted(&self, user: Option<&UserInfo>, info: &RequestInfo) -> AuditDecision {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info));
         let more = rule.map_or(&[][..], |rule| &rule.omit_stages);
-        Wanted {
+        AuditDecision {
             level: rule.and_then(|rule| find(&LEVELS, &rule.level)).unwrap_or_default(),
             omitted: self.omit_stages.iter().chain(more).filter_map(|name| find(&STAGES, name)).collect(),
             omit_managed_fields: rule

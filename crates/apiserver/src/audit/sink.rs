@@ -11,9 +11,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 /// clients that disconnect while a backend is stuck could leave an unbounded number of events.
 const OVERFLOW: usize = 128 << 20;
 /// The approximate memory overhead of an overflowing event.
-const WAITING: usize = 512;
+const EVENT_OVERHEAD: usize = 512;
 /// The timeout of each webhook attempt, and of flushing any backend at shutdown.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const BACKEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `--audit-log-mode`, `--audit-webhook-mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Sink {
     }
 
     async fn finish(&self) {
-        if tokio::time::timeout(PATIENCE, self.flush()).await.is_err() {
+        if tokio::time::timeout(BACKEND_TIMEOUT, self.flush()).await.is_err() {
             tracing::warn!(backend = self.name, "shutting down before all audit events are written");
         }
     }
@@ -140,7 +140,7 @@ impl Sink {
         let (true, Ok(runtime)) = (self.blocks(), tokio::runtime::Handle::try_current()) else {
             return Some(entry);
         };
-        let weight = u32::try_from(entry.event.len() + WAITING).unwrap_or(u32::MAX);
+        let weight = u32::try_from(entry.event.len() + EVENT_OVERHEAD).unwrap_or(u32::MAX);
         let Ok(room) = self.overflow.clone().try_acquire_many_owned(weight) else { return Some(entry) };
         let queue = self.queue.clone();
         runtime.spawn(async move {
@@ -163,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn what_waits_for_a_backend_that_is_stuck_has_a_limit() {
         let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
-        let event = Bytes::from(vec![b' '; OVERFLOW / 100 - WAITING]);
+        let event = Bytes::from(vec![b' '; OVERFLOW / 100 - EVENT_OVERHEAD]);
         // One event fits in the queue and a hundred in the overflow. In the second round the space is free
         // again.
         for lost in [9, 18] {
@@ -179,7 +179,7 @@ mod tests {
     #[tokio::test]
     async fn requests_that_wait_leave_room_for_last_events() {
         let (sink, _stuck) = Sink::new("log", Mode::Blocking, 1);
-        let event = Bytes::from(vec![b' '; OVERFLOW / 10 - WAITING]);
+        let event = Bytes::from(vec![b' '; OVERFLOW / 10 - EVENT_OVERHEAD]);
         let mut waiting = futures::future::join_all((0..20).map(|_| sink.keep(event.clone())));
         assert!(futures::poll!(&mut waiting).is_pending());
         sink.send(event.clone(), None);
@@ -218,8 +218,8 @@ mod tests {
         let sinks = [stuck, well];
         let flushed = async { entries.recv().await.unwrap().done(true) };
         let (ended, flushed) = tokio::join!(
-            tokio::time::timeout(PATIENCE * 2, finish(&sinks)),
-            tokio::time::timeout(PATIENCE / 2, flushed)
+            tokio::time::timeout(BACKEND_TIMEOUT * 2, finish(&sinks)),
+            tokio::time::timeout(BACKEND_TIMEOUT / 2, flushed)
         );
         assert!(ended.is_ok() && flushed.is_ok());
     }

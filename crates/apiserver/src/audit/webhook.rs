@@ -1,17 +1,18 @@
 //! The audit webhook backend (`--audit-webhook-config-file`), which posts `EventList`s of `audit.k8s.io/v1`.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::{Instant, timeout_at},
+};
 
-use super::sink::{Entry, PATIENCE};
+use super::sink::{BACKEND_TIMEOUT, Entry};
 use crate::remote::{Endpoint, Error};
 
 /// Maximum concurrent deliveries. Each holds its events, so this bounds memory when the webhook hangs.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_DELIVERIES: usize = 16;
 
 /// Batching settings. Upstream's defaults are [`Batches::default`].
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +35,7 @@ pub async fn deliver(endpoint: Endpoint, entries: mpsc::Receiver<Entry>, batches
     let endpoint = Arc::new(endpoint);
     let post = move |text: Bytes| {
         let endpoint = endpoint.clone();
-        async move { endpoint.deliver(text, PATIENCE).await }
+        async move { endpoint.deliver(text, BACKEND_TIMEOUT).await }
     };
     deliver_by(post, entries, batches).await;
 }
@@ -43,7 +44,7 @@ async fn deliver_by<F>(post: impl Fn(Bytes) -> F, mut entries: mpsc::Receiver<En
 where
     F: Future<Output = Result<Bytes, Error>> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(AT_ONCE));
+    let places = Arc::new(Semaphore::new(MAX_CONCURRENT_DELIVERIES));
     while let Some(first) = entries.recv().await {
         // Acquire a slot before batching, so that events that arrive meanwhile join the batch.
         let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -61,7 +62,7 @@ where
         }
         for flush in flushes {
             // Acquiring all slots waits for all deliveries.
-            drop(places.acquire_many(AT_ONCE as u32).await);
+            drop(places.acquire_many(MAX_CONCURRENT_DELIVERIES as u32).await);
             flush.done(true);
         }
     }
@@ -160,7 +161,7 @@ mod tests {
             let _ = note.send(text);
             async move {
                 if hangs {
-                    tokio::time::sleep(PATIENCE).await;
+                    tokio::time::sleep(BACKEND_TIMEOUT).await;
                     return Err(Error::Transport("late".into()));
                 }
                 Ok(Bytes::new())
@@ -182,7 +183,7 @@ mod tests {
     async fn a_delivery_that_hangs_holds_up_only_a_flush() {
         let (sink, _got) = webhook(Mode::BlockingStrict);
         sink.send(hang(), None);
-        for _ in 0..2 * AT_ONCE {
+        for _ in 0..2 * MAX_CONCURRENT_DELIVERIES {
             assert!(sink.keep(Bytes::from_static(b"{}")).await);
         }
         assert_eq!(lost(&sink), 0);
@@ -193,10 +194,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deliveries_under_way_have_a_limit() {
         let (sink, got) = webhook(Mode::Batch);
-        (0..2 * AT_ONCE).for_each(|_| sink.send(hang(), None));
-        tokio::time::sleep(PATIENCE / 2).await;
-        assert_eq!(got.len(), AT_ONCE);
+        (0..2 * MAX_CONCURRENT_DELIVERIES).for_each(|_| sink.send(hang(), None));
+        tokio::time::sleep(BACKEND_TIMEOUT / 2).await;
+        assert_eq!(got.len(), MAX_CONCURRENT_DELIVERIES);
         sink.flush().await;
-        assert_eq!((got.len(), lost(&sink)), (2 * AT_ONCE, 2 * AT_ONCE as u64));
+        assert_eq!(
+            (got.len(), lost(&sink)),
+            (2 * MAX_CONCURRENT_DELIVERIES, 2 * MAX_CONCURRENT_DELIVERIES as u64)
+        );
     }
 }

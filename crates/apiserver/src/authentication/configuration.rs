@@ -21,13 +21,13 @@ use crate::config_file::{GROUP, document};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Configuration {
     pub jwt: Vec<JwtAuthenticator>,
-    pub anonymous: Option<Anonymous>,
+    pub anonymous: Option<AnonymousConfig>,
 }
 
 /// Settings for requests without credentials.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Anonymous {
+pub struct AnonymousConfig {
     pub enabled: bool,
     /// The paths that allow anonymous access; all paths if empty.
     pub conditions: Vec<AnonymousCondition>,
@@ -39,7 +39,7 @@ pub struct AnonymousCondition {
     pub path: String,
 }
 
-impl Anonymous {
+impl AnonymousConfig {
     /// On or off for all paths.
     pub fn everywhere(enabled: bool) -> Self {
         Self { enabled, conditions: Vec::new() }

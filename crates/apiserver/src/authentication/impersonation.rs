@@ -21,10 +21,10 @@ const NODES: &str = "system:nodes";
 /// The key in a service account's `extra` for the node of its token's pod.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 /// With this many values or more, one wildcard check for all of them is tried first.
-const MANY: usize = 4;
+const WILDCARD_THRESHOLD: usize = 4;
 
 /// Authorizes an action for a user, or returns the denial.
-pub type May<'a> = dyn Fn(&UserInfo, &Attributes<'_>) -> Result<(), Box<Status>> + 'a;
+pub type AuthorizeFn<'a> = dyn Fn(&UserInfo, &Attributes<'_>) -> Result<(), Box<Status>> + 'a;
 
 /// An impersonated identity.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub fn impersonate(
     user: &UserInfo,
     headers: &HeaderMap,
     request: &Attributes<'_>,
-    may: &May<'_>,
+    may: &AuthorizeFn<'_>,
 ) -> Result<Option<Impersonation>, Status> {
     let Some(wanted) = wanted(headers)? else { return Ok(None) };
     let mut denial = None;
@@ -163,7 +163,7 @@ impl Mode {
         wanted: &UserInfo,
         user: &UserInfo,
         request: &Attributes<'_>,
-        may: &May<'_>,
+        may: &AuthorizeFn<'_>,
     ) -> Result<UserInfo, Status> {
         let constrained = self != Self::Legacy;
         if constrained {
@@ -211,7 +211,8 @@ impl Mode {
             let masters = Attributes { name: PRIVILEGED_GROUP, ..groups };
             return refuse(&masters, "impersonating the system:masters group is not allowed".into());
         }
-        let all = |a: &Attributes<'_>, count| constrained && count >= MANY && may(user, a).is_ok();
+        let all =
+            |a: &Attributes<'_>, count| constrained && count >= WILDCARD_THRESHOLD && may(user, a).is_ok();
         if !all(&Attributes { name: "*", ..groups }, wanted.groups.len()) {
             for group in &wanted.groups {
                 may(user, &Attributes { name: group, ..groups }).map_err(|denial| *denial)?;

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::jwt::VerifyingKey;
 
 /// How many seconds relying parties may cache keys that come from files.
-const KEPT: i64 = 3600;
+const CACHE_SECONDS: i64 = 3600;
 
 pub struct KeySet {
     pub(super) verifying: Vec<Arc<VerifyingKey>>,
@@ -32,7 +32,7 @@ impl KeySet {
 
     /// The remaining validity, in seconds.
     pub fn seconds_left(&self, now: Timestamp) -> i64 {
-        let Some((told, seconds)) = self.told else { return KEPT };
+        let Some((told, seconds)) = self.told else { return CACHE_SECONDS };
         let age = now.duration_since(told).max(SignedDuration::ZERO);
         SignedDuration::from_secs(seconds).saturating_sub(age).as_secs().max(0)
     }

@@ -2,16 +2,20 @@
 //! type `kubernetes.io/service-account-token`, never expire, and usually have no audience. Deleting the
 //! Secret revokes them.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, PoisonError},
+};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 use tree::Value;
 
-use super::remarks::{Remark, Uses};
-use super::{Authenticated, Lookup, UserInfo, authenticated, same, service_account};
+use super::{
+    Identity, Lookup, UserInfo, authenticated,
+    remarks::{Remark, TokenUseCounts},
+    same, service_account,
+};
 
 pub const ISSUER: &str = "kubernetes/serviceaccount";
 /// The token of a Secret with this label is rejected.
@@ -37,9 +41,9 @@ pub(super) struct Claims {
 
 /// Secrets whose tokens were used, by namespace and name, until the use is recorded on them.
 #[derive(Default)]
-pub struct Used(Mutex<BTreeSet<(String, String)>>);
+pub struct UsedSecrets(Mutex<BTreeSet<(String, String)>>);
 
-impl Used {
+impl UsedSecrets {
     /// Returns the Secrets used since the last call.
     pub fn take(&self) -> BTreeSet<(String, String)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
@@ -53,9 +57,9 @@ pub(super) fn authenticate(
     claims: Claims,
     shared: impl FnOnce(&[String]) -> Result<Vec<String>, String>,
     lookup: Option<&Lookup>,
-    used: &Used,
-    uses: &Uses,
-) -> Result<Authenticated, String> {
+    used: &UsedSecrets,
+    uses: &TokenUseCounts,
+) -> Result<Identity, String> {
     let audiences = shared(&claims.aud)?;
     for (claim, name) in [
         (&claims.sub, "sub"),
@@ -99,7 +103,7 @@ pub(super) fn authenticate(
     let mut user = UserInfo::new(claims.sub, &[]);
     user.uid = claims.uid;
     user.groups.extend(service_account::groups(&claims.namespace));
-    Ok(Authenticated { user: authenticated(user), audiences, remarks })
+    Ok(Identity { user: authenticated(user), audiences, remarks })
 }
 
 /// The token's Secret and its service account, if they are still the same.
@@ -178,9 +182,15 @@ mod tests {
                 let found = if resource == "secrets" { &secret } else { &account };
                 (!found.is_null()).then(|| found.clone())
             };
-            let used = Used::default();
-            let got =
-                authenticate(token, read(token), |_| Ok(Vec::new()), Some(&lookup), &used, &Uses::default());
+            let used = UsedSecrets::default();
+            let got = authenticate(
+                token,
+                read(token),
+                |_| Ok(Vec::new()),
+                Some(&lookup),
+                &used,
+                &TokenUseCounts::default(),
+            );
             assert_eq!(used.take().len(), usize::from(["good", "marked"].contains(&case)), "{case}");
             match got {
                 Ok(found) => {
@@ -191,8 +201,15 @@ mod tests {
             }
         }
         assert!(
-            authenticate(&good, read(&good), |_| Ok(Vec::new()), None, &Used::default(), &Uses::default())
-                .is_ok()
+            authenticate(
+                &good,
+                read(&good),
+                |_| Ok(Vec::new()),
+                None,
+                &UsedSecrets::default(),
+                &TokenUseCounts::default()
+            )
+            .is_ok()
         );
     }
 

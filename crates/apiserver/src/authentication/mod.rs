@@ -11,7 +11,6 @@ pub mod bootstrap_token;
 pub mod configuration;
 pub mod impersonation;
 pub mod issuer;
-mod issuing;
 pub mod key_set;
 pub mod legacy_token;
 pub mod oidc;
@@ -20,6 +19,7 @@ pub mod request_header;
 pub mod service_account;
 pub mod signer;
 pub mod token_file;
+mod token_issuer;
 pub mod token_webhook;
 mod websocket;
 pub mod x509;
@@ -37,7 +37,7 @@ use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest, Sha256};
 use tree::Value;
 
-use crate::metrics::{KeyFetches, Wait, Waiting};
+use crate::metrics::{KeyFetches, Wait, WaitTimer};
 use crate::request::Peer;
 
 pub use kinds::jwt;
@@ -56,14 +56,14 @@ pub type Lookup = dyn Fn(&str, &str, &str) -> Option<Value> + Send + Sync;
 
 /// An authenticated identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authenticated {
+pub struct Identity {
     pub user: Arc<UserInfo>,
     /// The audiences that the credential and the server share. Empty for credentials without audiences.
     pub audiences: Vec<String>,
     pub remarks: Vec<Remark>,
 }
 
-impl From<Arc<UserInfo>> for Authenticated {
+impl From<Arc<UserInfo>> for Identity {
     fn from(user: Arc<UserInfo>) -> Self {
         Self { user, audiences: Vec::new(), remarks: Vec::new() }
     }
@@ -71,7 +71,7 @@ impl From<Arc<UserInfo>> for Authenticated {
 
 /// Why a token was rejected locally.
 #[derive(Debug)]
-pub struct Fault {
+pub struct TokenError {
     why: String,
     /// The token is recent and meant for this cluster, so its objects may not have been replicated here yet.
     /// Old tokens and those for other audiences may be held by untrusted clients, which must not fill the
@@ -81,14 +81,14 @@ pub struct Fault {
     lacks_key: bool,
 }
 
-impl From<String> for Fault {
+impl From<String> for TokenError {
     fn from(why: String) -> Self {
         Self { why, may_be_early: false, lacks_key: false }
     }
 }
 
 /// The result of authenticating a request.
-pub struct Sender {
+pub struct AuthenticationResult {
     /// 401 with upstream's body if the credentials are invalid, or if there are none and the path does not
     /// allow anonymous requests. The reason for a failure is logged, and not returned to the client.
     pub user: Result<Arc<UserInfo>, Status>,
@@ -97,7 +97,7 @@ pub struct Sender {
     pub remarks: Vec<Remark>,
 }
 
-impl From<Status> for Sender {
+impl From<Status> for AuthenticationResult {
     fn from(refusal: Status) -> Self {
         Self { user: Err(refusal), offers_nothing: false, remarks: Vec::new() }
     }
@@ -125,9 +125,9 @@ pub struct Config {
 /// The chain of authenticators.
 pub struct Authenticator {
     config: Config,
-    anonymous: ArcSwap<configuration::Anonymous>,
+    anonymous: ArcSwap<configuration::AnonymousConfig>,
     issuers: ArcSwap<Vec<Arc<oidc::Issuer>>>,
-    cache: Cache<Authenticated>,
+    cache: Cache<Identity>,
 }
 
 /// How long a valid token is cached, as upstream.
@@ -137,14 +137,14 @@ const TOKEN_CACHE_ENTRIES: usize = 4096;
 impl Authenticator {
     pub fn new(mut config: Config) -> Self {
         let conditions = std::mem::take(&mut config.anonymous_paths);
-        let anonymous = configuration::Anonymous { enabled: config.anonymous, conditions };
+        let anonymous = configuration::AnonymousConfig { enabled: config.anonymous, conditions };
         let anonymous = ArcSwap::from_pointee(anonymous);
         let issuers = ArcSwap::from_pointee(std::mem::take(&mut config.issuers));
         Self { config, anonymous, issuers, cache: Cache::default() }
     }
 
     /// Replaces the JWT issuers and the anonymous access settings.
-    pub fn reconfigure(&self, issuers: Vec<Arc<oidc::Issuer>>, anonymous: configuration::Anonymous) {
+    pub fn reconfigure(&self, issuers: Vec<Arc<oidc::Issuer>>, anonymous: configuration::AnonymousConfig) {
         self.issuers.store(Arc::new(issuers));
         self.anonymous.store(Arc::new(anonymous));
         self.cache.clear();
@@ -161,8 +161,8 @@ impl Authenticator {
         lookup: &Lookup,
         catch_up: impl Fn() -> F,
         now: Timestamp,
-    ) -> Sender {
-        let mut found = self.by_peer(peer, headers, now).map(|user| user.map(Authenticated::from));
+    ) -> AuthenticationResult {
+        let mut found = self.by_peer(peer, headers, now).map(|user| user.map(Identity::from));
         // The first valid credential wins, even after invalid ones.
         if !matches!(found, Ok(Some(_)))
             && let Some(token) = http_plumbing::server::bearer_token(headers)
@@ -178,11 +178,13 @@ impl Authenticator {
         }
         let unauthorized = || Status::unauthorized("Unauthorized");
         match found {
-            Ok(Some(found)) => Sender { user: Ok(found.user), offers_nothing: false, remarks: found.remarks },
+            Ok(Some(found)) => {
+                AuthenticationResult { user: Ok(found.user), offers_nothing: false, remarks: found.remarks }
+            }
             Ok(None) => {
                 let anonymous = || Arc::new(UserInfo::new(ANONYMOUS, &[UNAUTHENTICATED]));
                 let user = self.anonymous.load().allows(path).then(anonymous).ok_or_else(unauthorized);
-                Sender {
+                AuthenticationResult {
                     user,
                     offers_nothing: true,
                     remarks: Vec::from_iter(has_blank(headers).then_some(Remark::Blank)),
@@ -229,19 +231,19 @@ impl Authenticator {
         lookup: &Lookup,
         catch_up: &impl Fn() -> F,
         now: Timestamp,
-    ) -> Result<Authenticated, String> {
+    ) -> Result<Identity, String> {
         let mut known = self.known(token, None, lookup, now);
-        if lacks_key(&known) && crate::apart(|| self.fetch_keys()).await {
+        if lacks_key(&known) && crate::boxed_future(|| self.fetch_keys()).await {
             known = self.known(token, None, lookup, now);
         }
-        let may_be_early = matches!(known, Err(Some(Fault { may_be_early: true, .. })));
+        let may_be_early = matches!(known, Err(Some(TokenError { may_be_early: true, .. })));
         if may_be_early && catch_up().await {
             known = self.known(token, None, lookup, now);
         }
         match known {
             Ok(found) => Ok(found),
             Err(fault) => {
-                let found = crate::apart(|| self.ask(token, None, fault, now)).await?;
+                let found = crate::boxed_future(|| self.ask(token, None, fault, now)).await?;
                 found.ok_or_else(|| "invalid bearer token".to_owned())
             }
         }
@@ -255,10 +257,10 @@ impl Authenticator {
         audiences: Option<&'a [String]>,
         lookup: &'a Lookup,
         now: Timestamp,
-    ) -> impl Future<Output = Result<Option<Authenticated>, String>> + Send + use<'a> {
+    ) -> impl Future<Output = Result<Option<Identity>, String>> + Send + use<'a> {
         let mut known = self.known(token, audiences, lookup, now);
         async move {
-            if lacks_key(&known) && crate::apart(|| self.fetch_keys()).await {
+            if lacks_key(&known) && crate::boxed_future(|| self.fetch_keys()).await {
                 known = self.known(token, audiences, lookup, now);
             }
             match known {
@@ -271,7 +273,7 @@ impl Authenticator {
     /// Fetches the external signer's keys, and returns whether that succeeded.
     async fn fetch_keys(&self) -> bool {
         let Some(signer) = self.signer() else { return false };
-        let _waiting = Waiting::begin(Wait::Authentication);
+        let _waiting = WaitTimer::begin(Wait::Authentication);
         tokio::time::timeout(signer::VERIFY_TIMEOUT, signer.refresh()).await.unwrap_or(false)
     }
 
@@ -287,7 +289,7 @@ impl Authenticator {
         audiences: Option<&[String]>,
         lookup: &Lookup,
         now: Timestamp,
-    ) -> Result<Authenticated, Option<Fault>> {
+    ) -> Result<Identity, Option<TokenError>> {
         if audiences.is_none()
             && let Some(found) = self.cache.get(token, now)
         {
@@ -310,10 +312,10 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: Option<&[String]>,
-        fault: Option<Fault>,
+        fault: Option<TokenError>,
         now: Timestamp,
-    ) -> Result<Option<Authenticated>, String> {
-        let _waiting = Waiting::begin(Wait::Authentication);
+    ) -> Result<Option<Identity>, String> {
+        let _waiting = WaitTimer::begin(Wait::Authentication);
         let mut faults: Vec<String> = Vec::from_iter(fault.map(|fault| fault.why));
         let issuers = self.issuers.load_full();
         let mut next = 0;
@@ -321,7 +323,7 @@ impl Authenticator {
             next += 1;
             match issuer.authenticate(token, now).await {
                 Ok(Some(found)) => {
-                    let authenticated = Authenticated::from(found.user);
+                    let authenticated = Identity::from(found.user);
                     if audiences.is_none() {
                         let until = found.expires.min(now + TOKEN_CACHE);
                         self.cache.put(token, now, until, authenticated.clone());
@@ -352,7 +354,7 @@ impl Authenticator {
         audiences: Option<&[String]>,
         lookup: &Lookup,
         now: Timestamp,
-    ) -> Result<Option<(Authenticated, Option<Timestamp>)>, Fault> {
+    ) -> Result<Option<(Identity, Option<Timestamp>)>, TokenError> {
         if let Some(user) = self.config.token_file.as_ref().and_then(|t| t.get(token)) {
             return Ok(Some((user.into(), None)));
         }
@@ -431,8 +433,8 @@ impl Authenticator {
     }
 }
 
-fn lacks_key(known: &Result<Authenticated, Option<Fault>>) -> bool {
-    matches!(known, Err(Some(Fault { lacks_key: true, .. })))
+fn lacks_key(known: &Result<Identity, Option<TokenError>>) -> bool {
+    matches!(known, Err(Some(TokenError { lacks_key: true, .. })))
 }
 
 /// Adds the group `system:authenticated`, as every authenticator but the anonymous one does.
@@ -455,10 +457,10 @@ fn has_blank(headers: &HeaderMap) -> bool {
 }
 
 /// A short-lived cache of results, keyed by the hash of a token or another string. It is cleared when full.
-pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], Cached<T>>>);
+pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], CacheEntry<T>>>);
 
 /// The validity period and the value.
-type Cached<T> = (Range<Timestamp>, T);
+type CacheEntry<T> = (Range<Timestamp>, T);
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {

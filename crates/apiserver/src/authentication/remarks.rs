@@ -55,7 +55,7 @@ impl Remark {
 /// Counts verifications of such tokens. As upstream, further uses within ten seconds of a verification are
 /// not counted.
 #[derive(Default)]
-pub struct Uses {
+pub struct TokenUseCounts {
     legacy: AtomicU64,
     generated: AtomicU64,
     manual: AtomicU64,
@@ -64,7 +64,7 @@ pub struct Uses {
     invalidated: AtomicU64,
 }
 
-impl Uses {
+impl TokenUseCounts {
     pub(super) fn count(&self, remarks: &[Remark]) {
         for remark in remarks {
             let counter = match remark {

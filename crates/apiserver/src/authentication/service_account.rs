@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use jiff::{SignedDuration, Timestamp};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use tree::Value;
 
-pub use super::issuing::Issuer;
-use super::key_set::KeySet;
-use super::remarks::{Remark, Uses};
-use super::signer::Signer;
-use super::{Authenticated, CREDENTIAL_ID, Fault, Lookup, UserInfo, authenticated, jwt, legacy_token};
+use super::{
+    CREDENTIAL_ID, Identity, Lookup, TokenError, UserInfo, authenticated, jwt,
+    key_set::KeySet,
+    legacy_token,
+    remarks::{Remark, TokenUseCounts},
+    signer::Signer,
+};
+
+pub use super::token_issuer::Issuer;
 
 /// A pod-bound token with exactly this requested lifetime is for a projected volume, whose client may never
 /// reload it. It gets [`EXTENDED_SECONDS`], and later use is only reported.
@@ -114,7 +117,7 @@ pub(super) fn one_or_many<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<String>
 
 /// The object that a token is bound to. Deleting it revokes the token.
 #[derive(Clone, Debug, Default)]
-pub enum Bound {
+pub enum BoundObject {
     #[default]
     Nothing,
     /// A pod and, where known, its node.
@@ -128,7 +131,7 @@ pub enum Bound {
 pub struct Request<'a> {
     pub namespace: &'a str,
     pub service_account: Ref,
-    pub bound: Bound,
+    pub bound: BoundObject,
     pub audiences: Vec<String>,
     /// The lifetime in seconds, and the age after which its use is reported.
     pub seconds: i64,
@@ -149,8 +152,8 @@ pub fn groups(namespace: &str) -> [String; 2] {
 }
 
 /// A valid token and its expiry.
-pub struct Verified {
-    pub authenticated: Authenticated,
+pub struct VerifiedToken {
+    pub authenticated: Identity,
     pub expires: Timestamp,
 }
 
@@ -165,8 +168,8 @@ pub struct Verifier {
     /// token always must.
     lookup: bool,
     /// Secrets whose tokens were used.
-    pub legacy_used: legacy_token::Used,
-    pub(super) uses: Uses,
+    pub legacy_used: legacy_token::UsedSecrets,
+    pub(super) uses: TokenUseCounts,
 }
 
 impl Verifier {
@@ -182,8 +185,8 @@ impl Verifier {
             keys: Arc::new(ArcSwap::from_pointee(KeySet::of_files(keys))),
             signer: None,
             lookup,
-            legacy_used: legacy_token::Used::default(),
-            uses: Uses::default(),
+            legacy_used: legacy_token::UsedSecrets::default(),
+            uses: TokenUseCounts::default(),
         }
     }
 
@@ -225,20 +228,20 @@ impl Verifier {
         audiences: Option<&[String]>,
         lookup: &Lookup,
         now: Timestamp,
-    ) -> Result<Option<Verified>, Fault> {
+    ) -> Result<Option<VerifiedToken>, TokenError> {
         #[derive(Deserialize)]
-        struct Claimed {
+        struct ClaimedAccount {
             #[serde(default)]
             iss: String,
         }
-        let Some(claimed) = jwt::unverified_claims::<Claimed>(token) else { return Ok(None) };
+        let Some(claimed) = jwt::unverified_claims::<ClaimedAccount>(token) else { return Ok(None) };
         let wanted = audiences.unwrap_or(&self.audiences);
         let shared = |named: &[String]| self.shared(named, wanted);
         if claimed.iss == legacy_token::ISSUER {
             let (claims, lookup) = (self.verify(token)?, self.lookup.then_some(lookup));
             let authenticated =
                 legacy_token::authenticate(token, claims, shared, lookup, &self.legacy_used, &self.uses)?;
-            return Ok(Some(Verified { authenticated, expires: Timestamp::MAX }));
+            return Ok(Some(VerifiedToken { authenticated, expires: Timestamp::MAX }));
         }
         if !self.issuers.contains(&claimed.iss) {
             return Ok(None);
@@ -249,21 +252,21 @@ impl Verifier {
         }
         let audiences = shared(&claims.aud)?;
         check_times(&claims, now)?;
-        check_objects(&claims.kubernetes, lookup, now).map_err(|why| Fault {
+        check_objects(&claims.kubernetes, lookup, now).map_err(|why| TokenError {
             may_be_early: claims.iat.is_some_and(|issued| now - RECENT < issued.time()),
-            ..Fault::from(why)
+            ..TokenError::from(why)
         })?;
         let expires = claims.exp.map_or(Timestamp::MAX, Seconds::time);
         let remarks = self.remarks(&claims, now);
-        let authenticated = Authenticated { user: user(claims), audiences, remarks };
-        Ok(Some(Verified { authenticated, expires }))
+        let authenticated = Identity { user: user(claims), audiences, remarks };
+        Ok(Some(VerifiedToken { authenticated, expires }))
     }
 
     /// The claims of a token that one of the keys has signed.
-    fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, Fault> {
-        jwt::verify(token, &self.keys.load().verifying).map_err(|error| Fault {
+    fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, TokenError> {
+        jwt::verify(token, &self.keys.load().verifying).map_err(|error| TokenError {
             lacks_key: self.signer.is_some() && matches!(error, jwt::Error::NoKey),
-            ..Fault::from(error.to_string())
+            ..TokenError::from(error.to_string())
         })
     }
 

@@ -12,7 +12,7 @@ use rcgen::{
 };
 use tree::json;
 
-use super::service_account::{Bound, Ref, Request};
+use super::service_account::{BoundObject, Ref, Request};
 use super::*;
 
 const NOW: &str = "2026-11-21T12:00:00Z";
@@ -72,7 +72,7 @@ fn request() -> Request<'static> {
     Request {
         namespace: "ns",
         service_account: Ref { name: "sa".into(), uid: "sa-uid".into() },
-        bound: Bound::Nothing,
+        bound: BoundObject::Nothing,
         audiences: vec!["api".into()],
         seconds: 3600,
         warn_after: None,
@@ -129,7 +129,7 @@ fn service_account_tokens() {
     let issuer = Issuer::new(ISSUER, jwt::SigningKey::from_pem(pem.as_bytes()).unwrap());
     let foreign = Issuer::new(ISSUER, jwt::SigningKey::from_pem(key().as_bytes()).unwrap());
     let elsewhere = Issuer::new("https://other", jwt::SigningKey::from_pem(pem.as_bytes()).unwrap());
-    let pod = |name, uid| Request { bound: Bound::Pod(bound(name, uid), None), ..request() };
+    let pod = |name, uid| Request { bound: BoundObject::Pod(bound(name, uid), None), ..request() };
     let table = [
         ("plain", issuer.issue(request()), true),
         ("pod", issuer.issue(pod("pod", "pod-uid")), true),
@@ -139,24 +139,28 @@ fn service_account_tokens() {
         ("pod deleted just now", issuer.issue(pod("going", "pod-uid")), true),
         (
             "secret",
-            issuer.issue(Request { bound: Bound::Secret(bound("secret", "secret-uid")), ..request() }),
+            issuer.issue(Request { bound: BoundObject::Secret(bound("secret", "secret-uid")), ..request() }),
             true,
         ),
         (
             "another secret",
-            issuer.issue(Request { bound: Bound::Secret(bound("x", "secret-uid")), ..request() }),
+            issuer.issue(Request { bound: BoundObject::Secret(bound("x", "secret-uid")), ..request() }),
             false,
         ),
-        ("node", issuer.issue(Request { bound: Bound::Node(bound("node", "node-uid")), ..request() }), true),
+        (
+            "node",
+            issuer.issue(Request { bound: BoundObject::Node(bound("node", "node-uid")), ..request() }),
+            true,
+        ),
         (
             "another node",
-            issuer.issue(Request { bound: Bound::Node(bound("node", "x")), ..request() }),
+            issuer.issue(Request { bound: BoundObject::Node(bound("node", "x")), ..request() }),
             false,
         ),
         (
             "a pod's node is only a note",
             issuer.issue(Request {
-                bound: Bound::Pod(bound("pod", "pod-uid"), Some(bound("away", "x"))),
+                bound: BoundObject::Pod(bound("pod", "pod-uid"), Some(bound("away", "x"))),
                 ..request()
             }),
             true,
@@ -465,7 +469,7 @@ fn what_a_token_says_of_its_pod() {
     let pem = key();
     let a = authenticator(jwt::VerifyingKey::from_pem(pem.as_bytes()).unwrap(), true);
     let issuer = Issuer::new(ISSUER, jwt::SigningKey::from_pem(pem.as_bytes()).unwrap());
-    let bound = Bound::Pod(bound("pod", "pod-uid"), Some(bound("node", "node-uid")));
+    let bound = BoundObject::Pod(bound("pod", "pod-uid"), Some(bound("node", "node-uid")));
     let token = issuer
         .issue(Request {
             bound,

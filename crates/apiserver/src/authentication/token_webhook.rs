@@ -1,29 +1,27 @@
 //! Webhook token authentication (`--authentication-token-webhook-config-file`): tokens that no local
 //! authenticator accepts are sent in a TokenReview (upstream `plugin/pkg/authenticator/token/webhook`).
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use tokio::time::timeout;
 use tree::{Value, json};
 
-use super::{Authenticated, Cache, UserInfo, authenticated, hash};
-use crate::flights::Flights;
+use super::{Cache, Identity, UserInfo, authenticated, hash};
 use crate::remote::{self, Endpoint};
+use crate::single_flight::SingleFlight;
 
 /// Timeout of one review, including retries.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The webhook client and its in-flight reviews.
 pub struct Webhook {
-    program: Arc<Program>,
-    flights: Flights<[u8; 32], Answer>,
+    program: Arc<WebhookClient>,
+    flights: SingleFlight<[u8; 32], ReviewResult>,
 }
 
-struct Program {
+struct WebhookClient {
     endpoint: Endpoint,
     /// The version of `authentication.k8s.io`: `v1` or `v1beta1`.
     version: String,
@@ -31,15 +29,15 @@ struct Program {
     holds: SignedDuration,
     /// The server's own audiences, which apply if a review returns none.
     own: Vec<String>,
-    answers: Answers,
+    answers: ResultCaches,
 }
 
 /// The status of a TokenReview. Any field may be `null`.
 #[derive(Default, Deserialize)]
-struct Said {
+struct ReviewStatus {
     authenticated: Option<bool>,
     user: Option<User>,
-    audiences: Option<Texts>,
+    audiences: Option<NullableStrings>,
     error: Option<String>,
 }
 
@@ -47,29 +45,29 @@ struct Said {
 struct User {
     username: Option<String>,
     uid: Option<String>,
-    groups: Option<Texts>,
-    extra: Option<BTreeMap<String, Option<Texts>>>,
+    groups: Option<NullableStrings>,
+    extra: Option<BTreeMap<String, Option<NullableStrings>>>,
 }
 
-type Texts = Vec<Option<String>>;
+type NullableStrings = Vec<Option<String>>;
 
-type Answer = Result<Option<Authenticated>, String>;
+type ReviewResult = Result<Option<Identity>, String>;
 
 /// Cached results. Rejections have their own cache, because any client can forge tokens until a cache is full
 /// and gets cleared.
 #[derive(Default)]
-struct Answers {
-    users: Cache<Answer>,
-    refusals: Cache<Answer>,
+struct ResultCaches {
+    users: Cache<ReviewResult>,
+    refusals: Cache<ReviewResult>,
 }
 
-impl Answers {
-    fn get(&self, key: &str, now: Timestamp) -> Option<Answer> {
+impl ResultCaches {
+    fn get(&self, key: &str, now: Timestamp) -> Option<ReviewResult> {
         // If a token is in both caches, the rejection wins.
         self.refusals.get(key, now).or_else(|| self.users.get(key, now))
     }
 
-    fn put(&self, key: &str, now: Timestamp, until: Timestamp, answer: Answer) {
+    fn put(&self, key: &str, now: Timestamp, until: Timestamp, answer: ReviewResult) {
         let cache = if matches!(answer, Ok(Some(_))) { &self.users } else { &self.refusals };
         cache.put(key, now, until, answer);
     }
@@ -89,8 +87,9 @@ impl Webhook {
                 "unsupported authentication webhook version {version:?}, supported versions are \"v1\", \"v1beta1\""
             )));
         }
-        let program = Program { endpoint, version: version.into(), holds, own, answers: Answers::default() };
-        Ok(Self { program: Arc::new(program), flights: Flights::default() })
+        let program =
+            WebhookClient { endpoint, version: version.into(), holds, own, answers: ResultCaches::default() };
+        Ok(Self { program: Arc::new(program), flights: SingleFlight::default() })
     }
 
     /// # Errors
@@ -100,7 +99,7 @@ impl Webhook {
         token: &str,
         audiences: Option<&[String]>,
         now: Timestamp,
-    ) -> Result<Option<Authenticated>, String> {
+    ) -> Result<Option<Identity>, String> {
         let own = self.program.own.as_slice();
         // A token for another audience is not valid here.
         let audiences = audiences.or((!own.is_empty()).then_some(own));
@@ -127,11 +126,17 @@ impl Webhook {
     }
 }
 
-impl Program {
+impl WebhookClient {
     /// Sends a review, and caches its result, if any, under `key`.
-    async fn ask(&self, review: &Value, audiences: Option<&[String]>, key: &str, now: Timestamp) -> Answer {
+    async fn ask(
+        &self,
+        review: &Value,
+        audiences: Option<&[String]>,
+        key: &str,
+        now: Timestamp,
+    ) -> ReviewResult {
         let late = || remote::Error::Transport("context deadline exceeded".into());
-        let said = timeout(PATIENCE, self.endpoint.review::<Said>(review, PATIENCE)).await;
+        let said = timeout(TIMEOUT, self.endpoint.review::<ReviewStatus>(review, TIMEOUT)).await;
         let status = match said.unwrap_or_else(|_| Err(late())) {
             Ok(status) => status,
             Err(error) => {
@@ -146,7 +151,7 @@ impl Program {
         found
     }
 
-    fn read(&self, status: Said, audiences: Option<&[String]>) -> Result<Option<Authenticated>, String> {
+    fn read(&self, status: ReviewStatus, audiences: Option<&[String]>) -> Result<Option<Identity>, String> {
         let mut shared = Vec::new();
         if let Some(wanted) = audiences {
             let given = strings(status.audiences);
@@ -166,11 +171,11 @@ impl Program {
             groups: strings(user.groups),
             extra: user.extra.into_iter().flatten().map(|(key, values)| (key, strings(values))).collect(),
         };
-        Ok(Some(Authenticated { audiences: shared, ..authenticated(user).into() }))
+        Ok(Some(Identity { audiences: shared, ..authenticated(user).into() }))
     }
 }
 
-fn strings(texts: Option<Texts>) -> Vec<String> {
+fn strings(texts: Option<NullableStrings>) -> Vec<String> {
     texts.unwrap_or_default().into_iter().flatten().collect()
 }
 
@@ -181,8 +186,8 @@ mod tests {
 
     #[test]
     fn made_up_tokens_push_no_user_out() {
-        let (answers, now, until) = (Answers::default(), Timestamp::UNIX_EPOCH, Timestamp::MAX);
-        let jane: Answer = Ok(Some(authenticated(UserInfo::new("jane", &[])).into()));
+        let (answers, now, until) = (ResultCaches::default(), Timestamp::UNIX_EPOCH, Timestamp::MAX);
+        let jane: ReviewResult = Ok(Some(authenticated(UserInfo::new("jane", &[])).into()));
         answers.put("good", now, until, jane.clone());
         for number in 0..=TOKEN_CACHE_ENTRIES {
             answers.put(&number.to_string(), now, until, Ok(None));

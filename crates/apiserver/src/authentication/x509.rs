@@ -36,16 +36,16 @@ impl Hash for Chain {
 }
 
 /// A verified chain and its user.
-struct Known {
+struct VerifiedChain {
     until: Timestamp,
     user: Arc<UserInfo>,
 }
 
-const KNOWN_FOR: SignedDuration = SignedDuration::from_secs(60);
-const KNOWN_ENTRIES: usize = 1024;
+const CACHE_TTL: SignedDuration = SignedDuration::from_secs(60);
+const CACHE_ENTRIES: usize = 1024;
 
 /// Upstream's buckets for a certificate's remaining lifetime, in seconds: half an hour to a year.
-const LEFT: [f64; 15] = [
+const LIFETIME_BUCKETS: [f64; 15] = [
     0.0,
     1.8e3,
     3.6e3,
@@ -69,14 +69,14 @@ struct Trust {
     pem: String,
     authorities: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
-    known: RwLock<HashMap<Chain, Known>>,
+    known: RwLock<HashMap<Chain, VerifiedChain>>,
 }
 
 /// Verifies client certificates against the client CA.
 pub struct Verifier {
     trust: ArcSwap<Trust>,
     /// The remaining lifetime of each valid certificate, recorded when it is verified.
-    left: Mutex<Tally<{ LEFT.len() }>>,
+    left: Mutex<Tally<{ LIFETIME_BUCKETS.len() }>>,
 }
 
 impl Verifier {
@@ -129,15 +129,15 @@ impl Verifier {
         let Some(user) = user(&cert, leaf, uid(&cert)?) else { return Ok(None) };
         let not_after = end(&cert, now).unwrap_or(now);
         let left = not_after.duration_since(now).as_secs_f64();
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LEFT, left);
+        self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LIFETIME_BUCKETS, left);
         // The verifier does not report which path it used, so take the earliest expiry of all.
         let ends = intermediates.iter().filter_map(|der| end_of(der.as_ref())).chain(ends);
-        let until = ends.fold(not_after.min(now + KNOWN_FOR), Ord::min);
+        let until = ends.fold(not_after.min(now + CACHE_TTL), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= KNOWN_ENTRIES {
+        if known.len() >= CACHE_ENTRIES {
             known.clear();
         }
-        known.insert(key, Known { until, user: user.clone() });
+        known.insert(key, VerifiedChain { until, user: user.clone() });
         Ok(Some(user))
     }
 
@@ -147,7 +147,7 @@ impl Verifier {
         let help =
             "Remaining lifetime of the client certificates in use; each is observed about once a minute.";
         let mut family = exposition::Samples::histogram(out, name, help);
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LEFT, &[], &mut family);
+        self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LIFETIME_BUCKETS, &[], &mut family);
     }
 }
 

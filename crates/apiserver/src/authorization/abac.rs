@@ -97,12 +97,12 @@ impl Policy {
     /// Converts the unversioned format, in which an absent field matches everything.
     fn unversioned(self) -> Self {
         let or_all = |text: &str| if text.is_empty() { "*".to_owned() } else { text.to_owned() };
-        let everybody =
+        let all_users =
             self.user == "*" || self.group == "*" || self.user.is_empty() && self.group.is_empty();
         let everywhere = self.namespace.is_empty() && self.resource.is_empty();
         Self {
-            user: if everybody { String::new() } else { self.user },
-            group: if everybody { AUTHENTICATED.to_owned() } else { self.group },
+            user: if all_users { String::new() } else { self.user },
+            group: if all_users { AUTHENTICATED.to_owned() } else { self.group },
             readonly: self.readonly,
             api_group: "*".to_owned(),
             resource: or_all(&self.resource),

@@ -102,7 +102,7 @@ pub enum Error {
 
 /// A validated authorizer entry, ready to be built.
 #[derive(Debug)]
-pub enum Planned {
+pub enum AuthorizerPlan {
     Mode(Mode),
     Webhook { name: String, settings: Box<WebhookSettings>, conditions: Vec<Condition> },
 }
@@ -137,7 +137,7 @@ impl Configuration {
         &self,
         required: &[Mode],
         is_file: &dyn Fn(&File) -> Result<(), String>,
-    ) -> Result<Vec<Planned>, Error> {
+    ) -> Result<Vec<AuthorizerPlan>, Error> {
         let (mut faults, mut planned) = (Vec::new(), Vec::new());
         let root = Path::new("authorizers");
         if self.authorizers.is_empty() {
@@ -180,9 +180,9 @@ impl Configuration {
                 (None, Some(settings)) => {
                     let conditions = settings.check(&path, is_file, &mut faults);
                     let (name, settings) = (authorizer.name.clone(), settings.clone());
-                    planned.push(Planned::Webhook { name, settings: Box::new(settings), conditions });
+                    planned.push(AuthorizerPlan::Webhook { name, settings: Box::new(settings), conditions });
                 }
-                (Some(mode), None) => planned.push(Planned::Mode(mode)),
+                (Some(mode), None) => planned.push(AuthorizerPlan::Mode(mode)),
                 (Some(_), Some(_)) => {
                     let why = "may only be specified when type=Webhook";
                     faults.push(Fault::invalid(&path.child("webhook"), "non-null", why));
@@ -199,7 +199,7 @@ impl Configuration {
     }
 
     /// Built-in authorizers must have their fixed names, and those present at startup must remain.
-    fn disagreements(&self, required: &[Mode], planned: &[Planned]) -> Vec<String> {
+    fn disagreements(&self, required: &[Mode], planned: &[AuthorizerPlan]) -> Vec<String> {
         let built_in = self.authorizers.iter().filter(|authorizer| authorizer.kind != "Webhook");
         let misnamed = built_in.filter(|authorizer| authorizer.kind.to_lowercase() != authorizer.name);
         let mut found: Vec<String> = misnamed
@@ -208,7 +208,8 @@ impl Configuration {
                 format!("expected name {expect} for authorizer {} instead of {}", it.kind, it.name)
             })
             .collect();
-        let has = |mode: &Mode| planned.iter().any(|it| matches!(it, Planned::Mode(other) if other == mode));
+        let has =
+            |mode: &Mode| planned.iter().any(|it| matches!(it, AuthorizerPlan::Mode(other) if other == mode));
         let missing: BTreeSet<&str> =
             required.iter().filter(|mode| !has(mode)).map(|mode| mode.name()).collect();
         if !missing.is_empty() {

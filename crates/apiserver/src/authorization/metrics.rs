@@ -15,7 +15,7 @@ const CALL: [f64; 12] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0
 const CONDITIONS: [f64; 8] = [0.001, 0.005, 0.01, 0.025, 0.1, 0.2, 0.25, f64::INFINITY];
 
 /// A webhook's name in the configuration, and a second label.
-type Of = (String, (&'static str, &'static str));
+type SeriesKey = (String, (&'static str, &'static str));
 
 const WEBHOOK: (&str, &str) = ("type", "Webhook");
 
@@ -24,12 +24,12 @@ pub struct Counts(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    calls: BTreeMap<Of, u64>,
-    call_times: BTreeMap<Of, Tally<12>>,
-    failed_open: BTreeMap<Of, u64>,
-    condition_times: BTreeMap<Of, Tally<8>>,
-    excluded: BTreeMap<Of, u64>,
-    faulty: BTreeMap<Of, u64>,
+    calls: BTreeMap<SeriesKey, u64>,
+    call_times: BTreeMap<SeriesKey, Tally<12>>,
+    failed_open: BTreeMap<SeriesKey, u64>,
+    condition_times: BTreeMap<SeriesKey, Tally<8>>,
+    excluded: BTreeMap<SeriesKey, u64>,
+    faulty: BTreeMap<SeriesKey, u64>,
 }
 
 impl Counts {
@@ -37,7 +37,8 @@ impl Counts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The match conditions of a webhook were evaluated. One may have failed before another excluded the request.
+    /// The match conditions of a webhook were evaluated. One may have failed before another excluded the
+    /// request.
     pub(super) fn conditions(&self, name: &str, took: Duration, excluded: bool, faulty: bool) {
         let (mut state, of) = (self.state(), || (name.to_owned(), WEBHOOK));
         state.condition_times.entry(of()).or_default().observe(&CONDITIONS, took.as_secs_f64());
@@ -92,7 +93,7 @@ impl Counts {
     }
 }
 
-fn spread<const N: usize>(times: &BTreeMap<Of, Tally<N>>, bounds: &[f64; N], mut family: Samples<'_>) {
+fn spread<const N: usize>(times: &BTreeMap<SeriesKey, Tally<N>>, bounds: &[f64; N], mut family: Samples<'_>) {
     for ((webhook, label), tally) in times {
         tally.write(bounds, &[("name", webhook.as_str()), *label], &mut family);
     }

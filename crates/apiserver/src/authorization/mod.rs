@@ -7,22 +7,24 @@
 
 pub mod abac;
 pub mod configuration;
-mod follow;
 pub mod metrics;
 pub mod node;
 pub mod rbac;
+mod store_sync;
 pub mod webhook;
 
-use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
-use apimachinery::field::aggregate_messages;
-use apimachinery::status::Status;
+use apimachinery::{field::aggregate_messages, status::Status};
 use arc_swap::ArcSwap;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-pub(crate) use self::follow::Set;
 use crate::request::{RequestInfo, UserInfo};
+
+pub(crate) use self::store_sync::SyncedResources;
 
 /// The group whose members may do everything, whatever the stored roles say.
 pub const PRIVILEGED_GROUP: &str = "system:masters";
@@ -167,13 +169,13 @@ impl Mode {
 
 /// One authorizer in the chain.
 #[derive(Clone)]
-pub enum Asked {
+pub enum AuthorizerEntry {
     Mode(Mode),
     Policies(Arc<abac::Policies>),
     Webhook(Arc<webhook::Webhook>),
 }
 
-impl From<Mode> for Asked {
+impl From<Mode> for AuthorizerEntry {
     fn from(mode: Mode) -> Self {
         Self::Mode(mode)
     }
@@ -195,15 +197,15 @@ impl std::str::FromStr for Mode {
 
 /// The union of the configured authorizers.
 pub struct Authorizer {
-    asked: ArcSwap<Vec<Asked>>,
+    asked: ArcSwap<Vec<AuthorizerEntry>>,
     pub rbac: Arc<rbac::Rbac>,
     pub node: Arc<node::Node>,
-    followed: OnceLock<follow::Followed>,
+    followed: OnceLock<store_sync::SyncedSets>,
     pub counts: metrics::Counts,
 }
 
 impl Authorizer {
-    pub fn new(asked: Vec<Asked>, rbac: Arc<rbac::Rbac>, node: Arc<node::Node>) -> Self {
+    pub fn new(asked: Vec<AuthorizerEntry>, rbac: Arc<rbac::Rbac>, node: Arc<node::Node>) -> Self {
         Self {
             asked: ArcSwap::from_pointee(asked),
             rbac,
@@ -214,15 +216,15 @@ impl Authorizer {
     }
 
     /// Replaces the chain. The set of watched resources stays as it was at startup.
-    pub fn reconfigure(&self, asked: Vec<Asked>) {
+    pub fn reconfigure(&self, asked: Vec<AuthorizerEntry>) {
         self.asked.store(Arc::new(asked));
     }
 
     /// The built-in modes in the chain.
     pub fn modes(&self) -> Vec<Mode> {
-        let mode = |asked: &Asked| match asked {
-            Asked::Mode(mode) => Some(*mode),
-            Asked::Policies(_) | Asked::Webhook(_) => None,
+        let mode = |asked: &AuthorizerEntry| match asked {
+            AuthorizerEntry::Mode(mode) => Some(*mode),
+            AuthorizerEntry::Policies(_) | AuthorizerEntry::Webhook(_) => None,
         };
         self.asked.load().iter().filter_map(mode).collect()
     }
@@ -230,7 +232,7 @@ impl Authorizer {
     /// Loads roles, bindings and the node graph from the store, and watches it from then on, so every
     /// decision reflects all earlier writes. Call it once; decisions before that see no roles.
     pub fn follow(&self, store: &etcd::Store) {
-        let _ = self.followed.set(follow::Followed::new(store, &self.modes()));
+        let _ = self.followed.set(store_sync::SyncedSets::new(store, &self.modes()));
         self.catch_up(false);
     }
 
@@ -251,12 +253,12 @@ impl Authorizer {
         };
         for asked in self.asked.load().iter() {
             let mode = match asked {
-                Asked::Mode(mode) => mode,
-                Asked::Policies(policies) => {
+                AuthorizerEntry::Mode(mode) => mode,
+                AuthorizerEntry::Policies(policies) => {
                     rules.extend(policies.rules_for(user, namespace));
                     continue;
                 }
-                Asked::Webhook(_) => {
+                AuthorizerEntry::Webhook(_) => {
                     let why = "webhook authorizer does not support user rule resolution";
                     error = note(error, Some(why.to_owned()));
                     continue;
@@ -284,10 +286,10 @@ impl Authorizer {
     }
 
     /// Whether the user may have permissions that no rule expresses. A binding to a missing role grants none.
-    pub fn has_untold_rights(&self, user: &UserInfo) -> bool {
+    pub fn has_unlisted_permissions(&self, user: &UserInfo) -> bool {
         self.asked.load().iter().any(|asked| match asked {
-            Asked::Webhook(_) => true,
-            Asked::Mode(Mode::Node) => node::identity(user).is_some(),
+            AuthorizerEntry::Webhook(_) => true,
+            AuthorizerEntry::Mode(Mode::Node) => node::identity(user).is_some(),
             _ => false,
         })
     }
@@ -305,23 +307,25 @@ impl Authorizer {
     pub async fn ask(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         match self.decide_alone(user, a) {
             Ok(decision) => decision,
-            Err(asking) => crate::apart(|| asking.finish(self, user, a)).await,
+            Err(asking) => crate::boxed_future(|| asking.finish(self, user, a)).await,
         }
     }
 
     /// The decision, unless it needs a webhook call.
-    fn decide_alone(&self, user: &UserInfo, a: &Attributes<'_>) -> Result<Decision, Asking> {
+    fn decide_alone(&self, user: &UserInfo, a: &Attributes<'_>) -> Result<Decision, PendingDecision> {
         if user.groups.iter().any(|g| g == PRIVILEGED_GROUP) {
             return Ok(Decision::Allow(Reason::None));
         }
         self.catch_up(node::identity(user).is_some());
         let asked = self.asked.load();
-        let mut said = Said::default();
+        let mut said = Abstentions::default();
         for (at, one) in asked.iter().enumerate() {
             let decision = match one {
-                Asked::Mode(mode) => self.by_mode(*mode, user, a),
-                Asked::Policies(policies) => policies.authorize(user, a),
-                Asked::Webhook(_) => return Err(Asking { asked: asked.clone(), at, said }),
+                AuthorizerEntry::Mode(mode) => self.by_mode(*mode, user, a),
+                AuthorizerEntry::Policies(policies) => policies.authorize(user, a),
+                AuthorizerEntry::Webhook(_) => {
+                    return Err(PendingDecision { asked: asked.clone(), at, said });
+                }
             };
             if let Some(decision) = said.take(decision) {
                 return Ok(decision);
@@ -342,12 +346,12 @@ impl Authorizer {
 
 /// The reasons and errors of authorizers that had no opinion.
 #[derive(Default)]
-struct Said {
+struct Abstentions {
     reasons: String,
     failures: Vec<String>,
 }
 
-impl Said {
+impl Abstentions {
     /// Returns the decision if it allows or denies.
     fn take(&mut self, decision: Decision) -> Option<Decision> {
         let Decision::NoOpinion(reason) = decision else { return Some(decision) };
@@ -370,20 +374,20 @@ impl Said {
 }
 
 /// A pending decision whose next authorizer is a webhook.
-struct Asking {
-    asked: Arc<Vec<Asked>>,
+struct PendingDecision {
+    asked: Arc<Vec<AuthorizerEntry>>,
     at: usize,
-    said: Said,
+    said: Abstentions,
 }
 
-impl Asking {
+impl PendingDecision {
     async fn finish(mut self, authorizer: &Authorizer, user: &UserInfo, a: &Attributes<'_>) -> Decision {
         while let Some(one) = self.asked.get(self.at).cloned() {
             self.at += 1;
             let decision = match one {
-                Asked::Mode(mode) => authorizer.by_mode(mode, user, a),
-                Asked::Policies(policies) => policies.authorize(user, a),
-                Asked::Webhook(webhook) => webhook.authorize(user, a, &authorizer.counts).await,
+                AuthorizerEntry::Mode(mode) => authorizer.by_mode(mode, user, a),
+                AuthorizerEntry::Policies(policies) => policies.authorize(user, a),
+                AuthorizerEntry::Webhook(webhook) => webhook.authorize(user, a, &authorizer.counts).await,
             };
             if let Some(decision) = self.said.take(decision) {
                 return decision;

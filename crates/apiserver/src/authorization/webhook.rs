@@ -1,9 +1,11 @@
 //! The webhook authorizer, which sends a SubjectAccessReview (upstream `plugin/pkg/authorizer/webhook`). CEL
 //! match conditions select the requests that it is called for.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use apimachinery::{fields, labels};
 use cel::{DeclType, Environment, Program, Type, Value as CelValue};
@@ -12,17 +14,15 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tree::{List, Map, Value, json};
 
-use super::configuration::WebhookSettings;
-use super::metrics::Counts;
-use super::{Attributes, Decision, Reason};
-use crate::metrics::{Wait, Waiting};
+use super::{Attributes, Decision, Reason, configuration::WebhookSettings, metrics::Counts};
+use crate::metrics::{Wait, WaitTimer};
 use crate::remote::{Endpoint, Error};
 use crate::request::UserInfo;
 
 /// Maximum number of cached decisions.
 const CACHED: usize = 8192;
 /// Requests with attributes this long are not cached, so that a client cannot exhaust memory.
-const LONGEST: usize = 10_000;
+const MAX_CACHED_KEY_BYTES: usize = 10_000;
 
 /// The hash of a review's spec.
 type Key = [u8; 32];
@@ -32,12 +32,12 @@ pub struct Condition {
     source: String,
     program: Program,
     declared: Arc<DeclType>,
-    uses: Uses,
+    uses: SelectorUse,
 }
 
 /// Whether expressions read the selectors.
 #[derive(Clone, Copy, Debug, Default)]
-struct Uses {
+struct SelectorUse {
     field_selector: bool,
     label_selector: bool,
 }
@@ -91,7 +91,7 @@ impl Condition {
         if *compiled.result() != Type::Bool {
             return Err(format!("must evaluate to bool but got {}", compiled.result()));
         }
-        let uses = Uses {
+        let uses = SelectorUse {
             field_selector: compiled.selects(None, "fieldSelector"),
             label_selector: compiled.selects(None, "labelSelector"),
         };
@@ -114,7 +114,7 @@ impl Condition {
 
 /// The status of a SubjectAccessReview. Any field may be `null`.
 #[derive(Default, Deserialize)]
-struct Said {
+struct ReviewStatus {
     allowed: Option<bool>,
     denied: Option<bool>,
     reason: Option<String>,
@@ -122,13 +122,13 @@ struct Said {
 
 /// The webhook's decision on a review.
 #[derive(Clone, Debug, Default)]
-struct Answer {
+struct WebhookDecision {
     allowed: bool,
     denied: bool,
     reason: String,
 }
 
-impl Answer {
+impl WebhookDecision {
     fn decision(self) -> Decision {
         let reason = if self.reason.is_empty() { Reason::None } else { Reason::Text(self.reason) };
         match (self.denied, self.allowed) {
@@ -149,7 +149,7 @@ pub struct Webhook {
     endpoint: Endpoint,
     settings: WebhookSettings,
     conditions: Vec<Condition>,
-    cache: Mutex<HashMap<Key, (Instant, Answer)>>,
+    cache: Mutex<HashMap<Key, (Instant, WebhookDecision)>>,
 }
 
 impl Webhook {
@@ -180,7 +180,7 @@ impl Webhook {
         match answer {
             Ok(answer) => {
                 let holds = self.settings.holds(answer.allowed);
-                if !holds.is_zero() && length(a) < LONGEST {
+                if !holds.is_zero() && length(a) < MAX_CACHED_KEY_BYTES {
                     self.remember(key, answer.clone(), holds);
                 }
                 answer.decision()
@@ -198,7 +198,7 @@ impl Webhook {
             return Ok(true);
         }
         let (began, mut faults, mut excluded) = (Instant::now(), Vec::new(), false);
-        let uses = self.conditions.iter().fold(Uses::default(), |all, one| Uses {
+        let uses = self.conditions.iter().fold(SelectorUse::default(), |all, one| SelectorUse {
             field_selector: all.field_selector | one.uses.field_selector,
             label_selector: all.label_selector | one.uses.label_selector,
         });
@@ -229,7 +229,7 @@ impl Webhook {
         self.settings.failure_policy == "Deny"
     }
 
-    async fn ask(&self, spec: &Value) -> Result<Answer, Error> {
+    async fn ask(&self, spec: &Value) -> Result<WebhookDecision, Error> {
         let version = &self.settings.subject_access_review_version;
         let review = json!({
             "kind": "SubjectAccessReview",
@@ -238,23 +238,23 @@ impl Webhook {
             "spec": spec,
             "status": {"allowed": false},
         });
-        let patience = Duration::from_nanos(u64::try_from(self.settings.timeout).unwrap_or_default());
-        let _waiting = Waiting::begin(Wait::Authorization);
-        let said: Said = self.endpoint.review(&review, patience).await?;
-        Ok(Answer {
+        let time_limit = Duration::from_nanos(u64::try_from(self.settings.timeout).unwrap_or_default());
+        let _waiting = WaitTimer::begin(Wait::Authorization);
+        let said: ReviewStatus = self.endpoint.review(&review, time_limit).await?;
+        Ok(WebhookDecision {
             allowed: said.allowed.unwrap_or_default(),
             denied: said.denied.unwrap_or_default(),
             reason: said.reason.unwrap_or_default(),
         })
     }
 
-    fn known(&self, key: &Key) -> Option<Answer> {
+    fn known(&self, key: &Key) -> Option<WebhookDecision> {
         let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let (until, answer) = cache.get(key)?;
         (Instant::now() < *until).then(|| answer.clone())
     }
 
-    fn remember(&self, key: Key, answer: Answer, holds: Duration) {
+    fn remember(&self, key: Key, answer: WebhookDecision, holds: Duration) {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if cache.len() >= CACHED {
@@ -323,7 +323,7 @@ fn spec(user: &UserInfo, a: &Attributes<'_>, version: &str) -> Value {
 
 /// The spec as CEL input: every string is present even if empty, and selectors only if an expression reads
 /// them.
-fn as_conditions_see(user: &UserInfo, a: &Attributes<'_>, uses: Uses) -> Value {
+fn as_conditions_see(user: &UserInfo, a: &Attributes<'_>, uses: SelectorUse) -> Value {
     let mut spec = json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
     if !a.is_resource {
         spec["nonResourceAttributes"] = json!({"verb": a.verb, "path": a.path});

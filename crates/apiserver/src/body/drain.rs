@@ -16,20 +16,20 @@ use super::{Body, BoxError};
 
 /// Size and time limits for draining, enough for any body that could have been accepted.
 const BYTES: usize = 4 << 20;
-const WHILE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A body that is drained when it is dropped.
-struct Drained(Option<Body>);
+struct DrainingBody(Option<Body>);
 
 /// Wraps a body so that it is drained on drop.
 pub fn drained(body: Body) -> Body {
     if body.is_end_stream() {
         return body;
     }
-    Drained(Some(body)).boxed_unsync()
+    DrainingBody(Some(body)).boxed_unsync()
 }
 
-impl http_body::Body for Drained {
+impl http_body::Body for DrainingBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -54,7 +54,7 @@ impl http_body::Body for Drained {
     }
 }
 
-impl Drop for Drained {
+impl Drop for DrainingBody {
     fn drop(&mut self) {
         let Some(mut body) = self.0.take().filter(|body| !body.is_end_stream()) else { return };
         // There is no runtime while the process exits.
@@ -69,7 +69,7 @@ impl Drop for Drained {
                     }
                 }
             };
-            let _ = timeout(WHILE, rest).await;
+            let _ = timeout(TIMEOUT, rest).await;
         });
     }
 }
@@ -110,7 +110,7 @@ mod tests {
         let (sender, receiver) = futures::channel::mpsc::channel::<Bytes>(0);
         let frames = receiver.map(|piece| Ok::<_, BoxError>(Frame::data(piece)));
         drop(drained(StreamBody::new(frames).boxed_unsync()));
-        tokio::time::sleep(WHILE * 2).await;
+        tokio::time::sleep(TIMEOUT * 2).await;
         assert!(sender.is_closed());
     }
 }

@@ -10,10 +10,10 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Bodies in both directions.
+/// The body of a request or a response.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A body of known bytes.
+/// An in-memory body.
 pub fn body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }

@@ -18,7 +18,7 @@ use http::Method;
 use tree::Value;
 
 use crate::options::DeleteOptions;
-use crate::registry::{definition::FINALIZER, deletion::AT_ONCE};
+use crate::registry::{definition::FINALIZER, deletion::MAX_CONCURRENT_DELETIONS};
 use crate::request::UserInfo;
 use crate::state::{
     ApiServer,
@@ -31,14 +31,14 @@ use crate::{meta, storage};
 const RETRY: Duration = Duration::from_secs(1);
 /// How often to check whether a CRD's objects are gone, and the timeout after which the status reports a
 /// failure.
-const LOOK: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(60);
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Each CRD's revision and object, without the schemas, which are most of its size.
 #[derive(Default)]
-struct Known(BTreeMap<String, (i64, Value)>);
+struct CrdSummaries(BTreeMap<String, (i64, Value)>);
 
-impl Known {
+impl CrdSummaries {
     /// Syncs with the store. Watch events would lag, and a name that is taken would appear free meanwhile.
     fn catch_up(&mut self, server: &ApiServer, crds: &Resource) {
         let all = server.storage.all(crds, "");
@@ -69,7 +69,7 @@ impl Known {
 }
 
 /// Runs the controller until the server stops.
-pub async fn keep(server: Arc<ApiServer>) {
+pub async fn run(server: Arc<ApiServer>) {
     let crds = api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let Some((crds, prefix)) = crds.and_then(|crds| Some((crds, storage::prefix(crds, "").ok()?))) else {
         return;
@@ -77,7 +77,7 @@ pub async fn keep(server: Arc<ApiServer>) {
     let going = Arc::<Mutex<BTreeSet<String>>>::default();
     while !server.shutdown.is_cancelled() {
         let store = server.storage.store();
-        let mut known = Known::default();
+        let mut known = CrdSummaries::default();
         let from = store.published() + 1;
         let mut stream = store.watch(Watch::new(KeyRange::prefix(prefix.clone())).start_revision(from));
         known.catch_up(&server, crds);
@@ -85,7 +85,7 @@ pub async fn keep(server: Arc<ApiServer>) {
         loop {
             let todo = std::mem::take(&mut again);
             for name in todo {
-                if let Err(error) = look_after(&server, crds, &name, &mut known, &going).await {
+                if let Err(error) = sync_crd(&server, crds, &name, &mut known, &going).await {
                     tracing::warn!(name, %error, "failed to update the status of a CRD");
                     again.insert(name);
                 }
@@ -115,11 +115,11 @@ pub async fn keep(server: Arc<ApiServer>) {
     }
 }
 
-async fn look_after(
+async fn sync_crd(
     server: &Arc<ApiServer>,
     crds: &'static Resource,
     name: &str,
-    known: &mut Known,
+    known: &mut CrdSummaries,
     going: &Arc<Mutex<BTreeSet<String>>>,
 ) -> Result<(), Status> {
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
@@ -203,13 +203,14 @@ impl Cleanup {
         let resource = resource.ok_or_else(|| Status::internal("the CRD cannot be decoded"))?;
         let began = tokio::time::Instant::now();
         while self.server.storage.has_any(&resource, "") {
-            let late =
-                || (began.elapsed() > PATIENCE).then(|| "timed out waiting for the condition".to_owned());
+            let late = || {
+                (began.elapsed() > CLEANUP_TIMEOUT).then(|| "timed out waiting for the condition".to_owned())
+            };
             if let Some(why) = self.delete_all(&resource).await?.or_else(late) {
                 self.say(Deletion::Failed(why.clone())).await?;
                 return Err(Status::internal(why));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
         }
         self.say(Deletion::Done).await
     }
@@ -250,9 +251,13 @@ impl Cleanup {
                 trail: None,
                 deadline: None,
             };
-            scope.delete_unasked(&DeleteOptions::default()).await.err().filter(|error| !error.is_not_found())
+            scope
+                .delete_without_admission(&DeleteOptions::default())
+                .await
+                .err()
+                .filter(|error| !error.is_not_found())
         };
-        let faults = futures::stream::iter(0..all.len()).map(delete).buffered(AT_ONCE);
+        let faults = futures::stream::iter(0..all.len()).map(delete).buffered(MAX_CONCURRENT_DELETIONS);
         Ok(faults.fold(None, |first, fault| async { first.or(fault) }).await.map(|status| status.message))
     }
 }

@@ -3,7 +3,7 @@
 
 use tree::{Value, json};
 
-use crate::feature_gates::boolean;
+use crate::feature_gates::parse_bool;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
@@ -28,7 +28,7 @@ const LEVELS: [Level; 7] = [
     ("global-default", 20, 50, Some((128, 6))),
 ];
 
-const EVERYBODY: &[&str] = &["system:unauthenticated", "system:authenticated"];
+const ALL_USERS: &[&str] = &["system:unauthenticated", "system:authenticated"];
 
 fn metadata(name: &str) -> Value {
     json!({"name": name, "annotations": {AUTO_UPDATE: "true"}})
@@ -100,7 +100,7 @@ pub fn objects() -> tree::List {
             "exempt",
             2,
             "",
-            json!({"subjects": groups(EVERYBODY),
+            json!({"subjects": groups(ALL_USERS),
                 "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}]}),
         ),
         schema(
@@ -125,15 +125,15 @@ pub fn objects() -> tree::List {
         schema("kube-scheduler", "workload-high", 800, NAMESPACE, everything(scheduler.into())),
         schema("kube-system-service-accounts", "workload-high", 900, NAMESPACE, everything(json!([accounts()]))),
         schema("service-accounts", "workload-low", 9000, USER, everything(groups(&["system:serviceaccounts"]))),
-        schema("global-default", "global-default", 9900, USER, everything(groups(EVERYBODY))),
-        schema("catch-all", "catch-all", 10000, USER, everything(groups(EVERYBODY))),
+        schema("global-default", "global-default", 9900, USER, everything(groups(ALL_USERS))),
+        schema("catch-all", "catch-all", 10000, USER, everything(groups(ALL_USERS))),
     ]);
     out.into()
 }
 
 /// The value of [`AUTO_UPDATE`], if it is present and valid.
 pub fn auto_update(object: &Value) -> Option<bool> {
-    object["metadata"]["annotations"][AUTO_UPDATE].as_str().and_then(boolean)
+    object["metadata"]["annotations"][AUTO_UPDATE].as_str().and_then(parse_bool)
 }
 
 /// Whether an object of this kind is maintained by the server but not in `defaults`, so another release
@@ -148,7 +148,7 @@ pub fn is_obsolete(object: &Value, kind: &str, defaults: &[Value]) -> bool {
 ///
 /// # Parameters
 /// - `now`: the transition time, in RFC 3339
-pub fn judged(schema: &Value, levels: &[Value], now: &str) -> Option<Value> {
+pub fn dangling_condition(schema: &Value, levels: &[Value], now: &str) -> Option<Value> {
     const KIND: &str = "Dangling";
     let name = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let known = levels.iter().any(|level| level["metadata"]["name"] == name);
@@ -176,15 +176,15 @@ mod tests {
     fn schemas_say_whether_their_level_is_there() {
         let mut schema = schema("a", "late", 1, "", json!({}));
         let levels = ["other", "late"].map(|name| json!({"metadata": {"name": name}}));
-        assert_eq!(judged(&schema, &levels, "2026-01-01T00:00:00Z").unwrap()["status"], "False");
-        let condition = judged(&schema, &levels[..1], "2026-01-01T00:00:00Z").unwrap();
+        assert_eq!(dangling_condition(&schema, &levels, "2026-01-01T00:00:00Z").unwrap()["status"], "False");
+        let condition = dangling_condition(&schema, &levels[..1], "2026-01-01T00:00:00Z").unwrap();
         assert_eq!(condition["status"], "True");
         schema["status"] = json!({"conditions": [condition]});
-        assert_eq!(judged(&schema, &levels[..1], "later"), None);
-        let condition = judged(&schema, &levels, "2026-01-02T00:00:00Z").unwrap();
+        assert_eq!(dangling_condition(&schema, &levels[..1], "later"), None);
+        let condition = dangling_condition(&schema, &levels, "2026-01-02T00:00:00Z").unwrap();
         assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("Found")));
         assert_eq!(condition["lastTransitionTime"], "2026-01-02T00:00:00Z");
         schema["status"] = json!({"conditions": [condition]});
-        assert_eq!(judged(&schema, &levels, "later"), None);
+        assert_eq!(dangling_condition(&schema, &levels, "later"), None);
     }
 }

@@ -52,53 +52,61 @@ const LONGEST_RETRY: Duration = Duration::from_secs(16);
 
 /// Upstream's post-start hooks in order. Each has the duty that completes it (`None` if startup does) and the
 /// feature gate that it requires.
-const HOOKS: [(&str, Option<Duty>, Option<&str>); 31] = [
-    ("start-apiserver-admission-initializer", Some(Duty::Catalog), None),
-    ("generic-apiserver-start-informers", Some(Duty::Catalog), None),
-    ("priority-and-fairness-filter", Some(Duty::Catalog), None),
-    ("storage-object-count-tracker-hook", Some(Duty::Catalog), None),
-    ("start-apiextensions-informers", Some(Duty::Catalog), None),
+const HOOKS: [(&str, Option<StartupTask>, Option<&str>); 31] = [
+    ("start-apiserver-admission-initializer", Some(StartupTask::Catalog), None),
+    ("generic-apiserver-start-informers", Some(StartupTask::Catalog), None),
+    ("priority-and-fairness-filter", Some(StartupTask::Catalog), None),
+    ("storage-object-count-tracker-hook", Some(StartupTask::Catalog), None),
+    ("start-apiextensions-informers", Some(StartupTask::Catalog), None),
     ("start-apiextensions-controllers", None, None),
-    ("crd-informer-synced", Some(Duty::Catalog), None),
-    ("start-system-namespaces-controller", Some(Duty::Namespaces), None),
-    ("peer-endpoint-reconciler-controller", Some(Duty::Objects), Some(crate::apiservices::peers::GATE)),
-    ("start-cluster-authentication-info-controller", Some(Duty::Objects), None),
+    ("crd-informer-synced", Some(StartupTask::Catalog), None),
+    ("start-system-namespaces-controller", Some(StartupTask::Namespaces), None),
+    (
+        "peer-endpoint-reconciler-controller",
+        Some(StartupTask::Objects),
+        Some(crate::apiservices::peers::GATE),
+    ),
+    ("start-cluster-authentication-info-controller", Some(StartupTask::Objects), None),
     ("start-kube-apiserver-coordinated-leader-election-controller", None, Some(elections::GATE)),
     ("start-kube-apiserver-identity-lease-controller", None, None),
     ("start-kube-apiserver-identity-lease-garbage-collector", None, None),
-    ("storage-readiness", Some(Duty::Namespaces), None),
-    ("start-legacy-token-tracking-controller", Some(Duty::LegacyTokens), None),
-    ("rbac/bootstrap-roles", Some(Duty::Roles), None),
-    ("scheduling/bootstrap-system-priority-classes", Some(Duty::PriorityClasses), None),
-    ("priority-and-fairness-config-producer", Some(Duty::FlowControl), None),
-    ("priority-and-fairness-config-consumer", Some(Duty::FlowSchemas), None),
-    ("start-kubernetes-service-cidr-controller", Some(Duty::Objects), None),
-    ("bootstrap-controller", Some(Duty::Objects), None),
-    ("start-service-ip-repair-controllers", Some(Duty::Allocations), None),
-    ("start-kube-aggregator-informers", Some(Duty::ApiServices), None),
-    ("apiservice-status-local-available-controller", Some(Duty::ApiServices), None),
-    ("apiservice-status-remote-available-controller", Some(Duty::ApiServices), None),
-    ("apiservice-registration-controller", Some(Duty::ApiServices), None),
-    ("apiservice-discovery-controller", Some(Duty::ApiServices), None),
-    ("kube-apiserver-autoregistration", Some(Duty::ApiServices), None),
-    ("built-in-resources-storage-version-updater", Some(Duty::StorageVersions), Some(storage_versions::GATE)),
-    ("apiservice-openapi-controller", Some(Duty::ApiServices), None),
-    ("apiservice-openapiv3-controller", Some(Duty::ApiServices), None),
+    ("storage-readiness", Some(StartupTask::Namespaces), None),
+    ("start-legacy-token-tracking-controller", Some(StartupTask::LegacyTokens), None),
+    ("rbac/bootstrap-roles", Some(StartupTask::Roles), None),
+    ("scheduling/bootstrap-system-priority-classes", Some(StartupTask::PriorityClasses), None),
+    ("priority-and-fairness-config-producer", Some(StartupTask::FlowControl), None),
+    ("priority-and-fairness-config-consumer", Some(StartupTask::FlowSchemas), None),
+    ("start-kubernetes-service-cidr-controller", Some(StartupTask::Objects), None),
+    ("bootstrap-controller", Some(StartupTask::Objects), None),
+    ("start-service-ip-repair-controllers", Some(StartupTask::Allocations), None),
+    ("start-kube-aggregator-informers", Some(StartupTask::ApiServices), None),
+    ("apiservice-status-local-available-controller", Some(StartupTask::ApiServices), None),
+    ("apiservice-status-remote-available-controller", Some(StartupTask::ApiServices), None),
+    ("apiservice-registration-controller", Some(StartupTask::ApiServices), None),
+    ("apiservice-discovery-controller", Some(StartupTask::ApiServices), None),
+    ("kube-apiserver-autoregistration", Some(StartupTask::ApiServices), None),
+    (
+        "built-in-resources-storage-version-updater",
+        Some(StartupTask::StorageVersions),
+        Some(storage_versions::GATE),
+    ),
+    ("apiservice-openapi-controller", Some(StartupTask::ApiServices), None),
+    ("apiservice-openapiv3-controller", Some(StartupTask::ApiServices), None),
 ];
 
 /// The startup duties, in order.
-const START: [Duty; 11] = [
-    Duty::Catalog,
-    Duty::Namespaces,
-    Duty::StorageVersions,
-    Duty::Roles,
-    Duty::PriorityClasses,
-    Duty::FlowControl,
-    Duty::FlowSchemas,
-    Duty::LegacyTokens,
-    Duty::Objects,
-    Duty::ApiServices,
-    Duty::Allocations,
+const START: [StartupTask; 11] = [
+    StartupTask::Catalog,
+    StartupTask::Namespaces,
+    StartupTask::StorageVersions,
+    StartupTask::Roles,
+    StartupTask::PriorityClasses,
+    StartupTask::FlowControl,
+    StartupTask::FlowSchemas,
+    StartupTask::LegacyTokens,
+    StartupTask::Objects,
+    StartupTask::ApiServices,
+    StartupTask::Allocations,
 ];
 
 /// The steps of [`run`], by the names of their health checks.
@@ -121,21 +129,21 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
     // Start watching before the first read, so that no change is missed.
     let watches = watches(server);
-    let aggregator = crate::aggregator::follow::prepare(server);
+    let aggregator = crate::aggregator::controller::prepare(server);
     let mut due = BTreeSet::new();
     let mut presence = presence::Presence::default();
     for duty in START {
-        if duty == Duty::StorageVersions && server.gates.enabled(storage_versions::GATE) {
+        if duty == StartupTask::StorageVersions && server.gates.enabled(storage_versions::GATE) {
             presence::introduce(server).await;
         }
-        if duty == Duty::Objects {
+        if duty == StartupTask::Objects {
             // Register before writing the endpoints, or another server would remove this one from them.
             presence.appear(server).await?;
         }
         if let Err(status) =
             with_retries(if has_run { 0 } else { FIRST_RETRIES }, || duty.carry_out(server)).await
         {
-            if !has_run || crate::state::store_health::etcd(server).await.is_err() {
+            if !has_run || crate::state::store_health::check(server).await.is_err() {
                 return Err(status);
             }
             tracing::warn!(error = %status, ?duty, "failed to create the bootstrap objects; retrying");
@@ -144,17 +152,17 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         done(Some(duty));
     }
     tokio::spawn(aggregator);
-    peers::meet(server).await;
-    tokio::spawn(peers::keep(server.clone()));
-    tokio::spawn(crd_controller::keep(server.clone()));
+    peers::discover_once(server).await;
+    tokio::spawn(peers::run_discovery(server.clone()));
+    tokio::spawn(crd_controller::run(server.clone()));
     if server.gates.enabled(elections::GATE) {
-        tokio::spawn(elections::keep(server.clone()));
+        tokio::spawn(elections::run_elections(server.clone()));
     }
     done(None);
     server.ready.store(true, Ordering::Release);
     tokio::spawn(follow(server.clone(), watches, due));
     tokio::spawn(presence.keep(server.clone()));
-    tokio::spawn(repair::keep(server.clone()));
+    tokio::spawn(repair::run(server.clone()));
     Ok(())
 }
 
@@ -212,7 +220,7 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
     // A restarted server may have a new port. But two servers with different ports must not overwrite each
     // other forever.
     let starts =
-        !server.has_told_its_port.load(Ordering::Acquire) && !server.terminating.load(Ordering::Acquire);
+        !server.has_published_port.load(Ordering::Acquire) && !server.terminating.load(Ordering::Acquire);
     let reconcile = if starts { reconcile::ports } else { crate::state::loopback::leave };
     match ensure_all(server, system::kubernetes_service(server), reconcile).await {
         // The Service CIDR is being changed. The Service keeps its IP until it is deleted.
@@ -230,13 +238,13 @@ async fn keep_endpoints(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
         other => other?,
     }
-    server.has_told_its_port.store(true, Ordering::Release);
+    server.has_published_port.store(true, Ordering::Release);
     Ok(())
 }
 
 /// A startup task. Some run again whenever an event may have undone their work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Duty {
+enum StartupTask {
     /// Runs first, because admission also looks up custom resources in the catalog.
     Catalog,
     Namespaces,
@@ -252,7 +260,7 @@ enum Duty {
     Allocations,
 }
 
-impl Duty {
+impl StartupTask {
     async fn carry_out(self, server: &Arc<ApiServer>) -> Result<(), Status> {
         match self {
             Self::Catalog => {
@@ -275,44 +283,51 @@ impl Duty {
             Self::FlowSchemas => judge_flow_schemas(server).await,
             Self::LegacyTokens => ensure_all(server, system::legacy_tokens(server), reconcile::since).await,
             Self::Objects => keep(server).await,
-            Self::ApiServices => crate::aggregator::follow::register(server).await,
-            Self::Allocations => repair::once(server).await.map(drop),
+            Self::ApiServices => crate::aggregator::controller::register(server).await,
+            Self::Allocations => repair::repair_once(server).await.map(drop),
         }
     }
 }
 
-fn watches(server: &ApiServer) -> Vec<(Duty, WatchStream)> {
+fn watches(server: &ApiServer) -> Vec<(StartupTask, WatchStream)> {
     let store = server.storage.store();
     let from = store.revision() + 1;
     let resource = |group, plural| api::resource(group, "v1", plural);
     let whole = [
-        (Duty::Objects, resource("", "namespaces")),
-        (Duty::FlowSchemas, resource(flow_control::GROUP, "flowschemas")),
-        (Duty::FlowSchemas, resource(flow_control::GROUP, "prioritylevelconfigurations")),
+        (StartupTask::Objects, resource("", "namespaces")),
+        (StartupTask::FlowSchemas, resource(flow_control::GROUP, "flowschemas")),
+        (StartupTask::FlowSchemas, resource(flow_control::GROUP, "prioritylevelconfigurations")),
     ];
-    let range =
-        |(duty, resource): (Duty, Option<_>)| Some((duty, crate::storage::range(resource?, "", None).ok()?));
-    let mut ranges: Vec<(Duty, KeyRange)> = whole.into_iter().filter_map(range).collect();
+    let range = |(duty, resource): (StartupTask, Option<_>)| {
+        Some((duty, crate::storage::range(resource?, "", None).ok()?))
+    };
+    let mut ranges: Vec<(StartupTask, KeyRange)> = whole.into_iter().filter_map(range).collect();
     let cidr = addresses::resources()
         .and_then(|(_, cidrs)| crate::storage::range(cidrs, "", Some(addresses::DEFAULT)).ok());
-    ranges.extend(cidr.map(|range| (Duty::Objects, range)));
+    ranges.extend(cidr.map(|range| (StartupTask::Objects, range)));
     for (group, plural) in [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")] {
         let range = resource(group, plural)
             .and_then(|r| crate::storage::range(r, "default", Some("kubernetes")).ok());
-        ranges.extend(range.map(|range| (Duty::Objects, range)));
+        ranges.extend(range.map(|range| (StartupTask::Objects, range)));
     }
-    for (duty, name) in [(Duty::Objects, trust::NAME), (Duty::LegacyTokens, system::LEGACY_TOKENS)] {
+    for (duty, name) in
+        [(StartupTask::Objects, trust::NAME), (StartupTask::LegacyTokens, system::LEGACY_TOKENS)]
+    {
         let range =
             resource("", "configmaps").and_then(|r| crate::storage::range(r, "kube-system", Some(name)).ok());
         ranges.extend(range.map(|range| (duty, range)));
     }
-    ranges.push((Duty::Objects, presence::range()));
+    ranges.push((StartupTask::Objects, presence::range()));
     let watch = |(duty, range)| (duty, store.watch(Watch::new(range).start_revision(from)));
     ranges.into_iter().map(watch).collect()
 }
 
 /// Reconciles on changes until shutdown. A failed duty stays in `due`.
-async fn follow(server: Arc<ApiServer>, mut watches: Vec<(Duty, WatchStream)>, mut due: BTreeSet<Duty>) {
+async fn follow(
+    server: Arc<ApiServer>,
+    mut watches: Vec<(StartupTask, WatchStream)>,
+    mut due: BTreeSet<StartupTask>,
+) {
     let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
     let mut retry = None;
     loop {
@@ -404,7 +419,7 @@ async fn judge_flow_schemas(server: &Arc<ApiServer>) -> Result<(), Status> {
     let now = apimachinery::time::format(server.clock.now());
     let levels = all(levels);
     for schema in all(schemas) {
-        if let Some(dangling) = flow_control::judged(&schema, &levels, &now) {
+        if let Some(dangling) = flow_control::dangling_condition(&schema, &levels, &now) {
             let status = json!({"status": {"conditions": [dangling]}});
             apply(server, schemas, "status", flow_control::CONSUMER, &schema, status).await?;
         }

@@ -31,7 +31,7 @@ use crate::{meta, storage};
 const ADDRESSES: &str = "/registry/masterleases/";
 /// Seconds after which an address expires unless it is renewed.
 const TTL: i64 = 15;
-const BEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The Lease's renewal interval in heartbeats. It is valid for an hour. Upstream renews it ten times as
 /// often.
 const RENEW: u64 = 6;
@@ -73,7 +73,7 @@ impl Presence {
     /// rejects both, and a running server is needed to delete objects.
     pub async fn appear(&mut self, server: &Arc<ApiServer>) -> Result<(), Status> {
         if let Err(status) = self.keep_address(server).await {
-            if crate::state::store_health::etcd(server).await.is_err() {
+            if crate::state::store_health::check(server).await.is_err() {
                 return Err(status);
             }
             tracing::warn!(error = %status, "failed to write this server's address");
@@ -101,7 +101,7 @@ impl Presence {
                     warn(super::keep_trust(&server).await);
                     // Periodically rather than on each change, or servers of two versions would fight
                     // forever.
-                    warn(super::Duty::FlowControl.carry_out(&server).await);
+                    warn(super::StartupTask::FlowControl.carry_out(&server).await);
                 }
                 if beat.is_multiple_of(PUBLISH) {
                     warn(super::storage_versions::publish(&server).await);
@@ -162,7 +162,7 @@ fn entries(server: &ApiServer) -> Vec<(String, Value)> {
 
 /// Waits for the next heartbeat. Returns false at shutdown.
 async fn next_beat(server: &ApiServer) -> bool {
-    let slept = server.shutdown.run_until_cancelled(tokio::time::sleep(BEAT)).await;
+    let slept = server.shutdown.run_until_cancelled(tokio::time::sleep(HEARTBEAT_INTERVAL)).await;
     slept.is_some() && !server.terminating.load(Ordering::Acquire)
 }
 

@@ -19,7 +19,7 @@ use tree::{Value, json};
 
 use crate::crd;
 use crate::request::{RequestInfo, UserInfo};
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 use crate::state::{
     ApiServer, identity,
     loopback::{self, ensure, write_to},
@@ -29,7 +29,7 @@ pub const GATE: &str = "StorageVersionAPI";
 const GROUP: &str = "internal.apiserver.k8s.io";
 
 /// This server's entry for each resource that it serves and stores, by StorageVersion name.
-fn entries(served: &Served, id: &str) -> BTreeMap<String, ServerStorageVersion> {
+fn entries(served: &ServedResources, id: &str) -> BTreeMap<String, ServerStorageVersion> {
     let mut out = BTreeMap::new();
     for resource in served.iter() {
         let Some(at) = &resource.storage else { continue };
@@ -86,7 +86,7 @@ pub(super) async fn publish(server: &Arc<ApiServer>) -> Result<(), Status> {
     let entries = entries(&server.served, &id);
     let all = entries.iter().map(|(name, own)| publish_one(server, versions, name, own));
     join_all(all).await.into_iter().collect::<Result<(), Status>>()?;
-    server.owes_versions.store(false, Ordering::Release);
+    server.storage_versions_pending.store(false, Ordering::Release);
     Ok(())
 }
 
@@ -115,7 +115,11 @@ async fn publish_one(
 
 /// Rejects writes of built-in objects until [`publish`] finishes, except those that it needs itself. Deletes
 /// are allowed, because a webhook or a full store may be what blocks it.
-pub fn hold_back(resource: &Resource, info: &RequestInfo, user: &UserInfo) -> Result<(), Status> {
+pub fn reject_until_published(
+    resource: &Resource,
+    info: &RequestInfo,
+    user: &UserInfo,
+) -> Result<(), Status> {
     let stores = matches!(&*info.verb, "create" | "update" | "patch")
         && resource.storage.is_some()
         && crd::of(resource).is_none();
@@ -141,7 +145,7 @@ mod tests {
     /// The expected values are those of upstream's server.
     #[test]
     fn what_a_server_says() {
-        let all = entries(&Served::default(), "a");
+        let all = entries(&ServedResources::default(), "a");
         let check = |name: &str, encoding: &str, decodable: &str, served: &str| {
             let entry = &all[name];
             assert_eq!(entry.encoding_version, encoding);

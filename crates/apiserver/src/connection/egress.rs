@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::{
     trust::{Trust, identity},
-    wire::{Address, At, Proxy, Way},
+    wire::{Address, EgressRoute, Proxy, ProxyAddress},
 };
 use crate::config_file::document;
 
@@ -22,9 +22,9 @@ use crate::config_file::document;
 pub struct Egress {
     /// Traffic to nodes, pods and Services: kubelets, proxy targets, extension servers, and webhooks given as
     /// a Service.
-    pub cluster: Way,
+    pub cluster: EgressRoute,
     /// Traffic to webhooks given as a URL, including the token, authorization and audit webhooks.
-    pub control_plane: Way,
+    pub control_plane: EgressRoute,
     /// The selections that the file names, including direct ones.
     named: Vec<String>,
 }
@@ -34,10 +34,10 @@ impl Egress {
     ///
     /// # Errors
     /// The file has no such selection. Traffic that asks for a proxy must not bypass it.
-    pub fn selected(&self, name: &str) -> Result<Way, String> {
+    pub fn selected(&self, name: &str) -> Result<EgressRoute, String> {
         let is_named = self.named.iter().any(|named| named == name);
         match name {
-            "" => Ok(Way::Direct),
+            "" => Ok(EgressRoute::Direct),
             "cluster" if is_named => Ok(self.cluster.clone()),
             "controlplane" if is_named => Ok(self.control_plane.clone()),
             _ => Err(format!("oidc: egress lookup for {name:?} is not configured")),
@@ -125,7 +125,7 @@ pub fn read(text: &str, open: &dyn Fn(&str) -> Result<String, String>) -> Result
             Ok(way) => match &*name {
                 "cluster" => egress.cluster = way,
                 "controlplane" => egress.control_plane = way,
-                _ if matches!(way, Way::Direct) => {}
+                _ if matches!(way, EgressRoute::Direct) => {}
                 _ => faults.push(Fault::forbidden(&path, "only direct connections to etcd are supported")),
             },
         }
@@ -138,14 +138,14 @@ fn way(
     connection: &Connection,
     path: &Path<'_>,
     open: &dyn Fn(&str) -> Result<String, String>,
-) -> Result<Way, Fault> {
+) -> Result<EgressRoute, Fault> {
     let transport = &connection.transport;
     match &*connection.proxy_protocol {
         "Direct" if transport.is_some() => {
             let why = "config must be absent for direct connect";
             return Err(Fault::invalid(&path.child("transport"), "direct", why));
         }
-        "Direct" => return Ok(Way::Direct),
+        "Direct" => return Ok(EgressRoute::Direct),
         "HTTPConnect" => {}
         "GRPC" => {
             let Some(transport) = transport else {
@@ -154,7 +154,7 @@ fn way(
             let Some(uds) = &transport.uds else {
                 return Err(Fault::required(&path.child("uds"), "UDS must be set with GRPC"));
             };
-            return socket(uds, path).map(|name| Way::Konnectivity(File::new(name).into()));
+            return socket(uds, path).map(|name| EgressRoute::Konnectivity(File::new(name).into()));
         }
         other => return Err(Fault::not_supported(&path.child("protocol"), other, PROTOCOLS)),
     }
@@ -166,10 +166,10 @@ fn way(
             return Err(Fault::invalid(&path.child("tcp"), &*tcp.url, "TCP and UDS cannot both be set"));
         }
         (None, None) => return Err(Fault::required(&path.child("tcp"), "One of TCP or UDS must be set")),
-        (None, Some(uds)) => Proxy { at: At::Unix(PathBuf::from(socket(uds, path)?)), tls: None },
+        (None, Some(uds)) => Proxy { at: ProxyAddress::Unix(PathBuf::from(socket(uds, path)?)), tls: None },
         (Some(tcp), None) => of_url(tcp, path, open)?,
     };
-    Ok(Way::Through(Arc::new(proxy)))
+    Ok(EgressRoute::Through(Arc::new(proxy)))
 }
 
 fn socket<'a>(uds: &'a Uds, path: &Path<'_>) -> Result<&'a str, Fault> {
@@ -183,7 +183,8 @@ fn of_url(tcp: &Tcp, path: &Path<'_>, open: &dyn Fn(&str) -> Result<String, Stri
     let wrong = |why: &str| Fault::invalid(&path.child("url"), &*tcp.url, why);
     let url: Uri = tcp.url.parse().map_err(|_| wrong("must be a valid URL"))?;
     let host = url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
-    let at = |port: u16| At::Tcp(Address { host: host.clone(), port: url.port_u16().unwrap_or(port) });
+    let at =
+        |port: u16| ProxyAddress::Tcp(Address { host: host.clone(), port: url.port_u16().unwrap_or(port) });
     match (url.scheme_str(), &tcp.tls_config) {
         (Some("http"), None) => Ok(Proxy { at: at(80), tls: None }),
         (Some("http"), Some(_)) => {
@@ -210,8 +211,11 @@ fn of_url(tcp: &Tcp, path: &Path<'_>, open: &dyn Fn(&str) -> Result<String, Stri
             let pair = (file("clientCert", &tls.client_cert)?, file("clientKey", &tls.client_key)?);
             let identity = identity(&pair.0, &pair.1)
                 .map_err(|why| Fault::invalid(&of_tls.child("clientCert"), &*tls.client_cert, why))?;
-            let trust =
-                Trust { authorities: authorities.as_bytes(), anybody: false, identity: Some(identity) };
+            let trust = Trust {
+                authorities: authorities.as_bytes(),
+                skip_verification: false,
+                identity: Some(identity),
+            };
             let config = trust.config(&[b"http/1.1"]);
             let config =
                 config.map_err(|why| Fault::invalid(&of_tls.child("caBundle"), &*tls.ca_bundle, why))?;
@@ -233,13 +237,13 @@ mod tests {
             let text = format!(
                 "apiVersion: apiserver.k8s.io/v1beta1\nkind: EgressSelectorConfiguration\negressSelections: {selections}"
             );
-            let show = |way: &Way| match way {
-                Way::Direct => "direct".to_owned(),
-                Way::Through(proxy) => match &proxy.at {
-                    At::Tcp(at) => at.authority(),
-                    At::Unix(path) => path.display().to_string(),
+            let show = |way: &EgressRoute| match way {
+                EgressRoute::Direct => "direct".to_owned(),
+                EgressRoute::Through(proxy) => match &proxy.at {
+                    ProxyAddress::Tcp(at) => at.authority(),
+                    ProxyAddress::Unix(path) => path.display().to_string(),
                 },
-                Way::Konnectivity(socket) => format!("konnectivity at {}", socket.display()),
+                EgressRoute::Konnectivity(socket) => format!("konnectivity at {}", socket.display()),
             };
             let got = read(&text, &|name| Err(format!("{name}: not there")));
             let got = got.map(|egress| (show(&egress.cluster), show(&egress.control_plane)));

@@ -20,10 +20,10 @@ use tonic_prost::ProstCodec;
 use super::wire::{Address, Stream};
 
 /// How many packets are queued per connection, and the bytes per packet.
-const WAITING: usize = 8;
-const PIECE: usize = 32 << 10;
+const QUEUE_LENGTH: usize = 8;
+const MAX_PACKET_BYTES: usize = 32 << 10;
 /// How long the peer may keep sending after a close.
-const CLOSING: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Message)]
 struct Packet {
@@ -39,15 +39,15 @@ enum Payload {
     #[prost(message, tag = "2")]
     Dial(Dial),
     #[prost(message, tag = "3")]
-    Dialled(Dialled),
+    Dialled(DialResponse),
     #[prost(message, tag = "4")]
     Data(Data),
     #[prost(message, tag = "5")]
     Close(Close),
     #[prost(message, tag = "6")]
-    Closed(Closed),
+    Closed(CloseResponse),
     #[prost(message, tag = "7")]
-    Undial(Undial),
+    Undial(CloseDial),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -61,7 +61,7 @@ struct Dial {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Dialled {
+struct DialResponse {
     #[prost(string, tag = "1")]
     error: String,
     #[prost(int64, tag = "2")]
@@ -87,7 +87,7 @@ struct Close {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Closed {
+struct CloseResponse {
     #[prost(string, tag = "1")]
     error: String,
     #[prost(int64, tag = "2")]
@@ -95,7 +95,7 @@ struct Closed {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Undial {
+struct CloseDial {
     #[prost(int64, tag = "1")]
     random: i64,
 }
@@ -121,7 +121,7 @@ impl From<Payload> for Packet {
 pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, String> {
     let mut server = super::grpc(socket).await?;
 
-    let (packets, waiting) = mpsc::channel::<Packet>(WAITING);
+    let (packets, waiting) = mpsc::channel::<Packet>(QUEUE_LENGTH);
     let waiting = unfold(waiting, |mut waiting| async move { Some((waiting.recv().await?, waiting)) });
     // It only has to be unique among concurrent dials.
     let random = (RandomState::new().build_hasher().finish() >> 1) as i64;
@@ -135,15 +135,15 @@ pub(super) async fn connect(socket: &Path, to: &Address) -> Result<Stream, Strin
     let mut answers = answers.await.map_err(refused)?.into_inner();
     loop {
         match answers.message().await.map_err(refused)?.ok_or_else(gone)?.payload {
-            Some(Payload::Dialled(Dialled { error, connection, random: of })) if of == random => {
+            Some(Payload::Dialled(DialResponse { error, connection, random: of })) if of == random => {
                 if !error.is_empty() {
                     return Err(error);
                 }
-                let (near, far) = duplex(PIECE);
+                let (near, far) = duplex(MAX_PACKET_BYTES);
                 tokio::spawn(carry(far, connection, packets, answers));
                 return Ok(Box::new(near));
             }
-            Some(Payload::Undial(Undial { random: of })) if of == random => {
+            Some(Payload::Undial(CloseDial { random: of })) if of == random => {
                 return Err("dial closed".to_owned());
             }
             // A packet for another dial, or of a newer type.
@@ -161,16 +161,16 @@ async fn carry(
 ) {
     let (mut from, mut into) = split(far);
     let sending = async {
-        let mut piece = BytesMut::with_capacity(PIECE);
+        let mut piece = BytesMut::with_capacity(MAX_PACKET_BYTES);
         while matches!(from.read_buf(&mut piece).await, Ok(1..)) {
             let data = Data { connection, error: String::new(), data: piece.split().freeze() };
             if packets.send(Payload::Data(data).into()).await.is_err() {
                 return;
             }
-            piece.reserve(PIECE);
+            piece.reserve(MAX_PACKET_BYTES);
         }
         let _ = packets.send(Payload::Close(Close { connection }).into()).await;
-        tokio::time::sleep(CLOSING).await;
+        tokio::time::sleep(CLOSE_TIMEOUT).await;
     };
     let receiving = async {
         loop {

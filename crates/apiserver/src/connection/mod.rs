@@ -1,9 +1,9 @@
 //! Outgoing HTTP connections to extension servers, webhooks, kubelets and proxy targets.
 //!
 //! A [`Server`] pools its connections: as many HTTP/2 connections as its requests need, or a few idle
-//! HTTP/1.1 connections if the server has no HTTP/2. [`once`] sends one request on a dedicated connection.
-//! [`wire`] dials, and [`trust`] configures TLS. Errors use the wording of Go's client, which is what users
-//! search for.
+//! HTTP/1.1 connections if the server has no HTTP/2. [`send_once`] sends one request on a dedicated
+//! connection. [`wire`] dials, and [`trust`] configures TLS. Errors use the wording of Go's client, which is
+//! what users search for.
 //!
 //! All outgoing connections of the API server go through this module.
 
@@ -34,17 +34,17 @@ use self::trust::Trust;
 use crate::body::{Body, BoxError, body};
 
 pub(crate) use self::socket::{abstract_socket, grpc, unary};
-pub use self::wire::{Address, Way};
+pub use self::wire::{Address, EgressRoute};
 
 /// A connection is pinged after this much idle time, and closed if no reply comes within the timeout below.
-const SILENCE: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(15);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Go's defaults: the number of idle HTTP/1.1 connections, and their idle timeout. The timeout also applies
 /// to HTTP/2 connections to an address that is no longer used.
-const KEPT: usize = 25;
-const KEPT_FOR: Duration = Duration::from_secs(90);
+const MAX_IDLE_CONNECTIONS: usize = 25;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the lock that serializes HTTP/2 dials, and for the server's first frame.
-const OPENING: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Go's default. It covers the windows of all streams, so that an unread response blocks no other.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Go's default.
@@ -53,23 +53,23 @@ const H2: &[u8] = b"h2";
 const H1: &[u8] = b"http/1.1";
 
 /// Resolves a server's address when a new connection is needed.
-pub type Locate<'a> = &'a (dyn Fn() -> Result<Address, String> + Send + Sync);
+pub type Resolver<'a> = &'a (dyn Fn() -> Result<Address, String> + Send + Sync);
 
 /// A remote server, with its TLS configuration and its connection pool.
 pub struct Server {
-    way: Way,
+    way: EgressRoute,
     /// `Err` if the TLS configuration is unusable.
     tls: Result<Arc<ClientConfig>, String>,
     /// The name that its certificate must have.
     name: String,
-    open: Mutex<Open>,
+    open: Mutex<ConnectionPools>,
     /// Held while an additional HTTP/2 connection is dialed, so that concurrent requests share it.
     turn: tokio::sync::Mutex<()>,
     dials: Dials,
 }
 
 #[derive(Default)]
-struct Open {
+struct ConnectionPools {
     /// HTTP/2 pools, each with the time of its last use.
     newer: Vec<(Address, Pool<Body>, Instant)>,
     older: Vec<(Address, Http1<Body>, Instant)>,
@@ -77,12 +77,12 @@ struct Open {
     shown: Option<Arc<CertifiedKey>>,
 }
 
-impl Open {
+impl ConnectionPools {
     /// The pool for an address. A Service's endpoints rotate and change, so pools that have been unused for a
     /// while are dropped.
     fn newer_to(&mut self, to: &Address) -> &mut Pool<Body> {
         let now = Instant::now();
-        self.newer.retain(|(address, _, asked)| address == to || now - *asked < KEPT_FOR);
+        self.newer.retain(|(address, _, asked)| address == to || now - *asked < IDLE_TIMEOUT);
         let at = self.newer.iter().position(|(address, ..)| address == to).unwrap_or(self.newer.len());
         if at == self.newer.len() {
             self.newer.push((to.clone(), Pool::default(), now));
@@ -103,7 +103,7 @@ type Failure = (Option<Request<Body>>, String);
 
 impl Server {
     /// `name` must be in the server's certificate. With `newer`, HTTP/2 is offered.
-    pub fn new(way: Way, name: String, trust: &Trust<'_>, newer: bool) -> Self {
+    pub fn new(way: EgressRoute, name: String, trust: &Trust<'_>, newer: bool) -> Self {
         let protocols = if newer { &[H2, H1][..] } else { &[H1] };
         let tls = trust.config(protocols).map(Arc::new);
         Self {
@@ -121,7 +121,7 @@ impl Server {
         self.tls.as_ref().err().map(String::as_str)
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn open(&self) -> MutexGuard<'_, ConnectionPools> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -136,7 +136,7 @@ impl Server {
     pub async fn send(
         self: &Arc<Self>,
         to: &Address,
-        locate: Locate<'_>,
+        locate: Resolver<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, String> {
         let mut retries = 0..RETRIES;
@@ -169,7 +169,7 @@ impl Server {
     pub async fn upgrade(&self, to: &Address, request: Request<Body>) -> Result<Response<Incoming>, String> {
         let mut tls = ClientConfig::clone(self.tls.as_ref().map_err(Clone::clone)?);
         tls.alpn_protocols = vec![H1.to_vec()];
-        once(&self.way, to, Some((Arc::new(tls), &self.name)), request).await
+        send_once(&self.way, to, Some((Arc::new(tls), &self.name)), request).await
     }
 
     fn take(&self, to: &Address) -> Option<Sender> {
@@ -181,12 +181,12 @@ impl Server {
             (before, now) => before.is_none() && now.is_none(),
         };
         if !same {
-            *open = Open { shown, ..Open::default() };
+            *open = ConnectionPools { shown, ..ConnectionPools::default() };
         }
         if let Some(seat) = open.newer_to(to).seat() {
             return Some(Sender::Newer(seat));
         }
-        open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < KEPT_FOR);
+        open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT);
         let at = open.older.iter().rposition(|(address, ..)| address == to)?;
         Some(Sender::Older(open.older.remove(at).1))
     }
@@ -239,7 +239,7 @@ impl Server {
                 sender.ready().await;
                 let answer = sender.send(request).await.map_err(failed)?;
                 Ok(answer.map(|content| {
-                    let mut kept = Kept { content, then: Some((self.clone(), to.clone(), sender)) };
+                    let mut kept = PooledBody { content, then: Some((self.clone(), to.clone(), sender)) };
                     if kept.content.is_end_stream() {
                         kept.rest();
                     }
@@ -251,12 +251,13 @@ impl Server {
 
     /// Dials are serialized only once an HTTP/2 connection exists. Until then the server may lack HTTP/2, or
     /// be down.
-    async fn connect_in_turn(self: &Arc<Self>, to: &Address, locate: Locate<'_>) -> Result<Sender, String> {
+    async fn connect_in_turn(self: &Arc<Self>, to: &Address, locate: Resolver<'_>) -> Result<Sender, String> {
         let is_first = self.open().newer_to(to).is_empty();
         let _turn = match is_first {
             true => None,
             false => {
-                let turn = timeout(OPENING, self.turn.lock()).await.map_err(|_| "dial tcp: i/o timeout")?;
+                let turn =
+                    timeout(OPEN_TIMEOUT, self.turn.lock()).await.map_err(|_| "dial tcp: i/o timeout")?;
                 if let Some(sender) = self.take(to) {
                     return Ok(sender);
                 }
@@ -278,7 +279,7 @@ impl Server {
     /// Returns a connection to the idle pool.
     fn rest(&self, to: Address, sender: Http1<Body>) {
         let mut open = self.open();
-        if open.older.len() < KEPT {
+        if open.older.len() < MAX_IDLE_CONNECTIONS {
             open.older.push((to, sender, Instant::now()));
         }
     }
@@ -291,18 +292,21 @@ impl Server {
         let stream = TokioIo::new(stream);
         if newer {
             let opening = Seat::<Body>::open(stream, |builder| {
-                builder.timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(PATIENCE);
+                builder
+                    .timer(TokioTimer::new())
+                    .keep_alive_interval(PING_INTERVAL)
+                    .keep_alive_timeout(PING_TIMEOUT);
                 // Otherwise dead idle connections would be discovered one request at a time.
                 builder.keep_alive_while_idle(true);
                 builder
                     .initial_connection_window_size(CONNECTION_WINDOW)
                     .initial_stream_window_size(STREAM_WINDOW);
             });
-            let opened = timeout(OPENING, opening).await.map_err(|_| "http2: client connection lost")?;
-            let new = opened.map_err(|e| why(&e))?;
+            let opened = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| "http2: client connection lost")?;
+            let new = opened.map_err(|e| go_error_text(&e))?;
             return Ok(Sender::Newer(self.open().newer_to(to).keep(new)));
         }
-        let (sender, connection) = http1::handshake(stream).await.map_err(|e| why(&e))?;
+        let (sender, connection) = http1::handshake(stream).await.map_err(|e| go_error_text(&e))?;
         Ok(Sender::Older(Http1::spawn(sender, async move { ended(connection.await) })))
     }
 }
@@ -312,17 +316,17 @@ impl Server {
 ///
 /// # Errors
 /// The transport's error.
-pub async fn once(
-    way: &Way,
+pub async fn send_once(
+    way: &EgressRoute,
     to: &Address,
     tls: Option<(Arc<ClientConfig>, &str)>,
     request: Request<Body>,
 ) -> Result<Response<Incoming>, String> {
-    once_on(way.connect(to).await?, tls, request).await
+    send_once_on(way.connect(to).await?, tls, request).await
 }
 
-/// Like [`once`], on an existing stream.
-pub(crate) async fn once_on(
+/// Like [`send_once`], on an existing stream.
+pub(crate) async fn send_once_on(
     mut stream: wire::Stream,
     tls: Option<(Arc<ClientConfig>, &str)>,
     request: Request<Body>,
@@ -330,7 +334,7 @@ pub(crate) async fn once_on(
     if let Some((tls, name)) = tls {
         stream = Box::new(wire::secure(stream, tls, name).await?);
     }
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| why(&e))?;
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| go_error_text(&e))?;
     let sender = Http1::spawn(sender, async move { ended(connection.with_upgrades().await) });
     sender.send(request).await.map_err(|failure| failed(failure).1)
 }
@@ -346,7 +350,7 @@ fn bodiless(request: &Request<Body>) -> Request<Body> {
 fn failed(failure: http_plumbing::client::Failure<Body>) -> Failure {
     match failure.unsent {
         Some(request) => (Some(*request), "EOF".to_owned()),
-        None => (None, why(&*failure.error)),
+        None => (None, go_error_text(&*failure.error)),
     }
 }
 
@@ -357,12 +361,12 @@ fn ended(how: hyper::Result<()>) {
 }
 
 /// An HTTP/1.1 response body that returns its connection to the idle pool once it has been read to the end.
-struct Kept {
+struct PooledBody {
     content: Incoming,
     then: Option<(Arc<Server>, Address, Http1<Body>)>,
 }
 
-impl Kept {
+impl PooledBody {
     fn rest(&mut self) {
         if let Some((server, to, sender)) = self.then.take() {
             server.rest(to, sender);
@@ -370,7 +374,7 @@ impl Kept {
     }
 }
 
-impl http_body::Body for Kept {
+impl http_body::Body for PooledBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -398,11 +402,11 @@ impl http_body::Body for Kept {
     }
 }
 
-/// The text that [`why`] returns for a connection that was closed abruptly.
+/// The text that [`go_error_text`] returns for a connection that was closed abruptly.
 pub(crate) const CUT_OFF: &str = "unexpected EOF";
 
 /// Formats an error in Go's wording, where Go has one.
-pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn go_error_text(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(error) = error.downcast_ref::<hyper::Error>() {
         if error.is_incomplete_message() || error.is_closed() || error.is_canceled() {
             return "EOF".to_owned();
@@ -426,22 +430,22 @@ pub fn why(error: &(dyn std::error::Error + 'static)) -> String {
 mod tests {
     use std::io::{Error, ErrorKind};
 
-    use super::{Address, KEPT_FOR, Open, why};
+    use super::{Address, ConnectionPools, IDLE_TIMEOUT, go_error_text};
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_is_asked_no_more_is_let_go() {
-        let mut open = Open::default();
+        let mut open = ConnectionPools::default();
         for (port, expect) in [(1, vec![1]), (2, vec![1, 2]), (2, vec![2]), (1, vec![2, 1])] {
             open.newer_to(&Address { host: "h".into(), port });
             let kept: Vec<u16> = open.newer.iter().map(|(address, ..)| address.port).collect();
             assert_eq!(kept, expect);
-            tokio::time::advance(KEPT_FOR * 2 / 3).await;
+            tokio::time::advance(IDLE_TIMEOUT * 2 / 3).await;
         }
     }
 
     #[test]
     fn an_end_without_a_word() {
-        assert_eq!(why(&Error::new(ErrorKind::UnexpectedEof, "see the manual")), "unexpected EOF");
-        assert_eq!(why(&Error::other("no")), "no");
+        assert_eq!(go_error_text(&Error::new(ErrorKind::UnexpectedEof, "see the manual")), "unexpected EOF");
+        assert_eq!(go_error_text(&Error::other("no")), "no");
     }
 }

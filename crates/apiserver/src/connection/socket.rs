@@ -6,12 +6,14 @@ use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use tokio::net::UnixStream;
-use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
+use tonic::{
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
-use super::why;
+use super::go_error_text;
 
 /// The path of a Linux abstract socket, which starts with a NUL byte.
 pub(crate) fn abstract_socket(name: &str) -> PathBuf {
@@ -32,8 +34,8 @@ pub(crate) async fn grpc(socket: &Path) -> Result<Grpc<Channel>, String> {
         async move { stream }
     });
     let channel = Endpoint::from_static("http://localhost").connect_with_connector(connector).await;
-    let mut program = Grpc::new(channel.map_err(|e| why(&e))?);
-    program.ready().await.map_err(|e| why(&e))?;
+    let mut program = Grpc::new(channel.map_err(|e| go_error_text(&e))?);
+    program.ready().await.map_err(|e| go_error_text(&e))?;
     Ok(program)
 }
 

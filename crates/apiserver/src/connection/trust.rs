@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use ::tls::{believing, machines_authorities};
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder,
     client::{ResolvesClientCert, WantsClientCert, danger::ServerCertVerifier},
@@ -11,7 +10,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use tls::AnyServer;
+use tls::{AnyServer, believing, machines_authorities};
 
 /// How to verify a server, and which client certificate to present.
 #[derive(Clone, Default)]
@@ -19,7 +18,7 @@ pub struct Trust<'a> {
     /// The CA bundle in PEM; if empty, the system roots are used.
     pub authorities: &'a [u8],
     /// Skip verification of the server's certificate.
-    pub anybody: bool,
+    pub skip_verification: bool,
     /// The client certificate.
     pub identity: Option<Arc<dyn ResolvesClientCert>>,
 }
@@ -30,7 +29,7 @@ impl Trust<'_> {
     /// # Errors
     /// The CA bundle has no certificate, in upstream's wording.
     pub fn config(&self, protocols: &[&[u8]]) -> Result<ClientConfig, String> {
-        let verifier = if self.anybody { any_server() } else { self.verifier()? };
+        let verifier = if self.skip_verification { insecure_verifier() } else { self.verifier()? };
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| format!("setting up TLS: {e}"))?;
@@ -77,7 +76,7 @@ pub fn certified_key(certificate: &str, key: &str) -> Result<CertifiedKey, Strin
 }
 
 /// Formats a handshake error in Go's wording.
-pub fn fault(error: &std::io::Error) -> String {
+pub fn handshake_error(error: &std::io::Error) -> String {
     let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return match error.kind() {
             std::io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
@@ -130,12 +129,15 @@ pub fn provider() -> Arc<CryptoProvider> {
 }
 
 /// A verifier that accepts any server certificate, as upstream does for kubelets if no CA is configured.
-pub fn any_server() -> Arc<dyn ServerCertVerifier> {
+pub fn insecure_verifier() -> Arc<dyn ServerCertVerifier> {
     Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
 }
 
-/// A client configuration builder that uses [`any_server`]. The caller adds the client certificate.
-pub fn trusting_anybody() -> ConfigBuilder<ClientConfig, WantsClientCert> {
+/// A client configuration builder that uses [`insecure_verifier`]. The caller adds the client certificate.
+pub fn insecure_client_config() -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    builder.expect("ring has TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(any_server())
+    builder
+        .expect("ring has TLS 1.2 and 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(insecure_verifier())
 }

@@ -1,18 +1,20 @@
 //! Dials a server, directly or through an egress proxy (`--egress-selector-config-file`), and runs the TLS
 //! handshake.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use client::{Dial, Wire};
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpStream, UnixStream},
+    time::timeout,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{konnectivity, trust};
 
@@ -20,7 +22,7 @@ use super::{konnectivity, trust};
 const CONNECT: Duration = Duration::from_secs(30);
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Size limit for the headers of a proxy's response.
-const LARGEST_HEAD: usize = 64 << 10;
+const MAX_HEADER_BYTES: usize = 64 << 10;
 
 /// A host and a port to connect to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +45,7 @@ pub type Stream = Box<dyn Wire>;
 
 /// How one class of servers is reached. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub enum Way {
+pub enum EgressRoute {
     #[default]
     Direct,
     Through(Arc<Proxy>),
@@ -54,21 +56,21 @@ pub enum Way {
 /// An HTTP `CONNECT` proxy.
 #[derive(Debug)]
 pub struct Proxy {
-    pub at: At,
+    pub at: ProxyAddress,
     /// Includes the name that its certificate must have; `None` means plain text.
     pub tls: Option<(Arc<ClientConfig>, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum ProxyAddress {
     Tcp(Address),
     Unix(PathBuf),
 }
 
-impl Way {
+impl EgressRoute {
     /// The dialer for a transport of crate `client`; `None` if direct, which that transport handles itself.
     pub fn dial(&self) -> Option<Dial> {
-        if matches!(self, Way::Direct) {
+        if matches!(self, EgressRoute::Direct) {
             return None;
         }
         let way = self.clone();
@@ -83,9 +85,9 @@ impl Way {
     pub async fn connect(&self, to: &Address) -> Result<Stream, String> {
         let connect = async {
             match self {
-                Way::Direct => Ok(Box::new(dial(to).await?) as Stream),
-                Way::Through(proxy) => proxy.connect(to).await,
-                Way::Konnectivity(socket) => konnectivity::connect(socket, to).await,
+                EgressRoute::Direct => Ok(Box::new(dial(to).await?) as Stream),
+                EgressRoute::Through(proxy) => proxy.connect(to).await,
+                EgressRoute::Konnectivity(socket) => konnectivity::connect(socket, to).await,
             }
         };
         let late = |_| format!("dial tcp {}: i/o timeout", to.authority());
@@ -96,8 +98,8 @@ impl Way {
 impl Proxy {
     async fn connect(&self, to: &Address) -> Result<Stream, String> {
         let (mut stream, own): (Stream, String) = match &self.at {
-            At::Tcp(at) => (Box::new(dial(at).await?), at.authority()),
-            At::Unix(path) => {
+            ProxyAddress::Tcp(at) => (Box::new(dial(at).await?), at.authority()),
+            ProxyAddress::Unix(path) => {
                 let path = path.display().to_string();
                 let stream = UnixStream::connect(&path).await;
                 (Box::new(stream.map_err(|e| format!("dial unix {path}: connect: {e}"))?), path)
@@ -122,7 +124,7 @@ async fn tunnel(stream: &mut Stream, proxy: &str, to: &str) -> Result<(), String
     stream.flush().await.map_err(|e| failed(&e))?;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        if head.len() == LARGEST_HEAD {
+        if head.len() == MAX_HEADER_BYTES {
             return Err(failed(&"the response headers are too large"));
         }
         head.push(stream.read_u8().await.map_err(|e| failed(&e))?);
@@ -152,7 +154,7 @@ async fn dial(to: &Address) -> Result<TcpStream, String> {
 pub async fn secure(stream: Stream, tls: Arc<ClientConfig>, name: &str) -> Result<TlsStream<Stream>, String> {
     let name = ServerName::try_from(name.to_owned()).map_err(|e| e.to_string())?;
     match timeout(HANDSHAKE, TlsConnector::from(tls).connect(name, stream)).await {
-        Ok(stream) => stream.map_err(|e| trust::fault(&e)),
+        Ok(stream) => stream.map_err(|e| trust::handshake_error(&e)),
         Err(_) => Err("net/http: TLS handshake timeout".to_owned()),
     }
 }

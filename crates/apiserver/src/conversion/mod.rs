@@ -8,7 +8,7 @@ mod event;
 mod ingress;
 mod priority_level;
 mod resource;
-pub(crate) mod retired;
+pub(crate) mod retired_versions;
 mod role_binding;
 mod runtime_class;
 mod webhook;

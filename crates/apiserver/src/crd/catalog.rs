@@ -32,7 +32,7 @@ pub struct Catalog {
     crds: Option<&'static Resource>,
     /// Cancelled when the server stops.
     shutdown: CancellationToken,
-    seen: synced_revision::Seen,
+    seen: synced_revision::SyncedRevision,
     /// Incremented on each change, so that caches derived from all CRDs know when to rebuild.
     generation: AtomicU64,
     stream: Mutex<Option<WatchStream>>,
@@ -46,7 +46,7 @@ impl Catalog {
             shutdown,
             store: store.clone(),
             crds: api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
-            seen: synced_revision::Seen::default(),
+            seen: synced_revision::SyncedRevision::default(),
             generation: AtomicU64::new(1),
             stream: Mutex::default(),
             known: RwLock::default(),

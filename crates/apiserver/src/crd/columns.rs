@@ -8,7 +8,7 @@ use tree::{Value, json};
 
 /// Bytes of text per row, after which cells are left empty. A CRD may have any number of columns that each
 /// show the whole object.
-const MOST_TEXT: usize = 2 << 20;
+const MAX_ROW_BYTES: usize = 2 << 20;
 
 /// The table columns of a custom resource.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Columns {
         let mut cells = vec![object["metadata"]["name"].clone()];
         let (mut search, mut text) = (Search::default(), 0);
         cells.extend(self.rest.iter().map(|column| {
-            let path = (text < MOST_TEXT).then_some(&column.path);
+            let path = (text < MAX_ROW_BYTES).then_some(&column.path);
             let found = path.and_then(|path| search.find(path, object).first().copied());
             let cell = found.map_or(Value::Null, |value| cell(&column.kind, value, now));
             text += cell.as_str().map_or(0, str::len);

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
 
-use super::{Compiled, Custom, types::Types};
+use super::{CompiledVersion, CustomResource, types::Types};
 use crate::{meta, store_format};
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
@@ -49,19 +49,19 @@ pub struct Definition {
     pub storage: usize,
     /// Cancelled when the CRD's spec or accepted names change. Other status changes do not cancel it.
     pub current: CancellationToken,
-    said: Arc<Said>,
+    said: Arc<SpecState>,
     kv: Arc<KeyValue>,
 }
 
 /// The data that is shared between revisions of a CRD that differ only in status.
 #[derive(Default)]
-struct Said {
+struct SpecState {
     /// Hash of the spec and the accepted names.
     sum: Vec<u8>,
     /// The tag of each version.
     tags: Vec<u64>,
     /// One per version. They are compiled together, because their schemas are mostly equal and can be shared.
-    compiled: OnceLock<Vec<Compiled>>,
+    compiled: OnceLock<Vec<CompiledVersion>>,
     types: OnceLock<Types>,
 }
 
@@ -139,7 +139,7 @@ impl Definition {
                 Some(before) => (before.said.clone(), before.current.clone()),
                 None => {
                     let tags = all.iter().map(|_| TAGS.fetch_add(1, Ordering::Relaxed)).collect();
-                    (Arc::new(Said { sum, tags, ..Said::default() }), shutdown.child_token())
+                    (Arc::new(SpecState { sum, tags, ..SpecState::default() }), shutdown.child_token())
                 }
             };
         let definition = Arc::new(Definition {
@@ -206,12 +206,12 @@ impl Definition {
         self.versions.iter().position(|v| &*v.name == version)
     }
 
-    pub fn compiled(&self, version: usize) -> &Compiled {
+    pub fn compiled(&self, version: usize) -> &CompiledVersion {
         let all = self.said.compiled.get_or_init(|| {
             let said = self.read_again();
             let mut compiler = Compiler::default();
             let versions = said["spec"]["versions"].as_array().into_iter().flatten();
-            versions.map(|version| Compiled::new(version, &mut compiler)).collect()
+            versions.map(|version| CompiledVersion::new(version, &mut compiler)).collect()
         });
         &all[version]
     }
@@ -297,7 +297,8 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
         let hashed = Sha256::digest(format!("{}/{}/{}", kind.group, stored.name, kind.kind));
         STANDARD.encode(&hashed[..8])
     });
-    let custom = Custom { definition: definition.clone(), version, tag: definition.said.tags[version] };
+    let custom =
+        CustomResource { definition: definition.clone(), version, tag: definition.said.tags[version] };
     Resource {
         plural: owned(&definition.plural),
         singular: owned(accepted["singular"].as_str().unwrap_or_default()),

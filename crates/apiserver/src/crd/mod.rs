@@ -5,14 +5,14 @@
 //! returns them.
 //!
 //! - [`Catalog`] tracks the stored CRDs.
-//! - [`definition`] is the part of a CRD that is parsed eagerly, and [`compiled`] the part that is compiled
-//!   when a version is first used. Most never are.
+//! - [`definition`] is the part of a CRD that is parsed eagerly, and [`compiled_version`] the part that is
+//!   compiled when a version is first used. Most never are.
 //! - [`object`] decodes and encodes custom objects, and [`validate`] validates them.
-//! - [`crate::bootstrap::crd_controller`] maintains the CRDs' status, and deletes the objects of a terminating CRD.
+//! - `bootstrap::crd_controller` maintains the CRDs' status, and deletes the objects of a terminating CRD.
 
 mod catalog;
 mod columns;
-mod compiled;
+mod compiled_version;
 mod definition;
 pub(crate) mod object;
 mod scale;
@@ -26,13 +26,13 @@ use self::definition::Conversion;
 
 pub use self::{
     catalog::Catalog,
-    compiled::Compiled,
+    compiled_version::CompiledVersion,
     definition::{Definition, Version},
     object::write,
 };
 
 /// The CRD version behind a resource; `None` for built-in resources.
-pub fn of(resource: &Resource) -> Option<&Custom> {
+pub fn of(resource: &Resource) -> Option<&CustomResource> {
     resource.custom.as_deref()?.downcast_ref()
 }
 
@@ -63,7 +63,7 @@ pub fn list_kind(resource: &Resource) -> String {
 
 /// One version of a CRD, as attached to its [`Resource`].
 #[derive(Debug)]
-pub struct Custom {
+pub struct CustomResource {
     pub definition: std::sync::Arc<Definition>,
     /// Index into [`Definition::versions`].
     pub version: usize,
@@ -71,13 +71,13 @@ pub struct Custom {
     pub tag: u64,
 }
 
-impl Custom {
+impl CustomResource {
     /// This version's entry in the CRD.
     pub fn facts(&self) -> &Version {
         &self.definition.versions[self.version]
     }
 
-    pub fn compiled(&self) -> &Compiled {
+    pub fn compiled(&self) -> &CompiledVersion {
         self.definition.compiled(self.version)
     }
 
@@ -95,7 +95,7 @@ pub(crate) fn metadata_type() -> (&'static Schema, TypeId) {
 }
 
 /// The custom resource and its conversion webhook, if it has one.
-pub(crate) fn webhook_of(resource: &Resource) -> Option<(&Custom, &Value)> {
+pub(crate) fn webhook_of(resource: &Resource) -> Option<(&CustomResource, &Value)> {
     let custom = of(resource)?;
     match &custom.definition.conversion {
         Conversion::Webhook(webhook) => Some((custom, webhook)),

@@ -14,9 +14,9 @@ use apimachinery::{
 use bytes::Bytes;
 use tree::{Map, Value, json};
 
-use super::{Custom, metadata_type};
+use super::{CustomResource, metadata_type};
 
-impl Custom {
+impl CustomResource {
     /// Coerces an object to the version's schema: normalizes metadata, and prunes unknown fields and
     /// non-nullable nulls. Returns the strict decoding errors (`unknown field "spec.x"`).
     ///
@@ -26,10 +26,10 @@ impl Custom {
         self.coerce_with(object, Nulls::All)
     }
 
-    /// Like [`Custom::coerce`], but prunes only the nulls that `nulls` selects.
+    /// Like [`CustomResource::coerce`], but prunes only the nulls that `nulls` selects.
     ///
     /// # Errors
-    /// See [`Custom::coerce`].
+    /// See [`CustomResource::coerce`].
     pub fn coerce_with(&self, object: &mut Value, nulls: Nulls) -> Result<Vec<String>, String> {
         let schema = &self.compiled().structural;
         whole::numbers(object, &Value::Null);
@@ -91,7 +91,7 @@ impl Custom {
         let named = object["apiVersion"].as_str().and_then(|api_version| gvk::split(api_version).ok());
         let place = named.and_then(|(_, version)| self.definition.position(version));
         if let Some(version) = place {
-            let stored = Custom { definition: self.definition.clone(), version, tag: 0 };
+            let stored = CustomResource { definition: self.definition.clone(), version, tag: 0 };
             stored.keep_to_schema(&mut object);
             // It was written in another version, or before the defaults existed. Skipping them is better than
             // failing every list and its deletion.
@@ -103,7 +103,7 @@ impl Custom {
         Ok((object, place))
     }
 
-    /// Like [`Custom::coerce`], for stored objects, which cannot be rejected.
+    /// Like [`CustomResource::coerce`], for stored objects, which cannot be rejected.
     fn keep_to_schema(&self, object: &mut Value) {
         let schema = &self.compiled().structural;
         prune::prune(object, schema);
@@ -121,7 +121,7 @@ impl Custom {
             return to_store(object);
         }
         let mut object = object.clone();
-        let other = Custom { definition: self.definition.clone(), version: stored, tag: 0 };
+        let other = CustomResource { definition: self.definition.clone(), version: stored, tag: 0 };
         object["apiVersion"] = other.api_version().into();
         other.coerce(&mut object).map_err(Status::internal)?;
         to_store(&object)

@@ -25,7 +25,7 @@ pub struct Types {
 
 impl Types {
     pub(super) fn new(definition: &Definition) -> Types {
-        let mut maker = Maker { schema: Schema::extending(api::schema()), made: 0 };
+        let mut maker = TypeBuilder { schema: Schema::extending(api::schema()), made: 0 };
         let versions = 0..definition.versions.len();
         let roots = versions.map(|at| maker.root(&definition.compiled(at).structural)).collect();
         Types { schema: maker.schema, roots }
@@ -37,12 +37,12 @@ impl Types {
     }
 }
 
-struct Maker {
+struct TypeBuilder {
     schema: Schema,
     made: usize,
 }
 
-impl Maker {
+impl TypeBuilder {
     fn root(&mut self, schema: &Structural) -> TypeId {
         self.message(schema, true)
     }

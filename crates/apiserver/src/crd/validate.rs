@@ -14,9 +14,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 use tree::Value;
 
-use super::{Compiled, Custom};
+use super::{CompiledVersion, CustomResource};
 
-impl Custom {
+impl CustomResource {
     /// Validates a new object, except for its metadata. `times` records the duration of the CEL rules.
     pub fn validate(&self, object: &Value, times: &Histogram, errors: &mut ErrorList) {
         let compiled = self.compiled();
@@ -82,7 +82,7 @@ impl Custom {
         times: &Histogram,
         errors: &mut ErrorList,
     ) -> Vec<String> {
-        let Compiled { structural, rules, .. } = self.compiled();
+        let CompiledVersion { structural, rules, .. } = self.compiled();
         if rules.is_empty() {
             return Vec::new();
         }

@@ -10,7 +10,7 @@ use crate::negotiation::{Format, Output};
 use crate::{crd, response};
 
 /// The response, or 304 if the client's ETag matches.
-pub fn answer(document: &Value, format: Format, headers: &HeaderMap) -> Response<Body> {
+pub fn respond(document: &Value, format: Format, headers: &HeaderMap) -> Response<Body> {
     let mut json = Vec::new();
     response::write_json(document, &mut json);
     let tag = etag(&json);

@@ -1,7 +1,8 @@
 //! Discovery endpoints: `/api`, `/apis` and below (unaggregated and aggregated), `/version`, and the list of
 //! paths at `/`.
 //!
-//! The documents are built from [`Served`](crate::runtime_config::Served) on each request; nothing is cached.
+//! The documents are built from [`crate::runtime_config::ServedResources`] on each request; nothing is
+//! cached.
 
 mod aggregated;
 mod legacy;
@@ -60,7 +61,7 @@ pub fn handle(
                             peers.add_to_aggregated(server, &mut document);
                         }
                     }
-                    return Some(aggregated::answer(&document, format, headers));
+                    return Some(aggregated::respond(&document, format, headers));
                 }
                 Form::Legacy if core => legacy::versions(server),
                 Form::Legacy => {

@@ -7,7 +7,7 @@ use super::*;
 use apimachinery::schema::ResourceRef;
 
 use crate::feature_gates::Gates;
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 
 /// The reference data, or `None` where a checkout has none (never in CI).
 fn reference() -> Option<Value> {
@@ -45,7 +45,7 @@ fn flatten(document: &Value) -> BTreeMap<String, Value> {
     out
 }
 
-fn all(served: &Served) -> Vec<ResourceRef> {
+fn all(served: &ServedResources) -> Vec<ResourceRef> {
     served.iter().map(ResourceRef::from).collect()
 }
 
@@ -61,8 +61,8 @@ fn aggregated_as_upstream() {
     let theirs: BTreeMap<_, _> = all.clone().into_iter().filter(|(k, _)| stable(k)).collect();
     let gates =
         "ClusterTrustBundle=true,GenericWorkload=true,PodCertificateRequest=true,StorageVersionMigrator=true";
-    let everything = Served::parse("api/all=true", &Gates::parse(gates).unwrap()).unwrap();
-    for (served, theirs) in [(Served::default(), theirs), (everything, all)] {
+    let everything = ServedResources::parse("api/all=true", &Gates::parse(gates).unwrap()).unwrap();
+    for (served, theirs) in [(ServedResources::default(), theirs), (everything, all)] {
         let ours = flatten(&aggregated::document(false, &self::all(&served)));
         for (key, expect) in &theirs {
             assert_eq!(ours.get(key), Some(expect), "{key}");
@@ -74,12 +74,12 @@ fn aggregated_as_upstream() {
 #[test]
 fn core_as_upstream() {
     let Some(reference) = reference() else { return };
-    assert_eq!(legacy::resources(&all(&Served::default()), "", "v1").unwrap(), reference["api_v1"]);
+    assert_eq!(legacy::resources(&all(&ServedResources::default()), "", "v1").unwrap(), reference["api_v1"]);
 }
 
 #[test]
 fn groups_and_versions() {
-    let served = &all(&Served::default())[..];
+    let served = &all(&ServedResources::default())[..];
     let list = legacy::groups(served);
     let names: Vec<&str> =
         list["groups"].as_array().unwrap().iter().map(|g| g["name"].as_str().unwrap()).collect();
@@ -138,14 +138,14 @@ fn negotiated_form() {
 
 #[test]
 fn unchanged_documents_are_not_sent() {
-    let served = &all(&Served::default())[..];
-    let first = aggregated::answer(&aggregated::document(false, served), Format::Json, &HeaderMap::new());
+    let served = &all(&ServedResources::default())[..];
+    let first = aggregated::respond(&aggregated::document(false, served), Format::Json, &HeaderMap::new());
     let tag = first.headers()[header::ETAG].clone();
     assert_eq!(tag.len(), 130);
     let whole = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     assert_eq!(first.headers()[header::CONTENT_TYPE], whole);
     let protobuf =
-        aggregated::answer(&aggregated::document(false, served), Format::Protobuf, &HeaderMap::new());
+        aggregated::respond(&aggregated::document(false, served), Format::Protobuf, &HeaderMap::new());
     let media_type = protobuf.headers()[header::CONTENT_TYPE].to_str().unwrap();
     assert!(
         media_type.starts_with("application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io"),
@@ -154,8 +154,11 @@ fn unchanged_documents_are_not_sent() {
     let mut headers = HeaderMap::new();
     headers.insert(header::IF_NONE_MATCH, tag);
     assert_eq!(
-        aggregated::answer(&aggregated::document(false, served), Format::Json, &headers).status(),
+        aggregated::respond(&aggregated::document(false, served), Format::Json, &headers).status(),
         304
     );
-    assert_eq!(aggregated::answer(&aggregated::document(true, served), Format::Json, &headers).status(), 200);
+    assert_eq!(
+        aggregated::respond(&aggregated::document(true, served), Format::Json, &headers).status(),
+        200
+    );
 }

@@ -72,13 +72,13 @@ struct ProviderText {
     aesgcm: Option<Keys>,
     aescbc: Option<Keys>,
     secretbox: Option<Keys>,
-    identity: Option<Nothing>,
+    identity: Option<EmptySection>,
     kms: Option<KmsText>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Nothing {}
+struct EmptySection {}
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -114,7 +114,7 @@ pub fn read(text: &str) -> Result<Vec<Rule>, String> {
         Ok(value) => value,
     };
     let document: Document = tree::from_value(value).map_err(|error| without_values(&error.to_string()))?;
-    let mut reading = Reading::default();
+    let mut reading = Parser::default();
     let path = Path::new("resources");
     reading.needs(&path, !document.resources.is_empty());
     let rules =
@@ -140,14 +140,14 @@ fn without_values(complaint: &str) -> String {
 }
 
 #[derive(Default)]
-struct Reading {
+struct Parser {
     faults: Vec<Fault>,
     /// The patterns of all rules so far.
     patterns: Vec<Pattern>,
     plugins: BTreeSet<String>,
 }
 
-impl Reading {
+impl Parser {
     fn needs(&mut self, path: &Path<'_>, is_there: bool) {
         if !is_there {
             self.faults.push(Fault::required(path, ""));

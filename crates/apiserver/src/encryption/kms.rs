@@ -27,7 +27,7 @@ const SEED_HOLDS: SignedDuration = SignedDuration::from_mins(3);
 const SIZE: usize = 32;
 /// Maximum sizes in bytes of a key ID or an encrypted seed, and of all annotations. Upstream rejects larger
 /// ones.
-const LONGEST: usize = 1 << 10;
+const MAX_KEY_ID_BYTES: usize = 1 << 10;
 const LONGEST_ANNOTATIONS: usize = 32 << 10;
 /// Values of [`Envelope::sort`]: one key for all values, as v1.27 and v1.28 wrote, or a seed.
 const KEY: i32 = 0;
@@ -74,8 +74,11 @@ impl Envelope {
         let annotations: usize = self.annotations.iter().map(|(name, value)| name.len() + value.len()).sum();
         let rules = [
             (matches!(self.sort, KEY | SEED), "the key source type is unknown"),
-            ((1..=LONGEST).contains(&self.key_id.len()), "the key ID is empty or longer than 1 KiB"),
-            ((1..=LONGEST).contains(&self.seed.len()), "the encrypted seed is empty or longer than 1 KiB"),
+            ((1..=MAX_KEY_ID_BYTES).contains(&self.key_id.len()), "the key ID is empty or longer than 1 KiB"),
+            (
+                (1..=MAX_KEY_ID_BYTES).contains(&self.seed.len()),
+                "the encrypted seed is empty or longer than 1 KiB",
+            ),
             (annotations <= LONGEST_ANNOTATIONS, "the annotations are longer than 32 KiB"),
             (
                 self.annotations.keys().all(is_domain),
@@ -124,10 +127,10 @@ struct Response {
 pub struct Kms {
     pub plugin: Plugin,
     entropy: Arc<dyn Entropy>,
-    known: Mutex<Known>,
+    known: Mutex<KmsState>,
 }
 
-struct Known {
+struct KmsState {
     /// The decrypted seeds, or the errors.
     seeds: BTreeMap<Envelope, Result<Arc<[u8]>, String>>,
     /// The seed used for encryption, and its expiry.
@@ -138,11 +141,11 @@ struct Known {
 
 impl Kms {
     pub fn new(plugin: Plugin, entropy: Arc<dyn Entropy>) -> Self {
-        let known = Known { seeds: BTreeMap::new(), current: None, health: Err("not probed yet".into()) };
+        let known = KmsState { seeds: BTreeMap::new(), current: None, health: Err("not probed yet".into()) };
         Self { plugin, entropy, known: Mutex::new(known) }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KmsState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -6,7 +6,7 @@
 //! when a missing key returns.
 //!
 //! [`configuration`] parses the file, `providers` applies one configuration, `cipher` and `kms` encrypt,
-//! `upkeep` does all asynchronous work, and `found` tracks unreadable objects.
+//! `upkeep` does all asynchronous work, and `unreadable_objects` tracks the failures.
 //!
 //! **Invariant.** A value that cannot be decrypted is never treated as absent where that could admit a
 //! request. It is replaced by a marker with the reason ([`why_unreadable`]), requests for it fail, and if it
@@ -14,11 +14,11 @@
 
 mod cipher;
 pub mod configuration;
-mod found;
 mod kms;
 mod providers;
 #[cfg(test)]
 mod tests;
+mod unreadable_objects;
 mod upkeep;
 
 use std::sync::{
@@ -39,7 +39,7 @@ use tokio::sync::Notify;
 use self::providers::{Providers, resource_at};
 use crate::store_format::keys::ROOT;
 
-pub use self::upkeep::Reread;
+pub use self::upkeep::ConfigReader;
 
 /// The prefix of every encrypted value.
 const ENCRYPTED: &str = "k8s:enc:";
@@ -102,7 +102,7 @@ pub struct Config {
     /// encrypted ([`is_used`], or by another server). Such data is then reported as unreadable.
     pub text: Option<String>,
     /// `--encryption-provider-config-automatic-reload`.
-    pub reread: Option<Reread>,
+    pub reread: Option<ConfigReader>,
     /// `--etcd-prefix`.
     pub prefix: String,
 }
@@ -112,7 +112,7 @@ pub struct Encryption {
     /// The raw store, and its decrypting view.
     store: Store,
     clear: Store,
-    lens: Arc<Lens>,
+    lens: Arc<ValueTransformer>,
     upkeep: upkeep::Upkeep,
 }
 
@@ -121,7 +121,7 @@ pub struct Encryption {
 pub struct Era(u64);
 
 /// The value transformer that the store holds.
-struct Lens {
+struct ValueTransformer {
     current: ArcSwap<Providers>,
     /// There is no configuration and none can be loaded later. This is the common case, and lists then skip
     /// decryption.
@@ -142,7 +142,7 @@ struct Lens {
 }
 
 /// Cached on a stored version: a configuration, and its decryption result.
-type Decrypted = Mutex<Option<(Weak<Providers>, Arc<KeyValue>)>>;
+type DecryptionCache = Mutex<Option<(Weak<Providers>, Arc<KeyValue>)>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -163,7 +163,7 @@ impl Encryption {
         let root = format!("/{}", config.prefix.trim_matches('/'));
         let rules = config.text.as_deref().map(configuration::read).transpose()?.unwrap_or_default();
         let providers = Providers::new(rules, &root, entropy.clone(), None);
-        let lens = Arc::new(Lens {
+        let lens = Arc::new(ValueTransformer {
             current: ArcSwap::from_pointee(providers),
             is_keyless: config.text.is_none() && config.reread.is_none(),
             clock,
@@ -194,14 +194,14 @@ impl Encryption {
             .is_some_and(|kv| providers.open(key, &kv.value).is_ok_and(|opened| opened.is_stale))
     }
 
-    /// Call this before reading rules, and pass the result to [`Encryption::knew_the_rules`].
+    /// Call this before reading rules, and pass the result to [`Encryption::check_rules_readable`].
     pub fn era(&self) -> Era {
         Era(self.lens.lifted.load(Ordering::Acquire))
     }
 
     /// # Errors
     /// 503 if an object that requests are checked against is unreadable, or was at any time after `since`.
-    pub fn knew_the_rules(&self, since: Era) -> Result<(), Status> {
+    pub fn check_rules_readable(&self, since: Era) -> Result<(), Status> {
         let refuse = |why: &String| Status::service_unavailable(format!("nothing is admitted while {why}"));
         lock(&self.lens.obstacle).as_ref().map(refuse).map_or(Ok(()), Err)?;
         if self.era() != since {
@@ -218,7 +218,7 @@ fn complaint(key: &[u8], why: &str) -> String {
     format!("{} is unreadable: {why}", String::from_utf8_lossy(key))
 }
 
-impl Transformer for Lens {
+impl Transformer for ValueTransformer {
     fn read(&self, stored: &KeyValue) -> Option<Arc<KeyValue>> {
         let is_encrypted = stored.value.starts_with(ENCRYPTED.as_bytes());
         if self.is_keyless && !is_encrypted {
@@ -226,7 +226,7 @@ impl Transformer for Lens {
         }
         let current = self.current.load();
         // An unencrypted version is returned as it is, and its cache slot belongs to its readers.
-        let kept = is_encrypted.then(|| stored.derived.get_or_init(Decrypted::default));
+        let kept = is_encrypted.then(|| stored.derived.get_or_init(DecryptionCache::default));
         let mut kept = kept.as_deref().map(lock);
         if let Some(Some((by, plain))) = kept.as_deref()
             && by.as_ptr() == Arc::as_ptr(&current)

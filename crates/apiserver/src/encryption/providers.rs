@@ -38,17 +38,17 @@ pub fn resource_at(key: &[u8]) -> Option<(&str, &str)> {
 struct Provider {
     /// The prefix of its values.
     prefix: String,
-    means: Means,
+    means: Method,
 }
 
-enum Means {
+enum Method {
     Identity,
     Key(Cipher, Vec<u8>),
     Kms(Arc<Kms>),
 }
 
 /// A decrypted value.
-pub struct Opened {
+pub struct DecryptedValue {
     pub plain: Bytes,
     /// The value would now be stored differently, so even a no-op update is written.
     pub is_stale: bool,
@@ -65,10 +65,10 @@ impl Providers {
     /// Plugins that are unchanged from `before` keep their cached state.
     pub fn new(rules: Vec<Rule>, root: &str, entropy: Arc<dyn Entropy>, before: Option<&Self>) -> Self {
         let provider = |given| match given {
-            configuration::Provider::Identity => Provider { prefix: String::new(), means: Means::Identity },
+            configuration::Provider::Identity => Provider { prefix: String::new(), means: Method::Identity },
             configuration::Provider::Key { cipher, name, secret } => Provider {
                 prefix: format!("{ENCRYPTED}{}:v1:{name}:", cipher.name()),
-                means: Means::Key(cipher, secret),
+                means: Method::Key(cipher, secret),
             },
             configuration::Provider::Kms(plugin) => {
                 let prefix = format!("{ENCRYPTED}kms:v2:{}:", plugin.name);
@@ -76,7 +76,7 @@ impl Providers {
                     before.and_then(|before| before.plugins().find(|kms| kms.plugin == plugin).cloned());
                 Provider {
                     prefix,
-                    means: Means::Kms(known.unwrap_or_else(|| Kms::new(plugin, entropy.clone()).into())),
+                    means: Method::Kms(known.unwrap_or_else(|| Kms::new(plugin, entropy.clone()).into())),
                 }
             }
         };
@@ -88,7 +88,7 @@ impl Providers {
 
     pub fn plugins(&self) -> impl Iterator<Item = &Arc<Kms>> {
         self.rules.iter().flat_map(|(_, providers)| providers).filter_map(|provider| match &provider.means {
-            Means::Kms(kms) => Some(kms),
+            Method::Kms(kms) => Some(kms),
             _ => None,
         })
     }
@@ -118,9 +118,9 @@ impl Providers {
     pub fn seal(&self, key: &[u8], plain: Bytes, now: Timestamp) -> Result<Bytes, String> {
         let Some(Provider { prefix, means }) = self.of(key).next() else { return Ok(plain) };
         let encrypted = match means {
-            Means::Identity => return Ok(plain),
-            Means::Kms(kms) => kms.encrypt(&plain, &self.place(key), now)?,
-            Means::Key(cipher, secret) => cipher
+            Method::Identity => return Ok(plain),
+            Method::Kms(kms) => kms.encrypt(&plain, &self.place(key), now)?,
+            Method::Key(cipher, secret) => cipher
                 .encrypt(secret, &plain, &self.place(key), &*self.entropy)
                 .ok_or("the key size is invalid")?,
         };
@@ -129,15 +129,15 @@ impl Providers {
 
     /// # Errors
     /// Why no provider can decrypt the value, worded for the operator.
-    pub fn open(&self, key: &[u8], stored: &Bytes) -> Result<Opened, String> {
+    pub fn open(&self, key: &[u8], stored: &Bytes) -> Result<DecryptedValue, String> {
         if !stored.starts_with(ENCRYPTED.as_bytes()) {
             let mut providers = self.of(key).peekable();
             let is_covered = providers.peek().is_some();
-            return match providers.position(|provider| matches!(provider.means, Means::Identity)) {
+            return match providers.position(|provider| matches!(provider.means, Method::Identity)) {
                 None if is_covered => {
                     Err("it is not encrypted, and identity is not among its providers".into())
                 }
-                at => Ok(Opened { plain: stored.clone(), is_stale: at.is_some_and(|at| at > 0) }),
+                at => Ok(DecryptedValue { plain: stored.clone(), is_stale: at.is_some_and(|at| at > 0) }),
             };
         }
         let mut failure = self.rules.is_empty().then(|| without_configuration(stored));
@@ -145,9 +145,9 @@ impl Providers {
         for (at, Provider { prefix, means }) in self.of(key).enumerate() {
             let Some(data) = stored.strip_prefix(prefix.as_bytes()) else { continue };
             let opened = match means {
-                Means::Identity => continue,
-                Means::Kms(kms) => kms.decrypt(stored.slice_ref(data), &self.place(key)),
-                Means::Key(cipher, secret) => {
+                Method::Identity => continue,
+                Method::Kms(kms) => kms.decrypt(stored.slice_ref(data), &self.place(key)),
+                Method::Key(cipher, secret) => {
                     let plain = cipher.decrypt(secret, data, &self.place(key));
                     // With a wrong key, CBC returns garbage instead of a padding error once in 256 times.
                     let plain =
@@ -158,7 +158,7 @@ impl Providers {
             };
             match opened {
                 Ok((plain, is_stale)) => {
-                    return Ok(Opened { plain: plain.into(), is_stale: is_stale || at > 0 });
+                    return Ok(DecryptedValue { plain: plain.into(), is_stale: is_stale || at > 0 });
                 }
                 Err(why) => failure = Some(why),
             }
@@ -172,7 +172,7 @@ impl Providers {
     pub fn seed_of(&self, key: &[u8], stored: &Bytes) -> Option<(&Arc<Kms>, Envelope)> {
         stored.strip_prefix(ENCRYPTED.as_bytes())?;
         self.of(key).find_map(|Provider { prefix, means }| {
-            let Means::Kms(kms) = means else { return None };
+            let Method::Kms(kms) = means else { return None };
             let data = stored.slice_ref(stored.strip_prefix(prefix.as_bytes())?);
             Some((kms, Envelope::open(data).ok()?.0))
         })

@@ -8,9 +8,9 @@ use tree::{Value, json};
 use super::configuration::read;
 use super::providers::{Providers, resource_at};
 
-struct Sevens;
+struct FixedEntropy;
 
-impl Entropy for Sevens {
+impl Entropy for FixedEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(7);
     }
@@ -22,7 +22,7 @@ fn text(rules: Value) -> String {
 }
 
 fn providers(rules: Value, root: &str) -> Providers {
-    Providers::new(read(&text(rules)).unwrap(), root, std::sync::Arc::new(Sevens), None)
+    Providers::new(read(&text(rules)).unwrap(), root, std::sync::Arc::new(FixedEntropy), None)
 }
 
 /// The secret is the bytes from `first` on.

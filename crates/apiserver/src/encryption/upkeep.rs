@@ -1,18 +1,21 @@
 //! The background task of encryption: it probes KMS plugins, reloads the configuration, and scans for
 //! unreadable objects.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::Duration,
+};
 
 use apimachinery::clock::Entropy;
 use etcd::KeyValue;
 use exposition::Samples;
 
-use super::found::{Found, is_needed_to_start};
-use super::providers::Providers;
-use super::{Config, Encryption, configuration, is_rule, lock, objects};
+use super::{
+    Config, Encryption, configuration, is_rule, lock, objects,
+    providers::Providers,
+    unreadable_objects::{UnreadableObjects, is_needed_to_start},
+};
 use crate::metrics::Reloads;
 
 /// Maximum and minimum interval between rounds.
@@ -20,10 +23,10 @@ const ROUND: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads the current text of the configuration.
-pub type Reread = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
+pub type ConfigReader = Box<dyn Fn() -> Result<String, String> + Send + Sync>;
 
 pub(super) struct Upkeep {
-    reread: Option<Reread>,
+    reread: Option<ConfigReader>,
     root: String,
     entropy: Arc<dyn Entropy>,
     reloads: Reloads,
@@ -35,12 +38,12 @@ struct State {
     /// Why the configuration in the file was rejected.
     refused: Option<String>,
     /// `None` if the store must be scanned.
-    found: Option<Found>,
+    found: Option<UnreadableObjects>,
     /// Whether everything that [`is_needed_to_start`] has been readable at some point.
     has_started: bool,
     /// The count of unreadable reads at the last scan, and at the last request to reload caches.
     surveyed: u64,
-    mended: u64,
+    repaired: u64,
 }
 
 impl Upkeep {
@@ -130,9 +133,10 @@ impl Encryption {
     }
 
     /// Scans the objects that are not known to be readable, and logs changes.
-    async fn survey(&self, before: Option<Found>) {
+    async fn survey(&self, before: Option<UnreadableObjects>) {
         let known = lock(&self.lens.obstacle).clone();
-        let (mut found, current) = (Found::as_of(self.store.revision()), self.lens.current.load_full());
+        let (mut found, current) =
+            (UnreadableObjects::as_of(self.store.revision()), self.lens.current.load_full());
         let mut stored = objects(&self.store);
         stored.retain(|kv| before.as_ref().is_none_or(|before| before.is_in_doubt(kv)));
         self.fetch_seeds(&current, &stored).await;
@@ -159,7 +163,7 @@ impl Encryption {
                 "some objects are not stored with the first provider; any write updates them"
             );
         }
-        let told = |found: &Found| found.example().map(|example| (found.count(), example));
+        let told = |found: &UnreadableObjects| found.example().map(|example| (found.count(), example));
         if let Some((objects, example)) =
             told(&found).filter(|now| Some(now) != before.as_ref().and_then(told).as_ref())
         {
@@ -175,8 +179,8 @@ impl Encryption {
         let (lens, mut state) = (&self.lens, lock(&self.upkeep.state));
         let (misreadings, changes) =
             (lens.misreadings.load(Ordering::Acquire), lens.changes.load(Ordering::Acquire));
-        if misreadings != state.mended && lens.rereadings.swap(changes, Ordering::AcqRel) != changes {
-            state.mended = misreadings;
+        if misreadings != state.repaired && lens.rereadings.swap(changes, Ordering::AcqRel) != changes {
+            state.repaired = misreadings;
         }
     }
 
@@ -186,7 +190,7 @@ impl Encryption {
         self.upkeep.reread.is_some() || self.lens.current.load().plugins().next().is_some()
     }
 
-    pub(crate) fn plugins_are_well(&self) -> Result<(), String> {
+    pub(crate) fn check_plugins(&self) -> Result<(), String> {
         self.lens.current.load().plugins().try_for_each(|kms| kms.health())
     }
 
@@ -195,14 +199,19 @@ impl Encryption {
     /// one object could take all servers out of service at once.
     pub(crate) fn has_started(&self) -> Result<(), String> {
         let state = lock(&self.upkeep.state);
-        state.found.as_ref().filter(|_| !state.has_started).and_then(Found::example).map_or(Ok(()), Err)
+        state
+            .found
+            .as_ref()
+            .filter(|_| !state.has_started)
+            .and_then(UnreadableObjects::example)
+            .map_or(Ok(()), Err)
     }
 
     /// Writes the metrics. `server` is the name of the server's Lease.
     pub(crate) fn write_metrics(&self, server: &str, out: &mut String) {
         let state = lock(&self.upkeep.state);
         Samples::gauge(out, "corten_storage_unreadable_objects", "Stored objects that cannot be decrypted.")
-            .sample(&[], state.found.as_ref().map_or(0, Found::count));
+            .sample(&[], state.found.as_ref().map_or(0, UnreadableObjects::count));
         self.upkeep.reloads.write("encryption", server, out);
     }
 }

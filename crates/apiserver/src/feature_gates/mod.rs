@@ -68,7 +68,7 @@ pub enum Error {
     #[error("cannot set feature gate {0} to {1}, feature is locked to {2}")]
     Locked(&'static str, bool, bool),
     #[error("feature gate {0}={1} is not supported: it is always {2} in Corten")]
-    NotBuilt(String, bool, bool),
+    Unsupported(String, bool, bool),
     #[error(
         "ClusterTrustBundleProjection is enabled, but depends on features that are disabled: [ClusterTrustBundle]"
     )]
@@ -99,12 +99,12 @@ impl Gates {
             let pair = pair.strip_prefix("kube:").unwrap_or(pair);
             let (name, value) = pair.split_once('=').ok_or_else(|| Error::NoValue(pair.to_owned()))?;
             let (name, value) = (name.trim(), value.trim());
-            let wanted = boolean(value).ok_or_else(|| Error::NoBool(name.to_owned(), value.to_owned()))?;
+            let wanted = parse_bool(value).ok_or_else(|| Error::NoBool(name.to_owned(), value.to_owned()))?;
             if matches!(name, "AllAlpha" | "AllBeta") {
                 // Alpha gates are already off. Most gates that the other settings would change are not
                 // supported.
                 if (name, wanted) != ("AllAlpha", false) {
-                    return Err(Error::NotBuilt(name.to_owned(), wanted, false));
+                    return Err(Error::Unsupported(name.to_owned(), wanted, false));
                 }
                 continue;
             }
@@ -114,7 +114,7 @@ impl Gates {
             } else if feature.locked {
                 return Err(Error::Locked(feature.name, wanted, feature.default));
             } else if !changeable.contains(&feature.name) && !IDLE.contains(&feature.name) {
-                return Err(Error::NotBuilt(name.to_owned(), wanted, feature.default));
+                return Err(Error::Unsupported(name.to_owned(), wanted, feature.default));
             } else {
                 gates.0.insert(feature.name, wanted);
             }
@@ -140,7 +140,7 @@ impl Gates {
 }
 
 /// Go's `strconv.ParseBool`.
-pub fn boolean(text: &str) -> Option<bool> {
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

@@ -23,13 +23,13 @@ pub struct Schema {
     pub uid: Option<HeaderValue>,
     precedence: i64,
     level: Arc<Level>,
-    by: By,
+    by: Distinguisher,
     rules: Vec<Rule>,
 }
 
 /// A schema's flow distinguisher.
 #[derive(Clone, Copy)]
-enum By {
+enum Distinguisher {
     Nothing,
     User,
     Namespace,
@@ -40,11 +40,11 @@ pub struct Level {
     pub name: Arc<str>,
     pub uid: Option<HeaderValue>,
     /// `None`: exempt, no limits.
-    pub limited: Option<Limited>,
+    pub limited: Option<LevelLimits>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Limited {
+pub struct LevelLimits {
     pub shares: u32,
     pub lendable_percent: u32,
     /// `None`: may borrow whatever others lend.
@@ -99,9 +99,9 @@ impl Class<'_> {
     /// The flow distinguisher: the user or the namespace, depending on the schema.
     pub fn flow(&self, user: &UserInfo, namespace: &str) -> String {
         match self.schema.by {
-            By::Nothing => String::new(),
-            By::User => user.name.clone(),
-            By::Namespace => namespace.to_owned(),
+            Distinguisher::Nothing => String::new(),
+            Distinguisher::User => user.name.clone(),
+            Distinguisher::Namespace => namespace.to_owned(),
         }
     }
 }
@@ -139,7 +139,7 @@ impl Level {
                     length: get("queueLengthLimit", 50),
                 }
             });
-            Limited {
+            LevelLimits {
                 shares: number(&limited["nominalConcurrencyShares"]).unwrap_or(30),
                 lendable_percent: number(&limited["lendablePercent"]).unwrap_or(0).min(100),
                 borrowing_percent: number(&limited["borrowingLimitPercent"]),
@@ -237,7 +237,7 @@ impl Rules {
             })
         };
         let exempt = mandatory(EXEMPT, None);
-        let shares = Limited { shares: 5, lendable_percent: 0, borrowing_percent: None, queue: None };
+        let shares = LevelLimits { shares: 5, lendable_percent: 0, borrowing_percent: None, queue: None };
         let catch_all = mandatory(CATCH_ALL, Some(shares));
         let mut out: Vec<Schema> = Vec::new();
         for object in schemas {
@@ -251,9 +251,9 @@ impl Rules {
                 precedence: spec["matchingPrecedence"].as_i64().unwrap_or(1000),
                 level,
                 by: match spec["distinguisherMethod"]["type"].as_str() {
-                    Some("ByUser") => By::User,
-                    Some("ByNamespace") => By::Namespace,
-                    _ => By::Nothing,
+                    Some("ByUser") => Distinguisher::User,
+                    Some("ByNamespace") => Distinguisher::Namespace,
+                    _ => Distinguisher::Nothing,
                 },
                 rules: spec["rules"].as_array().into_iter().flatten().map(Rule::new).collect(),
             });
@@ -282,14 +282,20 @@ impl Rules {
             rules: vec![all(group)],
         };
         if !out.iter().any(|schema| &*schema.name == EXEMPT) {
-            out.push(built_in(EXEMPT, 1, exempt, By::Nothing, crate::authorization::PRIVILEGED_GROUP));
+            out.push(built_in(
+                EXEMPT,
+                1,
+                exempt,
+                Distinguisher::Nothing,
+                crate::authorization::PRIVILEGED_GROUP,
+            ));
         }
         if !out.iter().any(|schema| &*schema.name == CATCH_ALL) {
-            out.push(built_in(CATCH_ALL, 10_000, catch_all.clone(), By::User, "*"));
+            out.push(built_in(CATCH_ALL, 10_000, catch_all.clone(), Distinguisher::User, "*"));
         }
         out.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
         // The fallback, for any user.
-        out.push(built_in(CATCH_ALL, i64::MAX, catch_all, By::User, "*"));
+        out.push(built_in(CATCH_ALL, i64::MAX, catch_all, Distinguisher::User, "*"));
         Self { schemas: out, levels }
     }
 
@@ -315,8 +321,8 @@ mod tests {
         let objects = crate::bootstrap::flow_control::objects();
         let of = |kind: &'static str| objects.iter().filter(move |o| o["kind"] == kind);
         let rules = Rules::new(of("FlowSchema"), of("PriorityLevelConfiguration"));
-        let everybody = ["system:authenticated"];
-        let user = |name: &str, groups: &[&str]| UserInfo::new(name, &[groups, &everybody].concat());
+        let all_users = ["system:authenticated"];
+        let user = |name: &str, groups: &[&str]| UserInfo::new(name, &[groups, &all_users].concat());
         let pods = Attributes {
             is_resource: true,
             verb: "list",

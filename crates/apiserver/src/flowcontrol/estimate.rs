@@ -14,7 +14,7 @@ use crate::request::{Query, RequestInfo};
 /// Bytes per seat.
 const SEAT: usize = 100_000;
 /// A list never has more bytes in memory at once, because responses are streamed.
-const MOST: usize = 1_000_000;
+const MAX_BYTES: usize = 1_000_000;
 /// How many objects are sampled for the average size.
 const SAMPLE: usize = 32;
 /// A cached count is refreshed after this many revisions.
@@ -35,7 +35,7 @@ pub struct Sizes(Mutex<BTreeMap<(String, String), Size>>);
 /// The seats of a list of `count` objects.
 fn seats(count: usize, average: usize, limit: usize) -> u32 {
     let read = if limit > 0 { count.min(limit) } else { count };
-    let bytes = read.saturating_mul(average).min(MOST);
+    let bytes = read.saturating_mul(average).min(MAX_BYTES);
     u32::try_from(bytes.div_ceil(SEAT)).unwrap_or(1).max(1)
 }
 

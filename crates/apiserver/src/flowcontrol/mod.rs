@@ -12,13 +12,13 @@
 //! Two things are simpler than upstream: levels lend idle seats immediately instead of every ten seconds, and
 //! a write takes no seats for its watchers.
 
-mod busy;
 mod classify;
 mod dump;
 mod estimate;
 mod levels;
 mod queues;
 mod retry;
+mod seat_hold;
 
 use std::{
     collections::BTreeMap,
@@ -38,15 +38,15 @@ use self::{
     classify::Rules,
     levels::{Claim, Levels, Seat},
 };
-use crate::authorization::{Attributes, PRIVILEGED_GROUP, Set};
+use crate::authorization::{Attributes, PRIVILEGED_GROUP, SyncedResources};
 use crate::body::Body;
 use crate::crd::Catalog;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::storage::Storage;
 
-pub use self::busy::busy;
 pub use self::levels::Refusal;
+pub use self::seat_hold::busy;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -68,8 +68,8 @@ pub struct FlowControl {
     /// Read-only and mutating requests that the max-in-flight limits rejected.
     pub dropped: (AtomicU32, AtomicU32),
     /// The default limit on the wait for a seat.
-    patience: Duration,
-    followed: Set,
+    time_limit: Duration,
+    followed: SyncedResources,
     /// The stored objects by plural and name.
     objects: Mutex<BTreeMap<(String, String), Value>>,
     changed: AtomicBool,
@@ -81,26 +81,26 @@ pub struct FlowControl {
 }
 
 /// A request's classification, and its seats if it takes any. Dropped when the response is ready: see
-/// [`Admitted::leave_after`].
+/// [`Permit::release_after`].
 #[derive(Default)]
-pub struct Admitted {
+pub struct Permit {
     flow_schema_uid: Option<HeaderValue>,
     priority_level_uid: Option<HeaderValue>,
     /// `Retry-After` in seconds, if a level rejected the request.
     retry_after: Option<i64>,
     _seat: Option<Seat>,
-    _counted: Option<Counted>,
+    _counted: Option<InFlightGuard>,
 }
 
-struct Counted(Arc<AtomicU32>);
+struct InFlightGuard(Arc<AtomicU32>);
 
-impl Drop for Counted {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl Admitted {
+impl Permit {
     /// Adds the headers with the UIDs of the request's flow schema and priority level.
     pub fn mark(&self, headers: &mut HeaderMap) {
         let marks =
@@ -127,8 +127,8 @@ impl FlowControl {
             limits,
             in_flight: Default::default(),
             dropped: Default::default(),
-            patience: request_timeout / 4,
-            followed: Set::new(followed),
+            time_limit: request_timeout / 4,
+            followed: SyncedResources::new(followed),
             objects: Mutex::default(),
             changed: AtomicBool::new(false),
             rules: ArcSwap::from_pointee(rules),
@@ -150,21 +150,21 @@ impl FlowControl {
         info: &RequestInfo,
         query: &Query,
         timeout: Option<Duration>,
-    ) -> Result<Admitted, (Admitted, Refusal)> {
+    ) -> Result<Permit, (Permit, Refusal)> {
         if !self.fair {
-            return self.count(user, info).map_err(|refusal| (Admitted::default(), refusal));
+            return self.count(user, info).map_err(|refusal| (Permit::default(), refusal));
         }
         // A watch is treated like a list until its initial events are sent. After that it holds no seat.
         if info.is_long_running() && info.verb != "watch" {
-            return Ok(Admitted::default());
+            return Ok(Permit::default());
         }
         self.catch_up(context.storage.store());
         let rules = self.rules.load();
         let class = rules.classify(user, &Attributes::from(info));
-        let mut admitted = Admitted {
+        let mut admitted = Permit {
             flow_schema_uid: class.schema.uid.clone(),
             priority_level_uid: class.level.uid.clone(),
-            ..Admitted::default()
+            ..Permit::default()
         };
         let is_limited = class.level.limited.is_some();
         let width = if is_limited { self.sizes.estimate(context, info, query) } else { 1 };
@@ -172,7 +172,7 @@ impl FlowControl {
         let schema = class.schema.name.clone();
         drop(rules);
         let claim = Claim { level: &level, schema: &schema, flow, width, user, info };
-        match self.levels.enter(claim, timeout.map_or(self.patience, |all| all / 4)).await {
+        match self.levels.enter(claim, timeout.map_or(self.time_limit, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
                 // A list from memory finishes before the next one is polled, so it would never find the seats
@@ -199,23 +199,23 @@ impl FlowControl {
     }
 
     /// Applies the max-in-flight limits.
-    fn count(&self, user: &UserInfo, info: &RequestInfo) -> Result<Admitted, Refusal> {
+    fn count(&self, user: &UserInfo, info: &RequestInfo) -> Result<Permit, Refusal> {
         if info.is_long_running() {
-            return Ok(Admitted::default());
+            return Ok(Permit::default());
         }
         let (limit, in_flight, dropped) = match info.reads() {
             true => (self.limits.0, &self.in_flight.0, &self.dropped.0),
             false => (self.limits.1, &self.in_flight.1, &self.dropped.1),
         };
         let before = in_flight.fetch_add(1, Ordering::AcqRel);
-        let counted = Counted(in_flight.clone());
+        let counted = InFlightGuard(in_flight.clone());
         // Privileged users must be able to fix an overloaded cluster.
         let exempt = || user.groups.iter().any(|group| group == PRIVILEGED_GROUP);
         if limit != 0 && before >= limit && !exempt() {
             dropped.fetch_add(1, Ordering::Relaxed);
             return Err(Refusal::ConcurrencyLimit);
         }
-        Ok(Admitted { _counted: Some(counted), ..Admitted::default() })
+        Ok(Permit { _counted: Some(counted), ..Permit::default() })
     }
 
     /// Applies the flow schemas and levels that were written since the last request.
@@ -277,7 +277,7 @@ pub fn handle(
 }
 
 /// The 429 response. As upstream, it is plain text, not a Status.
-pub fn refused(admitted: &Admitted) -> Response<Body> {
+pub fn refused(admitted: &Permit) -> Response<Body> {
     let mut answer = response::text(429, "Too many requests, please try again later.");
     answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(admitted.retry_after.unwrap_or(1)));
     admitted.mark(answer.headers_mut());

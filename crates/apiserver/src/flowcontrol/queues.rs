@@ -151,7 +151,7 @@ impl Queues {
         self.now += done.div_ceil(busy as u64);
     }
 
-    pub fn forget_the_gone(&mut self) {
+    pub fn remove_cancelled(&mut self) {
         for queue in &mut self.queues {
             queue.waiters.retain(|waiter| !waiter.turn.is_closed());
         }

@@ -10,13 +10,13 @@ use tree::{Value, json};
 
 use super::{
     Call,
-    body::Expected,
-    patched::{fits, settle},
+    body::ExpectedKind,
+    patch_result::{apply_defaults, check_name},
 };
 use crate::options::{FieldValidation, WriteOptions};
-use crate::registry::{generic::Outcome, managed_fields::AppliedTo};
+use crate::registry::{generic::Outcome, managed_fields::ApplyResult};
 use crate::state::scope::Warnings;
-use crate::storage::{LastApplied, keeps_written};
+use crate::storage::{LastApply, uses_write_cache};
 use crate::{crd, meta, strategy};
 
 /// Returns the outcome, and whether the object was created.
@@ -24,22 +24,22 @@ pub(super) async fn apply(
     call: &Call<'_>,
     bytes: &[u8],
     options: &WriteOptions,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
 ) -> Result<(Outcome, bool), Status> {
     let (scope, storage) = (call.scope(), &call.server.storage);
     let live = storage.get(call.resource, call.namespace(), &call.info.name).ok().flatten();
     let repeated = live.as_ref().and_then(|live| scope.repeated(options, bytes, live));
-    if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.answer_again(apply)) {
+    if let Some(outcome) = repeated.as_ref().and_then(|apply| scope.cached_outcome(apply)) {
         return Ok((outcome, false));
     }
     // A new object shares no memory with its configuration, so caching that would double its size.
-    let keeps = live.is_some() && keeps_written(call.resource);
+    let keeps = live.is_some() && uses_write_cache(call.resource);
     let last = live.as_ref().and_then(|live| storage.known(call.resource, live).applied).unwrap_or_default();
     let (text, fields) = (keeps.then_some(&last.text), last.fields.as_ref());
     let this = OnceLock::new();
     let change = |old: Option<&Value>| {
         let config = Configuration::parse(bytes, old, text)?;
-        let AppliedTo { mut object, changed, configured } =
+        let ApplyResult { mut object, changed, configured } =
             scope.apply_to(old, &config.value, fields, options)?;
         config.complain(options.field_validation, &call.warnings)?;
         let uid = meta::text(&object, "uid");
@@ -50,16 +50,16 @@ pub(super) async fn apply(
         }
         let mut defaulted = &last.defaulted;
         if changed {
-            settle(crd::of(call.resource), expected, &mut object, defaulted)?;
+            apply_defaults(crd::of(call.resource), expected, &mut object, defaulted)?;
             let spec = strategy::of(call.resource).pod_spec.and_then(|pointer| object.pointer(pointer));
             defaulted = spec.unwrap_or(&Value::Null);
         }
         if keeps {
             this.get_or_init(|| {
-                Arc::new(LastApplied { text: config.parts, fields: configured, defaulted: defaulted.clone() })
+                Arc::new(LastApply { text: config.parts, fields: configured, defaulted: defaulted.clone() })
             });
         }
-        fits(call, object)
+        check_name(call, object)
     };
     let (outcome, created) = scope.apply(options, &change).await?;
     if let (Outcome::Stored(kv), Some(this)) = (&outcome, this.into_inner()) {

@@ -12,7 +12,7 @@ use tree::{List, Value};
 
 use super::Call;
 use crate::body::Body;
-use crate::crd::{self, Custom};
+use crate::crd::{self, CustomResource};
 use crate::negotiation::{self, Format};
 use crate::options::FieldValidation;
 use crate::response;
@@ -20,14 +20,14 @@ use crate::state::scope::Warnings;
 
 /// The kind that a body must have.
 #[derive(Clone, Copy)]
-pub(super) struct Expected<'a> {
+pub(super) struct ExpectedKind<'a> {
     pub group: &'a str,
     pub version: &'a str,
     pub kind: &'a str,
     pub object: TypeId,
 }
 
-impl Expected<'_> {
+impl ExpectedKind<'_> {
     /// Whether this is the resource's own kind, rather than a subresource's.
     pub(super) fn is_of(&self, resource: &Resource) -> bool {
         self.kind == resource.kind && self.group == resource.group
@@ -41,17 +41,17 @@ pub(super) async fn read(call: &Call<'_>, body: Body) -> Result<Bytes, Status> {
 
 impl Call<'_> {
     /// The kind that this request's body must have.
-    pub(super) fn expected(&self) -> Result<Expected<'_>, Status> {
+    pub(super) fn expected(&self) -> Result<ExpectedKind<'_>, Status> {
         if let Some(sub) = self.subresource {
             let object = sub.object.ok_or_else(|| Status::internal("the subresource has no type"))?;
-            return Ok(Expected {
+            return Ok(ExpectedKind {
                 group: &sub.kind.group,
                 version: &sub.kind.version,
                 kind: &sub.kind.kind,
                 object,
             });
         }
-        Ok(Expected {
+        Ok(ExpectedKind {
             group: &self.resource.group,
             version: &self.resource.version,
             kind: &self.resource.kind,
@@ -63,7 +63,7 @@ impl Call<'_> {
     pub(super) fn decode(
         &self,
         bytes: &Bytes,
-        expected: Expected<'_>,
+        expected: ExpectedKind<'_>,
         validation: FieldValidation,
     ) -> Result<Value, Status> {
         let format = negotiation::input(&self.headers)?;
@@ -101,14 +101,14 @@ fn resets_owners(bytes: &[u8], format: Format) -> bool {
 
 /// The same for a custom object, whose schema defines the known fields.
 fn decode_custom(
-    custom: &Custom,
+    custom: &CustomResource,
     bytes: &[u8],
     format: Format,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     validation: FieldValidation,
     warnings: &Warnings,
 ) -> Result<Value, Status> {
-    let Expected { group, version, kind, .. } = expected;
+    let ExpectedKind { group, version, kind, .. } = expected;
     let refuse = |why: &str| {
         Status::bad_request(format!(
             "{kind} in version {} cannot be handled as a {kind}: {why}",
@@ -160,7 +160,7 @@ fn decode_custom(
 pub(super) fn decode(
     bytes: &[u8],
     format: Format,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     validation: FieldValidation,
     warnings: &Warnings,
 ) -> Result<Value, Status> {
@@ -272,7 +272,7 @@ fn own_kind(bytes: &[u8], format: Format) -> Result<(String, String), String> {
 }
 
 /// The error for a body whose kind cannot be determined.
-fn unrecognized(expected: Expected<'_>, bytes: &[u8], why: impl std::fmt::Display) -> Status {
+fn unrecognized(expected: ExpectedKind<'_>, bytes: &[u8], why: impl std::fmt::Display) -> Status {
     let (kind, shown) = (expected.kind, summary(bytes));
     Status::bad_request(format!(
         "the object provided is unrecognized (must be of type {kind}): {why} ({shown})"

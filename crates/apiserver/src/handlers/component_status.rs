@@ -11,11 +11,11 @@ use tree::{List, Value, json};
 
 use super::{
     Call,
-    table::{self, Shown},
+    table::{self, TableColumns},
     transform::{self, ListMeta},
 };
 use crate::body::{Body, body};
-use crate::connection::{Address, Way, once, trust::Trust};
+use crate::connection::{Address, EgressRoute, send_once, trust::Trust};
 use crate::negotiation::{self, Transform};
 use crate::options::ListOptions;
 use crate::response;
@@ -24,9 +24,9 @@ use crate::state::{ApiServer, store_health};
 const ETCD: &str = "etcd-0";
 /// The local `/healthz` ports of the components, used unless they run in this process.
 const PORTS: [(&str, u16); 2] = [("controller-manager", 10257), ("scheduler", 10259)];
-const PATIENCE: Duration = Duration::from_secs(20);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Response size limit, as in upstream's prober.
-const LARGEST: usize = 10 << 10;
+const MAX_RESPONSE_BYTES: usize = 10 << 10;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let output = negotiation::output(&call.headers, call.query)?;
@@ -53,7 +53,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
             ("ComponentStatusList", "v1".to_owned(), items.into_iter().map(untyped).collect::<Value>())
         }
         Transform::Table(version) => {
-            let (shown, options) = (Shown::of(call.resource), table::Options::parse(call.query)?);
+            let (shown, options) = (TableColumns::of(call.resource), table::Options::parse(call.query)?);
             let now = call.server.clock.now();
             let table = table::build(&shown, version, options, items, &ListMeta::default(), now);
             return Ok(response::value(200, &table, output));
@@ -81,7 +81,7 @@ async fn status(server: &ApiServer, name: &str) -> Value {
         }
         // They run in this process, which is evidently alive.
         Some(_) => ("True", "ok".to_owned(), String::new()),
-        None => match store_health::etcd(server).await {
+        None => match store_health::check(server).await {
             Ok(()) => ("True", "ok".to_owned(), String::new()),
             Err(why) => ("False", String::new(), why),
         },
@@ -101,23 +101,27 @@ async fn ask(port: u16) -> (bool, String) {
     let to = Address { host: "127.0.0.1".to_owned(), port };
     let url = format!("https://{}/healthz", to.authority());
     let answer = async {
-        let tls = Trust { anybody: true, ..Trust::default() }.config(&[b"http/1.1"])?;
+        let tls = Trust { skip_verification: true, ..Trust::default() }.config(&[b"http/1.1"])?;
         let request = Request::get("/healthz")
             .header(header::HOST, to.authority())
             .header(header::USER_AGENT, apimachinery::version::PROBE_AGENT)
             .header(header::ACCEPT, "*/*")
             .body(body(Vec::new()))
             .map_err(|e| e.to_string())?;
-        let answer = once(&Way::Direct, &to, Some((Arc::new(tls), "127.0.0.1")), request).await?;
+        let answer =
+            send_once(&EgressRoute::Direct, &to, Some((Arc::new(tls), "127.0.0.1")), request).await?;
         let well = answer.status().is_success() || answer.status().is_redirection();
         let code = answer.status().as_u16();
-        let said = Limited::new(answer.into_body(), LARGEST).collect().await.map_err(|e| e.to_string())?;
+        let said = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES)
+            .collect()
+            .await
+            .map_err(|e| e.to_string())?;
         let said = String::from_utf8_lossy(&said.to_bytes()).into_owned();
         Ok((well, if well { said } else { format!("HTTP probe failed with statuscode: {code}") }))
     };
     let late =
         |_| Err("context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned());
-    let answer = tokio::time::timeout(PATIENCE, answer).await.unwrap_or_else(late);
+    let answer = tokio::time::timeout(PROBE_TIMEOUT, answer).await.unwrap_or_else(late);
     answer.unwrap_or_else(|why: String| (false, format!("Get {url:?}: {why}")))
 }
 
@@ -126,7 +130,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nobody_answers() {
+    async fn an_unreachable_component_is_unhealthy() {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let expect = format!(
             "Get \"https://127.0.0.1:{port}/healthz\": dial tcp 127.0.0.1:{port}: connect: connection refused"

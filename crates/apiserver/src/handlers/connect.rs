@@ -1,5 +1,5 @@
 //! Handlers for the subresources that a kubelet serves: `pods/{log,exec,attach,portforward}`. The `proxy`
-//! subresources are in [`super::proxied`].
+//! subresources are in [`super::proxy_subresource`].
 
 use ::streaming::{NODE_SPEAKS_WEBSOCKET, remote_command, tunnel, websocket};
 use apimachinery::status::Status;
@@ -28,7 +28,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     }
     let changed = if subresource == "log" { None } else { admit(call).await? };
     if subresource == "proxy" {
-        return super::proxied::proxy(call, request).await;
+        return super::proxy_subresource::proxy(call, request).await;
     }
     if subresource == "log" {
         log_options::check(&call.info.name, call.query)?;
@@ -83,7 +83,7 @@ fn connect_options(call: &Call<'_>) -> Result<Value, Status> {
     // Each value must be the one that takes effect, or a client could show admission one thing and get
     // another.
     match &*sub.name {
-        "proxy" => set("path", super::proxied::path(call).1.into()),
+        "proxy" => set("path", super::proxy_subresource::path(call).1.into()),
         "portforward" => set("ports", json!(location::ports(call.query)?)),
         name => {
             ["stdin", "stdout", "stderr", "tty"]

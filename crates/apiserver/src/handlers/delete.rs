@@ -8,12 +8,12 @@ use tree::Value;
 
 use super::{
     Call,
-    body::{self, Expected},
+    body::{self, ExpectedKind},
     list,
 };
 use crate::body::Body;
 use crate::options::{DeleteOptions, FieldValidation, ListOptions, Match};
-use crate::registry::deletion::AT_ONCE;
+use crate::registry::deletion::MAX_CONCURRENT_DELETIONS;
 use crate::state::scope::Scope;
 use crate::{negotiation, storage, strategy};
 
@@ -47,7 +47,7 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     loop {
         // After an error, start no more deletions, but finish those in progress: a half-done one would leak
         // its allocations.
-        let room = if refusal.is_none() { AT_ONCE - running.len() } else { 0 };
+        let room = if refusal.is_none() { MAX_CONCURRENT_DELETIONS - running.len() } else { 0 };
         running.extend(waiting.by_ref().take(room).map(|kv| delete_found(call, &options, kv)));
         let Some(done) = running.next().await else { break };
         refusal = refusal.or(done.err());
@@ -92,7 +92,7 @@ fn decode_options(bytes: &[u8], format: negotiation::Format, call: &Call<'_>) ->
     let decoded = decoded.map_err(|e| Status::bad_request(e.to_string()))?;
     let kind = decoded.value["kind"].as_str().unwrap_or_default();
     if !matches!(kind, "" | "DeleteOptions") {
-        let expected = Expected { group: "", version: "v1", kind: "DeleteOptions", object };
+        let expected = ExpectedKind { group: "", version: "v1", kind: "DeleteOptions", object };
         return body::decode(bytes, format, expected, FieldValidation::Ignore, &call.warnings);
     }
     Ok(decoded.value)

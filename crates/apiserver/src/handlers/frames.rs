@@ -123,7 +123,7 @@ impl View {
                 };
                 let now = self.clock.now();
                 let table = table::build(
-                    &table::Shown::of(&self.resource),
+                    &table::TableColumns::of(&self.resource),
                     version,
                     *options,
                     vec![object].into(),

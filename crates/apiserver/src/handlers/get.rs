@@ -22,7 +22,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response<Body>, Status> {
                 field::Error::invalid(&field::Path::new("resourceVersion"), version, why).to_string(),
             )
         })?;
-        crate::apart(|| call.server.storage.wait_for(wanted)).await?;
+        crate::boxed_future(|| call.server.storage.wait_for(wanted)).await?;
     }
     let (storage, began) = (&call.server.storage, tokio::time::Instant::now());
     let kv = storage.get(call.resource, call.namespace(), &call.info.name)?;

@@ -20,7 +20,7 @@ use tokio_util::sync::DropGuard;
 use super::{
     Call,
     layout::Layout,
-    table::{self, Shown},
+    table::{self, TableColumns},
     transform::ListMeta,
 };
 use crate::body::{Body, BoxError};
@@ -46,7 +46,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let shape = Shape::new(call, output)?;
     if call.query.get("resourceVersion").is_none_or(str::is_empty) {
-        call.server.admission.charged_are_written(call.resource, call.namespace()).await;
+        call.server.admission.wait_for_charged_writes(call.resource, call.namespace()).await;
     }
     let found = find(call, name.as_deref(), &options).await?;
     respond(call, shape, output, found)
@@ -129,7 +129,7 @@ pub(super) fn respond(
 }
 
 /// How many chunks of a protobuf list are built in advance.
-const MADE: usize = 32;
+const PREBUILT_CHUNKS: usize = 32;
 
 /// The output format of a list.
 pub(super) enum Shape {
@@ -139,7 +139,7 @@ pub(super) enum Shape {
     Table {
         version: &'static str,
         options: table::Options,
-        columns: Shown,
+        columns: TableColumns,
         now: Timestamp,
     },
     Protobuf,
@@ -156,7 +156,7 @@ impl Shape {
             (Transform::Table(version), _) => Self::Table {
                 version,
                 options: table::Options::parse(call.query)?,
-                columns: Shown::of(call.resource),
+                columns: TableColumns::of(call.resource),
                 now: call.server.clock.now(),
             },
             (Transform::Metadata(_), _) => {
@@ -265,7 +265,7 @@ impl ListBody {
         let mut length = splice::field_length(meta.len());
         // Build the first chunks now, since a second pass over thousands of objects doubles the cost. For the
         // remaining items, only compute the length.
-        while self.items.len() > 0 && self.made.len() < MADE {
+        while self.items.len() > 0 && self.made.len() < PREBUILT_CHUNKS {
             let piece = self.piece(Vec::new())?;
             length += piece.len();
             self.made.push_back(piece);

@@ -11,8 +11,8 @@ mod get;
 mod layout;
 mod list;
 mod patch;
-mod patched;
-mod proxied;
+mod patch_result;
+mod proxy_subresource;
 mod respond;
 mod route;
 mod source;
@@ -41,7 +41,7 @@ use crate::state::{
     scope::{Scope, Warnings},
 };
 use crate::upgrade::Upgrade;
-use crate::{apart, audit, bootstrap, crd, negotiation, response, streaming};
+use crate::{audit, bootstrap, boxed_future, crd, negotiation, response, streaming};
 
 /// A resource request, without its body.
 pub(crate) struct Call<'a> {
@@ -149,8 +149,8 @@ pub(crate) async fn resource(
         Some(_) if route::is_in_scope(resource, info) => route::custom(resource, info)?,
         Some(_) => return Ok(response::not_found()),
     };
-    if server.owes_versions.load(Ordering::Acquire) {
-        bootstrap::storage_versions::hold_back(resource, info, user)?;
+    if server.storage_versions_pending.load(Ordering::Acquire) {
+        bootstrap::storage_versions::reject_until_published(resource, info, user)?;
     }
     let (mut parts, body) = request.into_parts();
     let connects = matches!(&*info.subresource, "log" | "exec" | "attach" | "portforward" | "proxy");
@@ -186,32 +186,32 @@ pub(crate) async fn resource(
         unread,
     };
     if connects {
-        return call.warned(apart(|| connect::connect(&call, Request::from_parts(parts, body))).await);
+        return call.warned(boxed_future(|| connect::connect(&call, Request::from_parts(parts, body))).await);
     }
     // The futures are boxed, or every request would need as much memory as the largest of them.
     let response = match (&*info.verb, &*info.subresource) {
-        ("get", "scale") => apart(|| subresource::get_scale(&call)).await,
+        ("get", "scale") => boxed_future(|| subresource::get_scale(&call)).await,
         // ComponentStatus is the only kind that is readable but not stored.
-        ("get", "") if resource.storage.is_none() => apart(|| component_status::get(&call)).await,
+        ("get", "") if resource.storage.is_none() => boxed_future(|| component_status::get(&call)).await,
         ("get", _) => get::get(&call).await,
-        ("list", "") if resource.storage.is_none() => apart(|| component_status::list(&call)).await,
-        ("list", "") => apart(|| list::list(&call)).await,
+        ("list", "") if resource.storage.is_none() => boxed_future(|| component_status::list(&call)).await,
+        ("list", "") => boxed_future(|| list::list(&call)).await,
         ("watch", "") => {
             let upgrade = Upgrade::of(&mut parts.extensions);
-            let answer = apart(|| watch::watch(&call)).await;
+            let answer = boxed_future(|| watch::watch(&call)).await;
             match upgrade.is_possible() && websocket::is_request(&call.headers) {
                 true => answer.map(|answer| streaming::watch(&call.method, &call.headers, upgrade, answer)),
                 false => answer,
             }
         }
-        ("create", "") => apart(|| create::create(&call, body)).await,
-        ("create", _) => apart(|| subresource::create(&call, body)).await,
-        ("update", "scale") => apart(|| subresource::update_scale(&call, body)).await,
-        ("update", _) => apart(|| update::update(&call, body)).await,
-        ("patch", "scale") => apart(|| subresource::patch_scale(&call, body)).await,
-        ("patch", _) => apart(|| patch::patch(&call, body)).await,
-        ("delete", "") => apart(|| delete::delete(&call, body)).await,
-        ("deletecollection", "") => apart(|| delete::delete_collection(&call, body)).await,
+        ("create", "") => boxed_future(|| create::create(&call, body)).await,
+        ("create", _) => boxed_future(|| subresource::create(&call, body)).await,
+        ("update", "scale") => boxed_future(|| subresource::update_scale(&call, body)).await,
+        ("update", _) => boxed_future(|| update::update(&call, body)).await,
+        ("patch", "scale") => boxed_future(|| subresource::patch_scale(&call, body)).await,
+        ("patch", _) => boxed_future(|| patch::patch(&call, body)).await,
+        ("delete", "") => boxed_future(|| delete::delete(&call, body)).await,
+        ("deletecollection", "") => boxed_future(|| delete::delete_collection(&call, body)).await,
         _ => Ok(response::not_found()),
     };
     call.warned(response)

@@ -14,11 +14,11 @@ use tree::{List, Value, json};
 
 use super::{
     Call,
-    body::{self, Expected},
-    patched::{fits, settle},
+    body::{self, ExpectedKind},
+    patch_result::{apply_defaults, check_name},
 };
 use crate::body::Body;
-use crate::crd::{self, Custom};
+use crate::crd::{self, CustomResource};
 use crate::options::{FieldValidation, WriteOptions};
 use crate::state::scope::Warnings;
 use crate::{meta, negotiation};
@@ -47,7 +47,7 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
             let old = old.ok_or_else(|| call.not_found())?;
             let validation = options.field_validation;
             let custom = crd::of(call.resource);
-            fits(call, apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?)
+            check_name(call, apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?)
         };
         call.scope().update(&options, &change).await?
     };
@@ -120,8 +120,8 @@ pub(super) fn apply(
     patch_type: PatchType,
     bytes: &Bytes,
     old: &Value,
-    expected: Expected<'_>,
-    custom: Option<&Custom>,
+    expected: ExpectedKind<'_>,
+    custom: Option<&CustomResource>,
     validation: FieldValidation,
     warnings: &Warnings,
 ) -> Result<Value, Status> {
@@ -175,7 +175,7 @@ pub(super) fn apply(
             false => format!("{given}, Kind={kind} is not {api_version}, Kind={}", expected.kind),
         }));
     }
-    settle(custom, expected, &mut value, &Value::Null)?;
+    apply_defaults(custom, expected, &mut value, &Value::Null)?;
     if resets {
         meta::set(&mut value, "managedFields", Some(json!([])));
     }
@@ -207,7 +207,7 @@ fn patched(
     patch_type: PatchType,
     bytes: &Bytes,
     old: &Value,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     lenient: bool,
 ) -> Result<(Value, Vec<String>), Status> {
     let mut complaints = Vec::new();

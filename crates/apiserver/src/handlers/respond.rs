@@ -98,9 +98,9 @@ impl Call<'_> {
                 // A subresource may have a different kind than its resource.
                 let shown = match &value["kind"] {
                     Value::String(kind) if *kind != *self.resource.kind => {
-                        table::Shown::of_other(self.resource, kind)
+                        table::TableColumns::of_other(self.resource, kind)
                     }
-                    _ => table::Shown::of(self.resource),
+                    _ => table::TableColumns::of(self.resource),
                 };
                 let table = table::build(
                     &shown,

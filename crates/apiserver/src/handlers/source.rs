@@ -24,7 +24,7 @@ const AHEAD: usize = 16;
 const IDLE: Duration = Duration::from_secs(10);
 
 /// An error that ends a watch.
-pub(super) enum Fault {
+pub(super) enum SourceError {
     Store(etcd::Error),
     Conversion(Box<Status>),
 }
@@ -32,7 +32,7 @@ pub(super) enum Fault {
 pub(super) enum Source {
     Store(WatchStream),
     Converted {
-        batches: mpsc::Receiver<Result<Arc<Batch>, Fault>>,
+        batches: mpsc::Receiver<Result<Arc<Batch>, SourceError>>,
         seen: Arc<AtomicI64>,
         _task: AbortOnDropHandle<()>,
     },
@@ -49,10 +49,13 @@ impl Source {
         Self::Converted { batches, seen, _task: AbortOnDropHandle::new(task) }
     }
 
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Arc<Batch>, Fault>>> {
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Arc<Batch>, SourceError>>> {
         match self {
             Self::Store(stream) => {
-                stream.poll_next_unpin(cx).map(|next| next.map(|batch| batch.map_err(Fault::Store)))
+                stream.poll_next_unpin(cx).map(|next| next.map(|batch| batch.map_err(SourceError::Store)))
             }
             Self::Converted { batches, .. } => batches.poll_recv(cx),
         }
@@ -83,7 +86,7 @@ async fn convert(
     server: Arc<ApiServer>,
     resource: ResourceRef,
     mut stream: WatchStream,
-    sender: mpsc::Sender<Result<Arc<Batch>, Fault>>,
+    sender: mpsc::Sender<Result<Arc<Batch>, SourceError>>,
     seen: Arc<AtomicI64>,
 ) {
     loop {
@@ -93,11 +96,11 @@ async fn convert(
         };
         let converted = match next {
             None => return,
-            Some(Err(error)) => Err(Fault::Store(error)),
+            Some(Err(error)) => Err(SourceError::Store(error)),
             Some(Ok(batch)) => server
                 .events_in_version(&resource, &batch)
                 .await
-                .map_err(|why| Fault::Conversion(Box::new(why))),
+                .map_err(|why| SourceError::Conversion(Box::new(why))),
         };
         let over = converted.is_err();
         if sender.send(converted).await.is_err() || over {

@@ -61,7 +61,7 @@ pub(super) async fn patch_scale(call: &Call<'_>, body: Body) -> Result<Response<
     write_scale(call, &options, output, &|old| {
         let scale =
             patch::apply(patch_type, &bytes, old, expected, None, options.field_validation, &call.warnings)?;
-        super::patched::fits(call, scale)
+        super::patch_result::check_name(call, scale)
     })
     .await
 }

@@ -52,12 +52,12 @@ impl Options {
 }
 
 /// The columns of a kind: from crate `kinds` for built-in ones, from the CRD for custom ones.
-pub(super) enum Shown {
+pub(super) enum TableColumns {
     BuiltIn(&'static Columns),
     Custom(ResourceRef),
 }
 
-impl Shown {
+impl TableColumns {
     pub(super) fn of(resource: &ResourceRef) -> Self {
         match crd::of(resource) {
             Some(_) => Self::Custom(resource.clone()),
@@ -73,9 +73,9 @@ impl Shown {
         }
     }
 
-    fn custom(&self) -> Option<&crd::Compiled> {
+    fn custom(&self) -> Option<&crd::CompiledVersion> {
         match self {
-            Self::Custom(resource) => crd::of(resource).map(crd::Custom::compiled),
+            Self::Custom(resource) => crd::of(resource).map(crd::CustomResource::compiled),
             Self::BuiltIn(_) => None,
         }
     }
@@ -130,7 +130,7 @@ impl Shown {
 
 /// Builds a Table of these objects.
 pub(super) fn build(
-    shown: &Shown,
+    shown: &TableColumns,
     version: &str,
     options: Options,
     objects: List,
@@ -153,7 +153,7 @@ pub(super) fn build(
 }
 
 /// The column definitions as JSON.
-pub(super) fn definitions(shown: &Shown, options: Options) -> String {
+pub(super) fn definitions(shown: &TableColumns, options: Options) -> String {
     shown.definitions(options).to_string()
 }
 
@@ -162,7 +162,7 @@ const LATER: SignedDuration = SignedDuration::from_hours(24 * 5000);
 
 /// Builds an object's row, and returns whether it is cacheable. It is if only the age depends on the clock;
 /// [`write_row`] fills that in.
-pub(super) fn make_row(shown: &Shown, object: &Value, now: Timestamp) -> (Row, bool) {
+pub(super) fn make_row(shown: &TableColumns, object: &Value, now: Timestamp) -> (Row, bool) {
     let cells = shown.cells(object, now);
     let later = now.saturating_add(LATER).unwrap_or(now);
     let then = shown.cells(object, later);
@@ -223,7 +223,7 @@ pub(super) fn write_row(
     out.push(b'}');
 }
 
-fn row(shown: &Shown, object: Value, version: &str, options: Options, now: Timestamp) -> Value {
+fn row(shown: &TableColumns, object: Value, version: &str, options: Options, now: Timestamp) -> Value {
     let mut row = json!({ "cells": shown.cells(&object, now) });
     let conditions = shown.conditions(&object);
     if !conditions.is_empty() {

@@ -25,15 +25,15 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use super::{
     Call,
     frames::{View, too_old},
-    source::{Fault, Source},
+    source::{Source, SourceError},
 };
 use crate::body::{Body, BoxError};
 use crate::negotiation::{self, Format};
 use crate::options::ListOptions;
-use crate::state::shutdown::Place;
+use crate::state::shutdown::ShutdownSlot;
 use crate::storage::{
     self,
-    encoding::{LONG, holding},
+    encoding::{LARGE_FRAME_BYTES, holding},
 };
 use crate::{crd, flowcontrol, response, strategy};
 
@@ -42,11 +42,11 @@ const BOOKMARK: Duration = Duration::from_secs(60);
 /// Frames that are ready together are sent in one chunk of up to this size.
 const CHUNK: usize = 16 << 10;
 /// A watch with at most this many initial events releases its seat at once.
-const FEW: usize = 64;
+const MAX_EVENTS_WITHOUT_SEAT: usize = 64;
 /// After this many consecutive chunks, a watch checks its deadline.
-const UNBROKEN: u32 = 64;
+const CHUNKS_PER_DEADLINE_CHECK: u32 = 64;
 /// Upper bound for `timeoutSeconds`, since a timer cannot be set arbitrarily far ahead.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let began = Instant::now();
@@ -64,7 +64,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let store = storage.store();
     let from = options.resource_version.unwrap_or(0);
     let with_state = options.send_initial_events == Some(true);
-    let mut out = Out::default();
+    let mut out = FrameBuffer::default();
     let mut initial = Vec::new();
     let mut initial_end = None;
     // `start + 1` must not overflow.
@@ -86,7 +86,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         start = store.revision();
     }
     let seconds = options.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
-    let lifetime = seconds.map_or_else(|| random_lifetime(call), Duration::from_secs).min(LONGEST);
+    let lifetime = seconds.map_or_else(|| random_lifetime(call), Duration::from_secs).min(MAX_TIMEOUT);
     let media_type = match output.format {
         Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
@@ -95,7 +95,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let body = WatchBody {
         view,
         out,
-        busy: (initial.len() > FEW).then(|| flowcontrol::busy(&mut response)),
+        busy: (initial.len() > MAX_EVENTS_WITHOUT_SEAT).then(|| flowcontrol::busy(&mut response)),
         initial: initial.into_iter(),
         initial_end,
         stream: (!ended).then(|| {
@@ -105,7 +105,7 @@ pub(super) async fn watch(call: &Call<'_>) -> Result<Response<Body>, Status> {
         }),
         start,
         sent: start,
-        idle: Idle::new(lifetime, options.allow_bookmarks, end_of(call)),
+        idle: WatchTimers::new(lifetime, options.allow_bookmarks, end_of(call)),
         place: call.server.ending.place(),
         unbroken: 0,
         events: call.server.metrics.watch_events(call.resource),
@@ -130,20 +130,20 @@ fn random_lifetime(call: &Call<'_>) -> Duration {
 
 /// Zero means no limit.
 fn least_lifetime(configured: Duration) -> Duration {
-    if configured.is_zero() { LONGEST } else { configured.min(LONGEST) }
+    if configured.is_zero() { MAX_TIMEOUT } else { configured.min(MAX_TIMEOUT) }
 }
 
 /// Frames waiting to be sent. A single frame is sent without a copy, shared with other watchers. Several are
 /// concatenated, except for large ones.
 #[derive(Default)]
-struct Out {
+struct FrameBuffer {
     one: Bytes,
     /// All frames, including the first, if there is more than one.
     several: Vec<Bytes>,
     length: usize,
 }
 
-impl Out {
+impl FrameBuffer {
     fn push(&mut self, frame: Bytes) {
         let first = self.is_empty();
         self.length += frame.len();
@@ -167,11 +167,11 @@ impl Out {
 
     /// Takes the next chunk; frames may remain.
     fn take(&mut self) -> Bytes {
-        let Out { one, mut several, .. } = std::mem::take(self);
+        let FrameBuffer { one, mut several, .. } = std::mem::take(self);
         if several.is_empty() {
             return one;
         }
-        if let Some(long) = several.iter().position(|frame| frame.len() >= LONG) {
+        if let Some(long) = several.iter().position(|frame| frame.len() >= LARGE_FRAME_BYTES) {
             several.drain(long.max(1)..).for_each(|frame| self.push(frame));
         }
         match several.as_slice() {
@@ -182,7 +182,7 @@ impl Out {
 }
 
 /// A reason to wake a watch, other than an event.
-enum Occasion {
+enum Wakeup {
     /// The deadline has passed, the server is stopping, or the CRD has changed.
     End,
     Bookmark,
@@ -190,7 +190,7 @@ enum Occasion {
 
 /// One timer for the deadline and the bookmarks, plus the shutdown token. Events are far more frequent than
 /// these, so the waker is registered once, and later polls only check flags.
-struct Idle {
+struct WatchTimers {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
     bookmarks: bool,
@@ -199,7 +199,7 @@ struct Idle {
     registered: Option<Waker>,
 }
 
-impl Idle {
+impl WatchTimers {
     fn new(lifetime: Duration, bookmarks: bool, shutdown: CancellationToken) -> Self {
         let deadline = Instant::now() + lifetime;
         Self {
@@ -212,7 +212,7 @@ impl Idle {
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Occasion> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Wakeup> {
         let registered = self.registered.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()));
         let (over, due) = if registered {
             (self.shutdown.is_cancelled(), self.timer.is_elapsed())
@@ -224,18 +224,18 @@ impl Idle {
             (self.shut_down.as_mut().poll(cx).is_ready(), timer.poll(cx).is_ready())
         };
         if over {
-            return Poll::Ready(Occasion::End);
+            return Poll::Ready(Wakeup::End);
         }
         if !due {
             return Poll::Pending;
         }
         self.registered = None;
         if Instant::now() >= self.deadline {
-            return Poll::Ready(Occasion::End);
+            return Poll::Ready(Wakeup::End);
         }
         let next = next(self.deadline, self.bookmarks);
         self.timer.as_mut().reset(next);
-        Poll::Ready(Occasion::Bookmark)
+        Poll::Ready(Wakeup::Bookmark)
     }
 }
 
@@ -245,7 +245,7 @@ fn next(deadline: Instant, bookmarks: bool) -> Instant {
 
 struct WatchBody {
     view: View,
-    out: Out,
+    out: FrameBuffer,
     /// The initial objects that are not sent yet.
     initial: vec::IntoIter<Arc<KeyValue>>,
     /// Holds the seat until the initial objects are sent.
@@ -257,9 +257,9 @@ struct WatchBody {
     start: i64,
     /// The newest resourceVersion that the client has seen.
     sent: i64,
-    idle: Idle,
+    idle: WatchTimers,
     /// Polled only after everything is sent.
-    place: Option<Place>,
+    place: Option<ShutdownSlot>,
     /// Chunks sent since the timer and the shutdown token were last checked.
     unbroken: u32,
     /// Counts the events sent by all watches of the resource.
@@ -324,7 +324,11 @@ impl WatchBody {
                     self.events.inc();
                     // Keep the revision alive, so that watchers that read the event from the log later can
                     // share the frame.
-                    self.out.push(if frame.len() >= LONG { holding(frame, event.kv.clone()) } else { frame });
+                    self.out.push(if frame.len() >= LARGE_FRAME_BYTES {
+                        holding(frame, event.kv.clone())
+                    } else {
+                        frame
+                    });
                 }
                 Ok(None) => {}
                 Err(status) => return self.fail(&status),
@@ -336,8 +340,8 @@ impl WatchBody {
     fn look_up(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.unbroken = 0;
         match ready!(self.idle.poll(cx)) {
-            Occasion::Bookmark => self.bookmark(),
-            Occasion::End => {
+            Wakeup::Bookmark => self.bookmark(),
+            Wakeup::End => {
                 // A final bookmark tells the client where to resume. Without one, client-go treats a watch
                 // that ends within a second as failed, and relists.
                 if self.idle.bookmarks {
@@ -357,12 +361,12 @@ impl WatchBody {
         while let Some(stream) = &mut self.stream {
             match stream.poll_next(cx) {
                 Poll::Ready(Some(Ok(batch))) => self.take(&batch),
-                Poll::Ready(Some(Err(Fault::Conversion(status)))) => self.fail(&status),
-                Poll::Ready(Some(Err(Fault::Store(etcd::Error::Compacted { compact_revision })))) => {
+                Poll::Ready(Some(Err(SourceError::Conversion(status)))) => self.fail(&status),
+                Poll::Ready(Some(Err(SourceError::Store(etcd::Error::Compacted { compact_revision })))) => {
                     self.fail(&too_old(self.sent, compact_revision));
                 }
-                Poll::Ready(Some(Err(Fault::Store(etcd::Error::Stopped))) | None) => self.stream = None,
-                Poll::Ready(Some(Err(Fault::Store(error)))) => self.fail(&storage::store_error(&error)),
+                Poll::Ready(Some(Err(SourceError::Store(etcd::Error::Stopped))) | None) => self.stream = None,
+                Poll::Ready(Some(Err(SourceError::Store(error)))) => self.fail(&storage::store_error(&error)),
                 Poll::Pending => return Poll::Pending,
             }
             let more = self.stream.as_ref().is_some_and(Source::has_more);
@@ -385,7 +389,7 @@ impl http_body::Body for WatchBody {
         let this = &mut *self;
         while this.out.length() < CHUNK && this.start() {}
         // A watcher with a backlog must also end at its deadline.
-        if this.out.is_empty() && this.unbroken >= UNBROKEN {
+        if this.out.is_empty() && this.unbroken >= CHUNKS_PER_DEADLINE_CHECK {
             let _ = this.look_up(cx);
         }
         while this.out.is_empty() {
@@ -413,7 +417,7 @@ mod tests {
 
     #[test]
     fn a_long_frame_is_not_copied_for_its_neighbours() {
-        let (mut out, long) = (Out::default(), Bytes::from(vec![b'x'; LONG]));
+        let (mut out, long) = (FrameBuffer::default(), Bytes::from(vec![b'x'; LARGE_FRAME_BYTES]));
         for frame in [Bytes::from("a"), Bytes::from("b"), long.clone(), long.clone(), Bytes::from("c")] {
             out.push(frame);
         }
@@ -425,17 +429,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_that_begins_on_a_busy_connection_ends_in_time() {
-        let mut idle = Idle::new(Duration::from_secs(1), false, CancellationToken::new());
+        let mut idle = WatchTimers::new(Duration::from_secs(1), false, CancellationToken::new());
         while has_budget_remaining() {
             consume_budget().await;
         }
         let occasion = tokio::time::timeout(BOOKMARK, std::future::poll_fn(|cx| idle.poll(cx))).await;
-        assert!(matches!(occasion, Ok(Occasion::End)));
+        assert!(matches!(occasion, Ok(Wakeup::End)));
     }
 
     #[test]
     fn least_lifetimes() {
-        assert_eq!([Duration::ZERO, Duration::MAX].map(least_lifetime), [LONGEST; 2]);
+        assert_eq!([Duration::ZERO, Duration::MAX].map(least_lifetime), [MAX_TIMEOUT; 2]);
         assert_eq!(least_lifetime(BOOKMARK), BOOKMARK);
     }
 }

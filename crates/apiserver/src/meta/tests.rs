@@ -6,13 +6,13 @@ fn at(second: i64) -> Timestamp {
 
 #[test]
 fn uids_are_random_and_of_version_4() {
-    struct Ones;
-    impl Entropy for Ones {
+    struct FixedEntropy;
+    impl Entropy for FixedEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(0xff);
         }
     }
-    assert_eq!(uid(&Ones), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+    assert_eq!(uid(&FixedEntropy), "ffffffff-ffff-4fff-bfff-ffffffffffff");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn graceful_deletion() {
     let pod_grace: Grace = |_, asked| asked.unwrap_or(30);
     let mut object = json!({"metadata": {"name": "p", "generation": 1}});
     let mut options = DeleteOptions::default();
-    assert_eq!(before_delete(&mut object, &mut options, at(100), Some(pod_grace)), Graceful::Update);
+    assert_eq!(before_delete(&mut object, &mut options, at(100), Some(pod_grace)), GracefulDeletion::Update);
     assert_eq!(object["metadata"]["deletionTimestamp"], "1970-01-01T00:02:10Z");
     assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 30);
     assert_eq!(object["metadata"]["generation"], 2);
@@ -58,17 +58,20 @@ fn graceful_deletion() {
     for asked in [None, Some(30), Some(60)] {
         let mut options = DeleteOptions { grace_period_seconds: asked, ..DeleteOptions::default() };
         let before = object.clone();
-        assert_eq!(before_delete(&mut object, &mut options, at(105), Some(pod_grace)), Graceful::Pending);
+        assert_eq!(
+            before_delete(&mut object, &mut options, at(105), Some(pod_grace)),
+            GracefulDeletion::Pending
+        );
         assert_eq!(object, before);
     }
     // A shorter period counts from the start of the deletion.
     let mut options = DeleteOptions { grace_period_seconds: Some(10), ..DeleteOptions::default() };
-    assert_eq!(before_delete(&mut object, &mut options, at(105), Some(pod_grace)), Graceful::Update);
+    assert_eq!(before_delete(&mut object, &mut options, at(105), Some(pod_grace)), GracefulDeletion::Update);
     assert_eq!(object["metadata"]["deletionTimestamp"], "1970-01-01T00:01:50Z");
     assert_eq!(object["metadata"]["deletionGracePeriodSeconds"], 10);
     // A kind without graceful deletion.
     let mut object = json!({"metadata": {"name": "c"}});
-    assert_eq!(before_delete(&mut object, &mut options, at(105), None), Graceful::No);
+    assert_eq!(before_delete(&mut object, &mut options, at(105), None), GracefulDeletion::No);
     assert_eq!(object, json!({"metadata": {"name": "c"}}));
 }
 
@@ -79,7 +82,10 @@ fn a_grace_may_be_of_any_length() {
     let far = "2262-04-11T23:48:56Z";
     for (asked, end) in [(i64::MAX, far), (i64::MAX - 1, far), (1 << 40, far), (30, "1970-01-01T00:02:10Z")] {
         let mut options = DeleteOptions { grace_period_seconds: Some(asked), ..DeleteOptions::default() };
-        assert_eq!(before_delete(&mut object, &mut options, at(100), Some(pod_grace)), Graceful::Update);
+        assert_eq!(
+            before_delete(&mut object, &mut options, at(100), Some(pod_grace)),
+            GracefulDeletion::Update
+        );
         assert_eq!(object["metadata"]["deletionTimestamp"], end);
         assert_eq!(object["metadata"]["deletionGracePeriodSeconds"].as_i64(), Some(asked));
     }

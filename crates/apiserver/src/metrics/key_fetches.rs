@@ -10,10 +10,10 @@ use super::reloads::hash;
 
 /// The fetch results of one issuer.
 #[derive(Default)]
-pub struct KeyFetches(Mutex<Last>);
+pub struct KeyFetches(Mutex<LastFetch>);
 
 #[derive(Default)]
-struct Last {
+struct LastFetch {
     /// The hash of the key set.
     keys: Option<String>,
     success: Option<Timestamp>,
@@ -21,7 +21,7 @@ struct Last {
 }
 
 impl KeyFetches {
-    fn last(&self) -> MutexGuard<'_, Last> {
+    fn last(&self) -> MutexGuard<'_, LastFetch> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -35,7 +35,7 @@ pub use self::pod_security::PodSecurity;
 pub use self::reloads::Reloads;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
-pub use self::waits::{Wait, Waiting, latencies, with_waits};
+pub use self::waits::{Wait, WaitTimer, latencies, with_waits};
 
 pub(crate) type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
@@ -48,7 +48,7 @@ const WATCH_LISTS: [f64; 17] =
 const RULES: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// A health check's last result, and its numbers of successes and failures.
-type Checked = (bool, u64, u64);
+type CheckResults = (bool, u64, u64);
 
 /// All metrics of the server.
 pub struct Metrics {
@@ -76,7 +76,7 @@ pub struct Metrics {
     pub authentication_config: Reloads,
     pub authorization_config: Reloads,
     /// Health check results, by endpoint and check.
-    checks: Mutex<BTreeMap<(String, String), Checked>>,
+    checks: Mutex<BTreeMap<(String, String), CheckResults>>,
 }
 
 /// Registers a counter for each value of the `result` label.

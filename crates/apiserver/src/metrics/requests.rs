@@ -1,4 +1,5 @@
-//! The series of request metrics: counts, durations and response sizes. `server::request_metrics` records them.
+//! The series of request metrics: counts, durations and response sizes. `server::request_metrics` records
+//! them.
 
 use std::{
     collections::HashMap,
@@ -23,11 +24,11 @@ const SLI_SECONDS: &[f64] = SECONDS.split_at(2).1;
 const SIZES: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
 /// Limit on series with resource labels, since an extension server may accept any resource name.
-const MOST: usize = 16_384;
+const MAX_SERIES: usize = 16_384;
 
 /// The label values of a request.
 #[derive(Clone, Copy, Default, Hash)]
-pub(crate) struct Sort<'a> {
+pub(crate) struct RequestLabels<'a> {
     pub(crate) code: u16,
     pub(crate) verb: &'static str,
     pub(crate) dry_run: bool,
@@ -112,11 +113,11 @@ impl Requests {
         this
     }
 
-    pub(crate) fn find(&self, sort: &Sort<'_>) -> Option<Arc<Counters>> {
+    pub(crate) fn find(&self, sort: &RequestLabels<'_>) -> Option<Arc<Counters>> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).get(&self.hasher.hash_one(sort)).cloned()
     }
 
-    pub(crate) fn add(&self, sort: Sort<'_>) -> Arc<Counters> {
+    pub(crate) fn add(&self, sort: RequestLabels<'_>) -> Arc<Counters> {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let make = || {
             let fewer = sort.labels(&["code", "dry_run"]);
@@ -133,7 +134,7 @@ impl Requests {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.requests.count() >= MOST
+        self.requests.count() >= MAX_SERIES
     }
 
     pub fn retain(&self, stays: &dyn Fn(&Labels) -> bool) {
@@ -146,7 +147,7 @@ impl Requests {
     }
 }
 
-impl<'a> Sort<'a> {
+impl<'a> RequestLabels<'a> {
     pub(crate) fn labels(&self, without: &[&str]) -> Labels {
         let all = [
             ("code", &*self.code.to_string()),

@@ -20,10 +20,10 @@ pub struct StoreTimes {
     requests: Series<Counter>,
     errors: Series<Counter>,
     /// Keyed by hash, so that an operation allocates no labels.
-    known: Arc<RwLock<HashMap<u64, Arc<Known>>>>,
+    known: Arc<RwLock<HashMap<u64, Arc<OperationSeries>>>>,
 }
 
-struct Known {
+struct OperationSeries {
     of: (&'static str, Box<str>, Box<str>),
     durations: Histogram,
     requests: Counter,
@@ -54,7 +54,7 @@ impl StoreTimes {
         }
     }
 
-    fn known(&self, operation: &'static str, resource: &Resource) -> Arc<Known> {
+    fn known(&self, operation: &'static str, resource: &Resource) -> Arc<OperationSeries> {
         let of = (operation, &*resource.group, &*resource.plural);
         let mut hasher = DefaultHasher::new();
         of.hash(&mut hasher);
@@ -71,7 +71,7 @@ impl StoreTimes {
         ];
         // Lock first, so that no series is cached after `retain` has removed it.
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let known = Arc::new(Known {
+        let known = Arc::new(OperationSeries {
             of: (operation, of.1.into(), of.2.into()),
             durations: self.durations.of(&labels),
             requests: self.requests.of(&labels),

@@ -27,20 +27,20 @@ const NAMES: [&str; 6] =
 const SLOW: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Default)]
-struct Waited {
+struct WaitTotals {
     totals: [Duration; NAMES.len()],
     /// When the last wait ended.
     until: Option<Instant>,
 }
 
 tokio::task_local! {
-    static WAITED: RefCell<Waited>;
+    static WAITED: RefCell<WaitTotals>;
 }
 
 /// Runs a request. Also returns its wait for what the cluster administrator configured: queues and admission
 /// webhooks. Waits in spawned tasks are not counted.
 pub async fn with_waits<T>(request: impl Future<Output = T>) -> (T, Duration) {
-    let excused = |waited: &RefCell<Waited>| {
+    let excused = |waited: &RefCell<WaitTotals>| {
         let waits = [Wait::Queue, Wait::MutatingWebhook, Wait::ValidatingWebhook];
         waits.into_iter().map(|wait| waited.borrow().totals[wait as usize]).sum()
     };
@@ -64,21 +64,21 @@ pub fn latencies(total: Duration) -> Vec<(String, String)> {
 pub(super) fn has_waited(wait: Wait, began: Instant, now: Instant) {
     // There is no request scope if the client has disconnected.
     let _ = WAITED.try_with(|waited| {
-        let Waited { totals, until } = &mut *waited.borrow_mut();
+        let WaitTotals { totals, until } = &mut *waited.borrow_mut();
         totals[wait as usize] += now - until.replace(now).map_or(began, |until| until.max(began));
     });
 }
 
 /// Records a wait that lasts until it is dropped.
-pub struct Waiting(Wait, Instant);
+pub struct WaitTimer(Wait, Instant);
 
-impl Waiting {
+impl WaitTimer {
     pub fn begin(wait: Wait) -> Self {
         Self(wait, Instant::now())
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitTimer {
     fn drop(&mut self) {
         has_waited(self.0, self.1, Instant::now());
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     async fn wait(seconds: u64) {
-        let _waiting = Waiting::begin(Wait::ValidatingWebhook);
+        let _waiting = WaitTimer::begin(Wait::ValidatingWebhook);
         sleep(Duration::from_secs(seconds)).await;
     }
 

@@ -35,7 +35,7 @@ impl Call<'_> {
 }
 
 /// A webhook call in progress. It is recorded on drop, so a call that outlasts its request is counted too.
-pub struct Calling<'a> {
+pub struct CallTimer<'a> {
     all: &'a Webhooks,
     pub call: Call<'a>,
     began: Instant,
@@ -43,7 +43,7 @@ pub struct Calling<'a> {
     code: u16,
 }
 
-impl Calling<'_> {
+impl CallTimer<'_> {
     /// Records the result, with its HTTP status (0 for an internal error).
     pub fn end(mut self, rejected: bool, code: u16) {
         self.rejected = rejected;
@@ -51,7 +51,7 @@ impl Calling<'_> {
     }
 }
 
-impl Drop for Calling<'_> {
+impl Drop for CallTimer<'_> {
     fn drop(&mut self) {
         let rejected = ("rejected", self.rejected.to_string());
         let code = ("code", self.code.min(HIGHEST_CODE).to_string());
@@ -124,8 +124,8 @@ impl Webhooks {
     }
 
     /// Starts recording a call. If it never ends, it counts as failed, and as rejected unless it `may_fail`.
-    pub fn calling<'a>(&'a self, call: Call<'a>, may_fail: bool) -> Calling<'a> {
-        Calling { all: self, call, began: Instant::now(), rejected: !may_fail, code: 503 }
+    pub fn calling<'a>(&'a self, call: Call<'a>, may_fail: bool) -> CallTimer<'a> {
+        CallTimer { all: self, call, began: Instant::now(), rejected: !may_fail, code: 503 }
     }
 
     /// Records that a webhook caused a request to be rejected. `error` is `calling_webhook_error`,

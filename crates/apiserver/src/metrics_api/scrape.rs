@@ -20,19 +20,19 @@ use crate::proxy::{Backend, Route, location};
 use crate::response;
 use crate::state::{
     ApiServer,
-    kubelet_stats::{Last, Scraped, Scrapes, Summary},
+    kubelet_stats::{ScrapeCache, ScrapeResult, Scrapes, Summary},
 };
 
 /// How long a result is cached, including a failure.
-const GOOD: Duration = Duration::from_secs(15);
+const CACHE_TTL: Duration = Duration::from_secs(15);
 /// Timeout for one scrape.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many kubelets are scraped concurrently.
-const AT_ONCE: usize = 32;
-const LARGEST: usize = 16 << 20;
+const MAX_CONCURRENT_SCRAPES: usize = 32;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 
-fn lock(last: &Last) -> MutexGuard<'_, BTreeMap<String, Scraped>> {
+fn lock(last: &ScrapeCache) -> MutexGuard<'_, BTreeMap<String, ScrapeResult>> {
     last.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -90,7 +90,7 @@ fn stored(server: &ApiServer, plural: &str, namespace: &str, named: Option<&str>
 /// The summaries of these nodes, in order; `None` where the scrape failed.
 async fn summaries(server: &ApiServer, nodes: &[Value]) -> Vec<Option<Arc<Summary>>> {
     let mut found = Vec::with_capacity(nodes.len());
-    for some in nodes.chunks(AT_ONCE) {
+    for some in nodes.chunks(MAX_CONCURRENT_SCRAPES) {
         found.extend(join_all(some.iter().map(|node| summary(server, node).boxed())).await);
     }
     found
@@ -99,7 +99,7 @@ async fn summaries(server: &ApiServer, nodes: &[Value]) -> Vec<Option<Arc<Summar
 async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
     let name = node["metadata"]["name"].as_str().unwrap_or_default();
     let Scrapes { last, flights } = &server.scrapes;
-    if let Some(scraped) = lock(last).get(name).filter(|scraped| scraped.at.elapsed() < GOOD) {
+    if let Some(scraped) = lock(last).get(name).filter(|scraped| scraped.at.elapsed() < CACHE_TTL) {
         return scraped.summary.clone();
     }
     let settings = &server.settings;
@@ -110,12 +110,12 @@ async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
 
 /// Scrapes a node's kubelet, and caches the result.
 async fn scrape(
-    last: Arc<Last>,
+    last: Arc<ScrapeCache>,
     name: String,
     kubelets: Backend,
     at: Result<(String, u16), Status>,
 ) -> Option<Arc<Summary>> {
-    let asked = timeout(PATIENCE, ask(&kubelets, at)).await;
+    let asked = timeout(SCRAPE_TIMEOUT, ask(&kubelets, at)).await;
     let summary = match asked.unwrap_or_else(|_| Err("the request timed out".into())) {
         Ok(summary) => Some(Arc::new(summary)),
         Err(why) => {
@@ -123,7 +123,7 @@ async fn scrape(
             None
         }
     };
-    lock(&last).insert(name, Scraped { at: Instant::now(), summary: summary.clone() });
+    lock(&last).insert(name, ScrapeResult { at: Instant::now(), summary: summary.clone() });
     summary
 }
 
@@ -134,7 +134,8 @@ async fn ask(kubelets: &Backend, at: Result<(String, u16), Status>) -> Result<Su
     let request = request.map_err(|e| e.to_string())?;
     let answer = kubelets.forward(&route, request).await.map_err(|status| status.message)?;
     let code = answer.status();
-    let text = response::read(answer.into_body(), LARGEST).await.map_err(|status| status.message)?;
+    let text =
+        response::read(answer.into_body(), MAX_RESPONSE_BYTES).await.map_err(|status| status.message)?;
     if !code.is_success() {
         return Err(format!("{code}: {}", String::from_utf8_lossy(&text).trim()));
     }

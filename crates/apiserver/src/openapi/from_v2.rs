@@ -65,10 +65,10 @@ pub fn size_of_bodies(item: &Value) -> u64 {
 
 fn repeated<'a>(bodies: impl Iterator<Item = &'a Value>, media_types: &Value) -> u64 {
     /// The fixed overhead around a schema, however small it is.
-    const AROUND: u64 = 64;
+    const SCHEMA_OVERHEAD: u64 = 64;
     let size = |value: &Value| value.to_string().len() as u64;
     let (times, names) = (media_types.as_array().map_or(0, |all| all.len() as u64), size(media_types));
-    bodies.filter_map(|body| body.get("schema")).map(|of| times * (size(of) + AROUND) + names).sum()
+    bodies.filter_map(|body| body.get("schema")).map(|of| times * (size(of) + SCHEMA_OVERHEAD) + names).sum()
 }
 
 /// Keeps these fields and the extensions. Other v2 fields, such as `schemes`, would make the document

@@ -4,10 +4,10 @@
 //! A document is generated on request from `api::schema()` and k8s-openapi's descriptions, directly in
 //! compressed form, and a few are cached. [`v2`] is the older single document, for kubectl up to 1.27.
 
-mod custom;
+mod custom_resources;
 mod from_v2;
+mod non_resource_paths;
 mod operations;
-mod others;
 mod parameters;
 mod paths;
 mod schemas;
@@ -35,10 +35,10 @@ use crate::response;
 use crate::state::{ApiServer, openapi_cache::Documents};
 
 /// The cache size in compressed bytes: enough for the core group and two or three others.
-const KEPT: usize = 512 << 10;
+const CACHE_BYTES: usize = 512 << 10;
 
 /// Maximum size in bytes of an extension server's operation bodies after conversion to v3.
-const MOST_OF_BODIES: u64 = 64 << 20;
+const MAX_BODIES_BYTES: u64 = 64 << 20;
 
 /// The version in the documents: upstream's emulated version.
 const VERSION: &str = apimachinery::version::RELEASE;
@@ -46,7 +46,7 @@ const VERSION: &str = apimachinery::version::RELEASE;
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
 /// The custom resources that are served.
-type Added<'a> = &'a [Arc<Resource>];
+type CustomResources<'a> = &'a [Arc<Resource>];
 
 /// `api/v1`, `apis/apps/v1`
 fn path_of(resource: &Resource) -> String {
@@ -68,7 +68,7 @@ impl Documents {
     }
 
     /// The resources of a document, by its path.
-    fn resources(&self, path: &str, added: Added<'_>) -> Vec<ResourceRef> {
+    fn resources(&self, path: &str, added: CustomResources<'_>) -> Vec<ResourceRef> {
         let own: Vec<ResourceRef> =
             self.served.iter().filter(|r| path_of(r) == path).map(ResourceRef::from).collect();
         if !own.is_empty() {
@@ -80,7 +80,7 @@ impl Documents {
 
     /// A document's content hash, computed without generating it. The contents depend only on the tables,
     /// this code and, for custom resources, the CRDs.
-    fn hash(&self, path: &str, added: Added<'_>) -> String {
+    fn hash(&self, path: &str, added: CustomResources<'_>) -> String {
         self.hash_of(path, added.iter().filter(|r| path_of(r) == path))
     }
 
@@ -91,9 +91,9 @@ impl Documents {
             hash.update(include_str!("schemas.rs"));
             hash.update(include_str!("enums.txt"));
             for source in [
-                include_str!("custom.rs"),
+                include_str!("custom_resources.rs"),
                 include_str!("operations.rs"),
-                include_str!("others.rs"),
+                include_str!("non_resource_paths.rs"),
                 include_str!("parameters.rs"),
                 include_str!("paths.rs"),
                 include_str!("v3_protobuf.rs"),
@@ -119,8 +119,8 @@ impl Documents {
         hex(&hash.finalize())
     }
 
-    fn index(&self, added: Added<'_>) -> Value {
-        let others = others::all(&self.served).into_iter().map(|(path, _)| path);
+    fn index(&self, added: CustomResources<'_>) -> Value {
+        let others = non_resource_paths::all(&self.served).into_iter().map(|(path, _)| path);
         let mut all: Vec<String> = self.served.iter().map(path_of).chain(others).collect();
         let mut custom: BTreeMap<String, Vec<Arc<Resource>>> = BTreeMap::new();
         for resource in added {
@@ -139,7 +139,7 @@ impl Documents {
     }
 
     /// The document in gzip.
-    fn get(&self, path: &str, added: Added<'_>, protobuf: bool) -> io::Result<Option<Bytes>> {
+    fn get(&self, path: &str, added: CustomResources<'_>, protobuf: bool) -> io::Result<Option<Bytes>> {
         let resources = self.resources(path, added);
         // CRDs can change under the same path.
         let key = match resources.first() {
@@ -151,7 +151,10 @@ impl Documents {
             return Ok(Some(found.clone()));
         }
         let resources: Vec<&Resource> = resources.iter().map(|resource| &**resource).collect();
-        let other = others::all(&self.served).into_iter().find(|(p, _)| p == path).map(|(_, other)| other);
+        let other = non_resource_paths::all(&self.served)
+            .into_iter()
+            .find(|(p, _)| p == path)
+            .map(|(_, other)| other);
         let made: Bytes = match (resources.is_empty(), other) {
             (false, _) => {
                 write(paths::all(&resources), &resources, &[], std::iter::empty(), protobuf)?.into()
@@ -165,7 +168,7 @@ impl Documents {
         };
         let mut kept = lock();
         kept.push(((key, protobuf), made.clone()));
-        while kept.len() > 1 && kept.iter().map(|(_, b)| b.len()).sum::<usize>() > KEPT {
+        while kept.len() > 1 && kept.iter().map(|(_, b)| b.len()).sum::<usize>() > CACHE_BYTES {
             kept.remove(0);
         }
         Ok(Some(made))
@@ -184,7 +187,7 @@ fn of_older(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
 }
 
 fn converted(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
-    if older.paths.values().map(from_v2::size_of_bodies).sum::<u64>() > MOST_OF_BODIES {
+    if older.paths.values().map(from_v2::size_of_bodies).sum::<u64>() > MAX_BODIES_BYTES {
         return Err(io::Error::other("too many bodies in too many media types"));
     }
     let paths = older.paths.iter().map(|(path, item)| (path.to_string(), from_v2::path(item)));
@@ -192,8 +195,8 @@ fn converted(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
     Ok(write(paths, &[], &[], schemas, protobuf)?.into())
 }
 
-/// Writes a document: paths, and the schemas of resources, of other types and of `more`. Only one type and one path at a
-/// time are in memory as values.
+/// Writes a document: paths, and the schemas of resources, of other types and of `more`. Only one type and
+/// one path at a time are in memory as values.
 fn write(
     paths: impl Iterator<Item = (String, Value)>,
     resources: &[&Resource],
@@ -251,7 +254,7 @@ pub fn handle(
         return None;
     }
     if info.path == "/openapi/v2" {
-        return Some(v2::answer(server, request.headers()));
+        return Some(v2::respond(server, request.headers()));
     }
     let rest = info.path.strip_prefix("/openapi/v3")?;
     let path = match rest.strip_prefix('/') {

@@ -51,7 +51,7 @@ fn article(noun: &str) -> String {
 }
 
 /// The target of an operation.
-pub struct About<'a> {
+pub struct OperationTarget<'a> {
     pub resource: &'a Resource,
     /// Group, version and kind of the body.
     pub kind: (&'a str, &'a str, &'a str),
@@ -73,7 +73,7 @@ struct Kind<'a> {
     parameters: &'a [&'a str],
 }
 
-impl About<'_> {
+impl OperationTarget<'_> {
     fn operation(&self, kind: &Kind<'_>, answers: &[&str], schema: Option<&Value>) -> Value {
         let group = camel_group(&self.resource.group);
         let mut responses = Map::new();
@@ -279,7 +279,8 @@ impl About<'_> {
             self.resource.kind
         );
         let kind = Kind { verb: "connect", action: "connect", about, codes: &["200"], parameters: &[] };
-        let by_method = About { id: format!("{}{}", capital(method), self.id), body: None, ..*self };
+        let by_method =
+            OperationTarget { id: format!("{}{}", capital(method), self.id), body: None, ..*self };
         by_method.operation(&kind, &["*/*"], Some(&json!({"type": "string"})))
     }
 }

@@ -8,7 +8,7 @@ use tree::{Map, Value, json};
 
 use super::{
     camel_group, capital,
-    operations::{About, MEDIA_TYPES, content, type_name},
+    operations::{MEDIA_TYPES, OperationTarget, content, type_name},
     parameters::{self, PRETTY, hoist, in_path},
     reference, tag,
 };
@@ -55,14 +55,14 @@ fn base(r: &Resource) -> String {
 /// The name of the type of a resource's objects.
 fn object_type(r: &Resource) -> Cow<'static, str> {
     match crd::of(r) {
-        Some(_) => super::custom::name(r, &r.kind).into(),
+        Some(_) => super::custom_resources::name(r, &r.kind).into(),
         None => type_name(r.object),
     }
 }
 
 fn list_type(r: &Resource) -> Option<Cow<'static, str>> {
     match crd::of(r) {
-        Some(custom) => Some(super::custom::name(r, &custom.definition.list_kind).into()),
+        Some(custom) => Some(super::custom_resources::name(r, &custom.definition.list_kind).into()),
         None => r.list.map(type_name),
     }
 }
@@ -72,7 +72,7 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
     let base = base(r);
     let (scope, scoped) = if r.namespaced { ("/namespaces/{namespace}", "Namespaced") } else { ("", "") };
     let collection = format!("{scope}/{}", r.plural);
-    let about = |id: String| About {
+    let about = |id: String| OperationTarget {
         resource: r,
         kind: (&r.group, &r.version, &r.kind),
         body: Some(object_type(r)),
@@ -96,16 +96,20 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
         let many = about(format!("Collection{scoped}{}", r.kind));
         item.insert("delete".into(), many.delete_collection());
     }
-    out.push(format!("{base}{collection}"), item, In { namespaced: r.namespaced, ..In::default() });
+    out.push(
+        format!("{base}{collection}"),
+        item,
+        PathParameters { namespaced: r.namespaced, ..PathParameters::default() },
+    );
 
     if r.namespaced && lists {
         let item = Map::from_iter([("get".to_owned(), everywhere().list(list.as_deref()))]);
-        out.push(format!("{base}/{}", r.plural), item, In::default());
+        out.push(format!("{base}/{}", r.plural), item, PathParameters::default());
     }
 
     let mut item = Map::new();
     for (verb, method, make) in [
-        ("get", "get", (|a: &About<'_>| a.get()) as fn(&About<'_>) -> Value),
+        ("get", "get", (|a: &OperationTarget<'_>| a.get()) as fn(&OperationTarget<'_>) -> Value),
         ("update", "put", |a| a.put()),
         ("patch", "patch", |a| a.patch()),
         ("delete", "delete", |a| a.delete()),
@@ -114,7 +118,8 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
             item.insert(method.into(), make(&one()));
         }
     }
-    let named = In { namespaced: r.namespaced, named: Some(&r.kind), ..In::default() };
+    let named =
+        PathParameters { namespaced: r.namespaced, named: Some(&r.kind), ..PathParameters::default() };
     out.push(format!("{base}{collection}/{{name}}"), item, named);
     for sub in &r.subresources {
         out.subresource(&format!("{base}{collection}/{{name}}/{}", sub.name), sub, scoped);
@@ -122,12 +127,12 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
     if watches && crd::of(r).is_none() {
         let get = |operation: Value| Map::from_iter([("get".to_owned(), operation)]);
         let many = about(format!("{scoped}{}List", r.kind));
-        let place = In { namespaced: r.namespaced, ..In::default() };
+        let place = PathParameters { namespaced: r.namespaced, ..PathParameters::default() };
         out.push(format!("{base}/watch{collection}"), get(many.watch(true)), place);
         out.push(format!("{base}/watch{collection}/{{name}}"), get(one().watch(false)), named);
         if r.namespaced {
             let many = about(format!("{}ListForAllNamespaces", r.kind));
-            out.push(format!("{base}/watch/{}", r.plural), get(many.watch(true)), In::default());
+            out.push(format!("{base}/watch/{}", r.plural), get(many.watch(true)), PathParameters::default());
         }
     }
     out.paths
@@ -135,7 +140,7 @@ fn of(r: &Resource) -> Vec<(String, Value)> {
 
 /// The parameters of a path itself.
 #[derive(Clone, Copy, Default)]
-struct In<'a> {
+struct PathParameters<'a> {
     namespaced: bool,
     /// The kind of the object, if the path has a name parameter.
     named: Option<&'a str>,
@@ -151,11 +156,11 @@ struct Paths<'a> {
 }
 
 impl Paths<'_> {
-    fn push(&mut self, path: String, mut item: Map, place: In<'_>) {
+    fn push(&mut self, path: String, mut item: Map, place: PathParameters<'_>) {
         self.push_with(path, &mut item, place, tree::List::new());
     }
 
-    fn push_with(&mut self, path: String, item: &mut Map, place: In<'_>, mut more: tree::List) {
+    fn push_with(&mut self, path: String, item: &mut Map, place: PathParameters<'_>, mut more: tree::List) {
         if item.is_empty() {
             return;
         }
@@ -182,7 +187,7 @@ impl Paths<'_> {
             Some(_) => (&*r.group, &*r.version, &*r.kind),
             None => (&*sub.kind.group, &*sub.kind.version, &*sub.kind.kind),
         };
-        let about = About {
+        let about = OperationTarget {
             resource: r,
             kind,
             // The status of a custom resource takes the whole object.
@@ -193,17 +198,18 @@ impl Paths<'_> {
             id: format!("{scoped}{}{}", r.kind, capital(&sub.name)),
             subresource: &sub.name,
         };
-        let place = In { namespaced: r.namespaced, named: Some(kind.2), ..In::default() };
+        let place =
+            PathParameters { namespaced: r.namespaced, named: Some(kind.2), ..PathParameters::default() };
         if let Some(methods) = connections(&sub.name) {
-            let place = In { bytes: true, ..place };
+            let place = PathParameters { bytes: true, ..place };
             let options = || sub.object.map(parameters::fields).unwrap_or_default();
-            let item = |about: &About<'_>| -> Map {
+            let item = |about: &OperationTarget<'_>| -> Map {
                 methods.iter().map(|method| ((*method).to_owned(), about.connect(method))).collect()
             };
             self.push_with(path.to_owned(), &mut item(&about), place, options());
             if sub.name == "proxy" {
-                let about = About { id: format!("{}WithPath", about.id), ..about };
-                let place = In { rest: true, ..place };
+                let about = OperationTarget { id: format!("{}WithPath", about.id), ..about };
+                let place = PathParameters { rest: true, ..place };
                 self.push_with(format!("{path}/{{path}}"), &mut item(&about), place, options());
             }
             return;

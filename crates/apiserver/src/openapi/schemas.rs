@@ -7,7 +7,7 @@ use apimachinery::schema::{Field, ListType, Resource, Shape, Type, TypeId};
 use tree::{Map, Value, json};
 
 use super::{
-    custom::{LIST_META, OBJECT_META},
+    custom_resources::{LIST_META, OBJECT_META},
     gvk, reference,
 };
 use crate::crd;
@@ -64,12 +64,12 @@ fn scalar(shape: &Shape) -> Option<(&'static str, Value)> {
 
 /// Everything that the resources' types reach, by name.
 #[derive(Default)]
-struct Reached {
+struct ReachableTypes {
     types: BTreeSet<(String, TypeId)>,
     scalars: Vec<(&'static str, Value)>,
 }
 
-impl Reached {
+impl ReachableTypes {
     fn add(&mut self, id: TypeId) {
         let ty = &api::schema()[id];
         if self.types.insert((ty.name.to_string(), id)) {
@@ -107,7 +107,7 @@ pub fn each(
         take(name, schema)
     })?;
     // A CRD's group can give its schema the name of a built-in one. The built-in one then wins.
-    let custom = resources.iter().flat_map(|resource| super::custom::schemas(resource));
+    let custom = resources.iter().flat_map(|resource| super::custom_resources::schemas(resource));
     custom.filter(|(name, _)| !taken.contains(name)).try_for_each(|(name, schema)| take(&name, shape(schema)))
 }
 
@@ -117,7 +117,7 @@ pub fn built_in(
     types: &[&str],
     mut take: impl FnMut(&str, Value) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut reached = Reached::default();
+    let mut reached = ReachableTypes::default();
     let common: &[&str] = if resources.is_empty() { &[] } else { &COMMON };
     for resource in resources {
         if crd::of(resource).is_some() {

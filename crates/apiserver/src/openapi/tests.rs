@@ -101,7 +101,7 @@ fn few_documents_are_kept() {
         documents.get(&path_of(resource), &[], false).unwrap();
     }
     let kept = documents.kept.lock().unwrap();
-    assert!(kept.iter().map(|(_, b)| b.len()).sum::<usize>() <= KEPT && !kept.is_empty());
+    assert!(kept.iter().map(|(_, b)| b.len()).sum::<usize>() <= CACHE_BYTES && !kept.is_empty());
     drop(kept);
     assert!(documents.get("apis/none/v1", &[], true).unwrap().is_none());
 }

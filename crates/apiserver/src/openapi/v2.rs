@@ -12,19 +12,19 @@ use flate2::{Compression, write::GzEncoder};
 use http::{HeaderMap, HeaderValue, Response, header};
 use tree::{Map, Value, json};
 
-use super::{VERSION, others, paths, schemas, v2_paths};
+use super::{VERSION, non_resource_paths, paths, schemas, v2_paths};
 use crate::apiservices::openapi::Specification;
 use crate::body::Body;
 use crate::response;
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 use crate::state::ApiServer;
 
 /// The media type that clients request, which is invalid, and the one in the response.
-const ASKED: [&str; 2] = ["application/com.github.proto-openapi.spec.v2@v1.0+protobuf", PROTOBUF];
+const LEGACY_PROTOBUF: [&str; 2] = ["application/com.github.proto-openapi.spec.v2@v1.0+protobuf", PROTOBUF];
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// Responds in the first format that the client accepts.
-pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
+pub fn respond(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
     let documents = &server.openapi;
     let custom = server.catalog.all();
     // The additions of extension servers.
@@ -41,7 +41,7 @@ pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
     });
     let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let first = accept.split([',', ';']).next().unwrap_or_default().trim();
-    let protobuf = ASKED.contains(&first);
+    let protobuf = LEGACY_PROTOBUF.contains(&first);
     let media_type = if protobuf { PROTOBUF } else { "application/json" };
     let tag = format!("\"{}\"", documents.hash_of(&format!("{media_type}{}", others.sum), custom.iter()));
     let known = headers.get(header::IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
@@ -68,7 +68,7 @@ pub fn answer(server: &ApiServer, headers: &HeaderMap) -> Response<Body> {
 }
 
 fn make(
-    served: &Served,
+    served: &ServedResources,
     custom: &[Arc<Resource>],
     added: &Specification,
     protobuf: bool,
@@ -85,7 +85,7 @@ fn make(
 }
 
 fn write(
-    served: &Served,
+    served: &ServedResources,
     custom: &[Arc<Resource>],
     added: &Specification,
     protobuf: bool,
@@ -97,7 +97,8 @@ fn write(
     }
     resources.extend(custom.iter().map(|resource| &**resource));
     let resources = &*resources;
-    let others: Vec<others::Other> = others::all(served).into_iter().map(|(_, other)| other).collect();
+    let others: Vec<non_resource_paths::PathDocument> =
+        non_resource_paths::all(served).into_iter().map(|(_, other)| other).collect();
     let types: Vec<&str> = others.iter().filter_map(|other| other.answer).collect();
     let all_paths = others.into_iter().map(|other| (other.path, other.item)).chain(paths::all(resources));
     if protobuf {
@@ -128,7 +129,7 @@ fn write(
             out.write_all(&piece.0)?;
         }
         // Protobuf decoders merge a message that is sent in several pieces.
-        return schemas::each(resources, &types, super::custom::to_v2, |name, schema| {
+        return schemas::each(resources, &types, super::custom_resources::to_v2, |name, schema| {
             let mut definitions = Message::default();
             definitions.message(1, &named(name, &older(schema)));
             let mut piece = Message::default();
@@ -149,7 +150,7 @@ fn write(
     }
     out.write_all(br#"},"definitions":{"#)?;
     let mut separator = "";
-    schemas::each(resources, &types, super::custom::to_v2, |name, schema| {
+    schemas::each(resources, &types, super::custom_resources::to_v2, |name, schema| {
         write!(out, "{separator}{}:{}", Value::from(name), older(schema))?;
         separator = ",";
         Ok(())
@@ -387,7 +388,7 @@ mod tests {
     #[test]
     fn the_document_as_json() {
         let document: Value = serde_json::from_slice(
-            &make(&Served::default(), &[], &Specification::default(), false, false).unwrap(),
+            &make(&ServedResources::default(), &[], &Specification::default(), false, false).unwrap(),
         )
         .unwrap();
         assert_eq!(document["swagger"], "2.0");
@@ -396,6 +397,10 @@ mod tests {
         let patch = &document["paths"]["/api/v1/nodes/{name}"]["patch"];
         assert_eq!(patch["consumes"][0], "application/json-patch+json");
         assert!(!document.to_string().contains("#/components/"));
-        assert!(!make(&Served::default(), &[], &Specification::default(), true, true).unwrap().is_empty());
+        assert!(
+            !make(&ServedResources::default(), &[], &Specification::default(), true, true)
+                .unwrap()
+                .is_empty()
+        );
     }
 }

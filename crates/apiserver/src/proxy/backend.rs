@@ -11,12 +11,12 @@ use hyper_util::rt::TokioIo;
 use streaming::{Upgraded, splice, websocket};
 
 use crate::body::Body;
-use crate::connection::{self, Address, Way, trust::Trust, wire::Stream};
+use crate::connection::{self, Address, EgressRoute, trust::Trust, wire::Stream};
 use crate::response;
 use crate::upgrade::Upgrade;
 
 /// Size limit for a kubelet's error response.
-const LARGEST_ERROR: usize = 64 << 10;
+const MAX_ERROR_BYTES: usize = 64 << 10;
 
 /// A request's destination: the backend's address, and the path and query there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct Route {
 /// A transport to kubelets or to proxy targets.
 #[derive(Clone)]
 pub struct Backend {
-    way: Way,
+    way: EgressRoute,
     /// `None` means plain text.
     tls: Option<Arc<rustls::ClientConfig>>,
     /// The backend is a kubelet, rather than an arbitrary proxy target.
@@ -40,7 +40,7 @@ pub struct Backend {
 impl Backend {
     /// `tls` trusts the CA of the kubelets' serving certificates and presents the API server's client
     /// certificate (through a resolver, if that is rotated).
-    pub fn new(way: Way, tls: Arc<rustls::ClientConfig>) -> Self {
+    pub fn new(way: EgressRoute, tls: Arc<rustls::ClientConfig>) -> Self {
         let mut tls = Arc::unwrap_or_clone(tls);
         // A resumed session keeps its original certificates, which may have been rotated or never verified.
         tls.resumption = rustls::client::Resumption::disabled();
@@ -51,7 +51,7 @@ impl Backend {
     /// expired (KEP-1295).
     pub fn unverified(&self) -> Self {
         let tls = self.tls.as_deref().cloned().map(|mut tls| {
-            tls.dangerous().set_certificate_verifier(crate::connection::trust::any_server());
+            tls.dangerous().set_certificate_verifier(crate::connection::trust::insecure_verifier());
             Arc::new(tls)
         });
         Self { tls, ..self.clone() }
@@ -61,14 +61,14 @@ impl Backend {
     ///
     /// # Errors
     /// 500 if TLS cannot be set up.
-    pub fn proxy(way: Way, tls: bool) -> Result<Self, Status> {
-        let config = || Trust { anybody: true, ..Trust::default() }.config(&[]).map(Arc::new);
+    pub fn proxy(way: EgressRoute, tls: bool) -> Result<Self, Status> {
+        let config = || Trust { skip_verification: true, ..Trust::default() }.config(&[]).map(Arc::new);
         let tls = tls.then(config).transpose().map_err(Status::internal)?;
         Ok(Self { way, tls, kubelet: false, checked: Vec::new() })
     }
 
     /// Pins the addresses that were checked, since a second lookup may return others (CVE-2020-8562).
-    pub(crate) fn only_at(self, checked: Vec<IpAddr>) -> Self {
+    pub(crate) fn pinned_to(self, checked: Vec<IpAddr>) -> Self {
         Self { checked, ..self }
     }
 
@@ -165,7 +165,7 @@ impl Backend {
         })?;
         if !has_switched(&answer) {
             let body = answer.into_body().map_err(Into::into).boxed_unsync();
-            let body = response::read(body, LARGEST_ERROR).await.unwrap_or_default();
+            let body = response::read(body, MAX_ERROR_BYTES).await.unwrap_or_default();
             let why = streaming::upgrade_error(&body);
             return Err(Status::internal(format_args!("unable to upgrade connection: {why}")));
         }
@@ -179,7 +179,7 @@ impl Backend {
     /// Sends one request on a dedicated connection.
     async fn send(&self, route: &Route, request: Request<Body>) -> Result<Response<Incoming>, String> {
         let tls = self.tls.clone().map(|tls| (tls, route.to.host.as_str()));
-        connection::once_on(self.connect(&route.to).await?, tls, request).await
+        connection::send_once_on(self.connect(&route.to).await?, tls, request).await
     }
 
     async fn connect(&self, to: &Address) -> Result<Stream, String> {
@@ -296,7 +296,7 @@ mod tests {
         let to = Address { host: "node.invalid".into(), port: listener.local_addr().unwrap().port() };
         // Nothing listens on the first address.
         let checked = vec!["::1".parse().unwrap(), "127.0.0.1".parse().unwrap()];
-        let backend = Backend::proxy(Way::Direct, false).unwrap().only_at(checked);
+        let backend = Backend::proxy(EgressRoute::Direct, false).unwrap().pinned_to(checked);
         assert_eq!(backend.connect(&to).await.err(), None);
     }
 

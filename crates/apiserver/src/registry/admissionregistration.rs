@@ -19,7 +19,7 @@ pub fn policy(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList 
     let kind = &new["spec"]["paramKind"];
     let is_known = old.is_some_and(|old| old["spec"]["paramKind"] == *kind);
     let (path, text) = (Path::new("spec"), |field: &str| kind[field].as_str().unwrap_or_default());
-    let wanted = Wanted::of(scope, Some(kind));
+    let wanted = ParamResource::of(scope, Some(kind));
     if !kind.is_object() || is_known || wanted.is_allowed(scope, "get", "*", "*") {
         return ErrorList::new();
     }
@@ -50,7 +50,7 @@ pub fn binding(scope: &Scope<'_>, new: &Value, _: Option<&Value>) -> ErrorList {
     let policy = api::resource(GROUP, "v1", policies)
         .and_then(|policies| scope.server.storage.kept(policies, "", name));
     let kind = policy.as_ref().map(|policy| &policy["spec"]["paramKind"]);
-    let wanted = Wanted::of(scope, kind);
+    let wanted = ParamResource::of(scope, kind);
     if wanted.is_allowed(scope, verb, text("namespace"), text("name")) {
         return ErrorList::new();
     }
@@ -74,13 +74,13 @@ pub fn binding(scope: &Scope<'_>, new: &Value, _: Option<&Value>) -> ErrorList {
 }
 
 /// A `paramKind` as authorization attributes; `*` where it cannot be resolved.
-struct Wanted {
+struct ParamResource {
     group: String,
     version: String,
     resource: String,
 }
 
-impl Wanted {
+impl ParamResource {
     fn of(scope: &Scope<'_>, kind: Option<&Value>) -> Self {
         let any = || "*".to_owned();
         let text = |field: &str| kind.and_then(|kind| kind[field].as_str()).unwrap_or_default();

@@ -4,14 +4,14 @@
 use apimachinery::status::{Details, Status};
 use tree::Value;
 
-use super::{generic::Outcome, hooks, old::Old};
+use super::{existing_object::ExistingObject, generic::Outcome, hooks};
 use crate::admission_attributes::{Operation, Options};
 use crate::options::DeleteOptions;
 use crate::state::scope::Scope;
 use crate::{meta, storage, strategy};
 
 /// How many objects of a collection are deleted concurrently, so that they share one disk sync.
-pub const AT_ONCE: usize = 64;
+pub const MAX_CONCURRENT_DELETIONS: usize = 64;
 
 /// The plan for a deletion.
 pub enum Deletion {
@@ -33,7 +33,7 @@ impl Scope<'_> {
     }
 
     /// Deletes without admission, for a request that was admitted as an eviction or as the deletion of a CRD.
-    pub async fn delete_unasked(&self, options: &DeleteOptions) -> Result<(Outcome, bool), Status> {
+    pub async fn delete_without_admission(&self, options: &DeleteOptions) -> Result<(Outcome, bool), Status> {
         self.delete_if(options, false).await
     }
 
@@ -47,7 +47,7 @@ impl Scope<'_> {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 return ours.map(|last| (self.after(last, true), true)).ok_or_else(|| self.not_found());
             };
-            let Old { object: old, stored } = self.old(&kv).await?;
+            let ExistingObject { object: old, stored } = self.old(&kv).await?;
             // A new object has taken the name, and must not be deleted.
             if let Some(last) = ours.take_if(|last| meta::text(last, "uid") != meta::text(&old, "uid")) {
                 return Ok((self.after(last, true), true));
@@ -102,7 +102,7 @@ impl Scope<'_> {
             if options.dry_run {
                 return Ok((self.after(last, true), true));
             }
-            let beside = (hooks.beside_delete)(self.server, &last);
+            let beside = (hooks.extra_delete_keys)(self.server, &last);
             match self.server.storage.delete_with(self.resource, key.clone(), revision, beside).await? {
                 Ok(deleted_at) => {
                     self.gone(hooks, &last).await;
@@ -140,7 +140,7 @@ impl Scope<'_> {
         }
         let mut object = old.clone();
         let graceful = meta::before_delete(&mut object, options, now, hooks.grace);
-        if graceful == meta::Graceful::Pending {
+        if graceful == meta::GracefulDeletion::Pending {
             return Deletion::Nothing;
         }
         let policy = strategy::garbage_collection(self.resource);
@@ -149,11 +149,11 @@ impl Scope<'_> {
         }
         let held = !meta::finalizers(&object).is_empty();
         match graceful {
-            meta::Graceful::No if held => {
+            meta::GracefulDeletion::No if held => {
                 meta::mark_as_deleting(&mut object, now);
                 Deletion::Mark(object)
             }
-            meta::Graceful::No => Deletion::Remove,
+            meta::GracefulDeletion::No => Deletion::Remove,
             _ if held || options.grace_period_seconds.unwrap_or(0) > 0 => Deletion::Mark(object),
             _ => Deletion::MarkAndRemove(object),
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use etcd::{KeyValue, Watch};
 use tree::Value;
 
-use super::{hooks, old::Old, privileged, validation};
+use super::{existing_object::ExistingObject, hooks, privileged_containers, validation};
 use crate::admission::{
     self, image_policy_webhook, namespace_auto_provision, namespace_lifecycle,
     policy::conversions::Conversions,
@@ -25,12 +25,12 @@ use crate::admission_attributes::{AdmissionAttributes, Operation, Options};
 use crate::options::WriteOptions;
 use crate::state::scope::Scope;
 use crate::storage::{self, WriteCache};
-use crate::{apart, conversion, crd, meta, strategy};
+use crate::{boxed_future, conversion, crd, meta, strategy};
 
 /// How many generated names are tried before giving up (KEP-4420).
 const NAME_ATTEMPTS: usize = 8;
 /// How often a write without a deadline is retried after a conflict.
-const RACES: usize = 100;
+const MAX_CONFLICT_RETRIES: usize = 100;
 /// Name length limit in bytes, for kinds that have none. A name must fit into its own URL, and into the
 /// continue token of a list URL.
 const LONGEST_NAME: usize = 4096;
@@ -101,7 +101,7 @@ impl Scope<'_> {
         let chain = &self.server.admission;
         let era = self.server.storage.era();
         if chain.has(namespace_auto_provision::NAME) {
-            apart(|| namespace_auto_provision::provide(self, &attributes, object)).await?;
+            boxed_future(|| namespace_auto_provision::provide(self, &attributes, object)).await?;
         }
         if self.is_early(&attributes, object) && chain.has(admission::service_account::NAME) {
             let _ = tokio::time::timeout(ACCOUNT_WAIT, self.account(&attributes, object)).await;
@@ -122,8 +122,8 @@ impl Scope<'_> {
             watch.lap(admission::webhook::MUTATING, answer)?;
             chain.conclude(&attributes, object, &mut watch)?;
             if !rounds.begin_second() {
-                self.restore_spoilt_owners(object, owners);
-                return self.server.storage.knew_the_rules(era);
+                self.restore_corrupted_managed_fields(object, owners);
+                return self.server.storage.check_rules_readable(era);
             }
         }
     }
@@ -149,19 +149,19 @@ impl Scope<'_> {
         object: &Value,
         old: Option<&Value>,
         options: Options<'_>,
-    ) -> Result<admission::Charged<'_>, Status> {
+    ) -> Result<admission::QuotaGuard<'_>, Status> {
         let attributes = AdmissionAttributes {
             name: if self.name.is_empty() { meta::name(object) } else { self.name },
             ..self.attributes(operation, old, options)
         };
         let era = self.server.storage.era();
-        let conversions = admission::policy::conversions::foreseen(self, &attributes, object).await;
+        let conversions = admission::policy::conversions::prefetch(self, &attributes, object).await;
         let chain = &self.server.admission;
         let mut watch = chain.begin(admission::Step::Validate, operation);
         let images = chain.place(image_policy_webhook::NAME);
         if let Some(at) = images {
             self.view(&conversions, |view| chain.validate_with(..at, view, &attributes, object, &mut watch))?;
-            let answer = apart(|| image_policy_webhook::validate(self, &attributes, object)).await;
+            let answer = boxed_future(|| image_policy_webhook::validate(self, &attributes, object)).await;
             watch.lap(image_policy_webhook::NAME, answer)?;
         }
         let rest = images.unwrap_or(0)..;
@@ -172,14 +172,14 @@ impl Scope<'_> {
         )?;
         // Checked last, since any step above may be the first to find an object that cannot be decrypted. So
         // may the quota plugin.
-        self.server.storage.knew_the_rules(era)?;
+        self.server.storage.check_rules_readable(era)?;
         let charged =
             watch.lap(admission::resource_quota::NAME, chain.charge(self, &attributes, object).await)?;
-        self.server.storage.knew_the_rules(era).map(|()| charged)
+        self.server.storage.check_rules_readable(era).map(|()| charged)
     }
 
     /// The equivalent resources in other versions and groups.
-    pub fn equivalents(&self) -> Vec<admission::matching::Equivalent> {
+    pub fn equivalents(&self) -> Vec<admission::matching::EquivalentResource> {
         let (of, subresource) = (self.resource, self.subresource);
         if crd::of(of).is_some() {
             let all = self.server.catalog.all();
@@ -215,7 +215,7 @@ impl Scope<'_> {
             },
             kept: &|group, plural, namespace, name| storage.kept(elsewhere(group, plural)?, namespace, name),
             list: &|group, plural, namespace| {
-                elsewhere(group, plural).map(|r| storage.kept_all(r, namespace)).unwrap_or_default()
+                elsewhere(group, plural).map(|r| storage.cached_all(r, namespace)).unwrap_or_default()
             },
             pods: &|namespace| {
                 elsewhere("", "pods").map(|r| storage.read_all(r, namespace)).unwrap_or_default()
@@ -235,7 +235,7 @@ impl Scope<'_> {
             configuration: self.server.admission.configuration(),
             gates: &self.server.gates,
             judged: &self.server.metrics.pod_security,
-            policies: admission::policy::Around {
+            policies: admission::policy::PolicyContext {
                 policies: &self.server.admission.policies,
                 storage: Some(storage),
                 metrics: Some(&self.server.metrics.policies),
@@ -271,7 +271,7 @@ impl Scope<'_> {
 
     fn check_privileged(&self, object: &Value, errors: &mut field::ErrorList) {
         if !self.server.settings.allow_privileged && self.subresource != "status" {
-            privileged::check(self.resource, object, errors);
+            privileged_containers::check(self.resource, object, errors);
         }
     }
 
@@ -342,7 +342,9 @@ impl Scope<'_> {
         };
         let seen = self.server.storage.store().get(&storage::key(namespaces, "", self.namespace)?);
         let attributes = self.attributes(Operation::Create, None, options.into());
-        self.view(&Conversions::default(), |view| namespace_lifecycle::judge(view, &attributes, object))?;
+        self.view(&Conversions::default(), |view| {
+            namespace_lifecycle::check_namespace(view, &attributes, object)
+        })?;
         Ok(seen.map(|kv| (kv.key.clone(), kv.mod_revision)))
     }
 
@@ -356,7 +358,7 @@ impl Scope<'_> {
     ) -> Result<Outcome, Status> {
         let hooks = hooks(self.resource);
         if hooks.reserves {
-            for _ in 0..RACES {
+            for _ in 0..MAX_CONFLICT_RETRIES {
                 if let Some(done) =
                     self.insert_once(object.clone(), generated, options, owners, hooks).await?
                 {
@@ -440,7 +442,8 @@ impl Scope<'_> {
                 None => self.as_if_stored(object).await.map(Some),
             };
         }
-        let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &object, r)).transpose()?;
+        let beside =
+            reservation.as_ref().map(|r| (hooks.extra_write_operations)(self, &object, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let needs = !beside.create.is_empty();
         let value = self.encode(&mut object, None).await?;
@@ -452,7 +455,8 @@ impl Scope<'_> {
             // next CRD of this name.
             self.check_definition(&name)?;
             let unchanged = self.check_namespace(&object, options)?.filter(|_| careful.next().is_some());
-            let (is_last, beside) = (unchanged.is_none(), storage::Beside { unchanged, ..beside.clone() });
+            let (is_last, beside) =
+                (unchanged.is_none(), storage::ExtraOperations { unchanged, ..beside.clone() });
             match self.store((&key, 0), &mut object, value.clone(), beside, owners).await? {
                 Err(None) if !is_last => {}
                 written => break written,
@@ -497,7 +501,7 @@ impl Scope<'_> {
         owners: Owners,
     ) -> Result<(Outcome, bool), Status> {
         let key = storage::key(self.resource, self.namespace, self.name)?;
-        let (mut creations, mut second_looks) = (0..RACES, 0..1);
+        let (mut creations, mut second_looks) = (0..MAX_CONFLICT_RETRIES, 0..1);
         for _ in 0..self.races() {
             let Some(kv) = self.server.storage.store().get(&key) else {
                 let creates = owners == Owners::Given || strategy::allow_create_on_update(self.resource);
@@ -516,7 +520,7 @@ impl Scope<'_> {
             };
             let old = self.old(&kv).await?;
             let new = match owners == Owners::Given && crd::needs_webhook(self.resource) {
-                true => apart(|| self.apply_converting(&old.object, change)).await?,
+                true => boxed_future(|| self.apply_converting(&old.object, change)).await?,
                 false => change(Some(&old.object))?,
             };
             let is_overtaken = || {
@@ -537,7 +541,7 @@ impl Scope<'_> {
     /// The limit on retries after conflicts. Only one of many concurrent writes wins each round, so a
     /// client's write retries until its deadline.
     pub(super) fn races(&self) -> usize {
-        if self.deadline.is_some() { usize::MAX } else { RACES }
+        if self.deadline.is_some() { usize::MAX } else { MAX_CONFLICT_RETRIES }
     }
 
     /// Updates an object on the server's own behalf, as for a binding or a disruption budget. Strategy and
@@ -558,7 +562,7 @@ impl Scope<'_> {
         &self,
         key: &Bytes,
         kv: &Arc<KeyValue>,
-        Old { object: old, stored }: Old,
+        ExistingObject { object: old, stored }: ExistingObject,
         mut new: Value,
         options: &WriteOptions,
         owners: Owners,
@@ -586,7 +590,7 @@ impl Scope<'_> {
         self.deduplicate_owners(&mut new, false);
         // Before the strategy runs, as in a create.
         if owners == Owners::Recorded && crd::needs_webhook(self.resource) {
-            new = apart(|| self.manage_converting(&old, new, options)).await;
+            new = boxed_future(|| self.manage_converting(&old, new, options)).await;
         } else if owners == Owners::Recorded {
             self.manage_fields(Some(&old), &mut new, options);
         }
@@ -623,7 +627,7 @@ impl Scope<'_> {
         let _charged = self.check(Operation::Update, &new, Some(&old), options.into()).await?;
         if meta::deletes_itself(&new, &old) && (hooks.may_delete_on_update)(&new) {
             if !options.dry_run {
-                let beside = (hooks.beside_delete)(self.server, &old);
+                let beside = (hooks.extra_delete_keys)(self.server, &old);
                 match self
                     .server
                     .storage
@@ -656,7 +660,8 @@ impl Scope<'_> {
                 None => Ok(None),
             };
         }
-        let beside = reservation.as_ref().map(|r| (hooks.beside_write)(self, &new, r)).transpose()?;
+        let beside =
+            reservation.as_ref().map(|r| (hooks.extra_write_operations)(self, &new, r)).transpose()?;
         let beside = beside.unwrap_or_default();
         let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
         match written {
@@ -678,7 +683,7 @@ impl Scope<'_> {
         (key, revision): (&Bytes, i64),
         object: &mut Value,
         mut value: Bytes,
-        beside: storage::Beside,
+        beside: storage::ExtraOperations,
         owners: Owners,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
         let storage = &self.server.storage;
@@ -729,7 +734,7 @@ impl Scope<'_> {
     async fn encode(
         &self,
         object: &mut Value,
-        replaced: Option<storage::Replaced<'_>>,
+        replaced: Option<storage::ReplacedRevision<'_>>,
     ) -> Result<bytes::Bytes, Status> {
         let value = self.server.encode(self.resource, object, replaced).await?;
         storage::check_readable(self.resource, object, value.len()).map(|()| value)

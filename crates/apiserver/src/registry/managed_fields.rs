@@ -15,7 +15,7 @@ use apimachinery::{
 use tree::Value;
 
 use crate::options::WriteOptions;
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 use crate::state::scope::Scope;
 use crate::{conversion, crd, meta, scale};
 
@@ -70,7 +70,7 @@ pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
 /// Resolves a version that managed fields may refer to: a built-in one that is served, or any version of the
 /// CRD.
 fn version<'a>(
-    served: &Served,
+    served: &ServedResources,
     resource: &Resource,
     api_version: &'a str,
 ) -> Option<(TypeId, (&'a str, &'a str))> {
@@ -85,7 +85,7 @@ fn version<'a>(
 }
 
 /// The path of the replicas in such a version: see [`owners_of_scale::Place`].
-fn place<'a>(served: &Served, resource: &'a Resource, api_version: &str) -> Option<Vec<&'a str>> {
+fn place<'a>(served: &ServedResources, resource: &'a Resource, api_version: &str) -> Option<Vec<&'a str>> {
     let (_, (_, name)) = version(served, resource, api_version)?;
     let Some(custom) = crd::of(resource) else { return Some(owners_of_scale::REPLICAS.to_vec()) };
     let paths = custom.definition.compiled(custom.definition.position(name)?).scale.as_ref();
@@ -104,7 +104,7 @@ fn convert(scope: &Scope<'_>, object: &Value, from: &str, to: &str) -> Option<(T
 }
 
 /// The result of [`Scope::apply_to`].
-pub struct AppliedTo {
+pub struct ApplyResult {
     /// In normal form, with managed fields and without defaults.
     pub object: Value,
     /// Whether anything but the managed fields has changed.
@@ -137,7 +137,7 @@ impl Scope<'_> {
 
     /// Restores the managed fields from `before` if admission has corrupted them. Webhooks that predate
     /// managed fields drop parts of them.
-    pub(super) fn restore_spoilt_owners(&self, object: &mut Value, before: Value) {
+    pub(super) fn restore_corrupted_managed_fields(&self, object: &mut Value, before: Value) {
         let now = &object["metadata"]["managedFields"];
         if !now.is(&before)
             && let Err(why) = apimachinery::managed_fields::decode(Some(now))
@@ -160,7 +160,7 @@ impl Scope<'_> {
         config: &Value,
         earlier: Option<&Configured>,
         options: &WriteOptions,
-    ) -> Result<AppliedTo, Status> {
+    ) -> Result<ApplyResult, Status> {
         let applied = self.with_writer(options, |writer| {
             writer.apply_after(live, config, &self.resource.kind, options.force, earlier)
         });
@@ -172,7 +172,7 @@ impl Scope<'_> {
         if managed.is_some() {
             meta::set(&mut object, "managedFields", managed);
         }
-        Ok(AppliedTo { object, changed, configured })
+        Ok(ApplyResult { object, changed, configured })
     }
 
     /// Applies a Scale configuration to a workload.

@@ -1,8 +1,8 @@
 //! The write path, and the kind-specific rules that need storage (upstream's `pkg/registry`).
 //!
-//! [`generic`] has what all kinds share, and [`crate::conversion`] converts between versions. [`hooks`] is the
-//! single table of kind-specific behavior, with one folder per group and one file per kind. Rules that need
-//! no storage are in crate `kinds`.
+//! [`generic`] has what all kinds share, and [`crate::conversion`] converts between versions. [`hooks`] is
+//! the single table of kind-specific behavior, with one folder per group and one file per kind. Rules that
+//! need no storage are in crate `kinds`.
 
 mod admissionregistration;
 pub mod authentication;
@@ -12,12 +12,12 @@ pub mod core;
 pub mod definition;
 pub mod deletion;
 pub(crate) mod deprecation;
+mod existing_object;
 pub mod generic;
 pub mod managed_fields;
 pub mod noop_apply;
-mod old;
 pub mod owners_versions;
-mod privileged;
+mod privileged_containers;
 pub mod resource;
 pub mod validate_meta;
 mod validation;
@@ -34,7 +34,7 @@ use self::{deletion::Deletion, generic::Outcome};
 use crate::allocator::Reservation;
 use crate::options::{DeleteOptions, WriteOptions};
 use crate::state::{ApiServer, scope::Scope};
-use crate::storage::Beside;
+use crate::storage::ExtraOperations;
 
 /// The kind-specific steps of the write path.
 pub struct Hooks {
@@ -46,15 +46,15 @@ pub struct Hooks {
     /// Whether `begin_write` may return a reservation.
     pub reserves: bool,
     /// The operations for a reservation, which are written atomically with the object.
-    pub beside_write: BesideWrite,
+    pub extra_write_operations: ExtraWriteOperations,
     /// The keys that are deleted together with the object.
-    pub beside_delete: fn(&ApiServer, &Value) -> Vec<Bytes>,
+    pub extra_delete_keys: fn(&ApiServer, &Value) -> Vec<Bytes>,
     /// Validation that depends on other objects, called with `(scope, new, old)`.
     pub faults: Faults,
     /// If this returns false, an update that removes the last finalizer does not delete the object.
     pub may_delete_on_update: fn(&Value) -> bool,
     /// Whether the result of an update may depend on other objects, the user's permissions, or the time.
-    pub looks_around: bool,
+    pub has_external_inputs: bool,
     /// Runs after the object is removed, and before the response. Its failure does not fail the deletion.
     pub after_delete: Option<AfterDelete>,
     /// A kind-specific deletion plan. If it returns `None`, the generic plan is used.
@@ -66,18 +66,18 @@ pub struct Hooks {
 type PlanDeletion = fn(&Value, &DeleteOptions, Timestamp) -> Option<Deletion>;
 type AfterDelete = for<'a> fn(Scope<'a>, &Value) -> BoxFuture<'a, ()>;
 type BeginWrite = fn(&Scope<'_>, &mut Value, Option<&Value>, bool) -> Result<Option<Reservation>, Status>;
-type BesideWrite = fn(&Scope<'_>, &Value, &Reservation) -> Result<Beside, Status>;
+type ExtraWriteOperations = fn(&Scope<'_>, &Value, &Reservation) -> Result<ExtraOperations, Status>;
 type Faults = fn(&Scope<'_>, &Value, Option<&Value>) -> ErrorList;
 
 const NONE: Hooks = Hooks {
     fill_old: |_, _| {},
     begin_write: None,
     reserves: false,
-    beside_write: |_, _, _| Ok(Beside::default()),
-    beside_delete: |_, _| Vec::new(),
+    extra_write_operations: |_, _, _| Ok(ExtraOperations::default()),
+    extra_delete_keys: |_, _| Vec::new(),
     faults: |_, _, _| ErrorList::new(),
     may_delete_on_update: |_| true,
-    looks_around: false,
+    has_external_inputs: false,
     after_delete: None,
     deletion: None,
     grace: None,
@@ -88,10 +88,10 @@ static SERVICES: Hooks = Hooks {
     fill_old: |server, service| server.allocators.fill_old(service),
     begin_write: Some(core::service_hooks::begin_write),
     reserves: true,
-    beside_write: core::service_hooks::beside_write,
-    beside_delete: core::service_hooks::beside_delete,
+    extra_write_operations: core::service_hooks::extra_write_operations,
+    extra_delete_keys: core::service_hooks::extra_delete_keys,
     after_delete: Some(core::service_hooks::after_delete),
-    looks_around: true,
+    has_external_inputs: true,
     ..NONE
 };
 static NAMESPACES: Hooks = Hooks {
@@ -101,20 +101,22 @@ static NAMESPACES: Hooks = Hooks {
 };
 static PODS: Hooks = Hooks { grace: Some(core::pod::grace), ..NONE };
 static ROLES: Hooks =
-    Hooks { begin_write: Some(authorization::escalation::role), looks_around: true, ..NONE };
+    Hooks { begin_write: Some(authorization::escalation::role), has_external_inputs: true, ..NONE };
 static ROLE_BINDINGS: Hooks =
-    Hooks { begin_write: Some(authorization::escalation::binding), looks_around: true, ..NONE };
+    Hooks { begin_write: Some(authorization::escalation::binding), has_external_inputs: true, ..NONE };
 static CERTIFICATE_REQUESTS: Hooks =
-    Hooks { begin_write: Some(certificates::begin_write), looks_around: true, ..NONE };
-static POD_CERTIFICATE_REQUESTS: Hooks = Hooks { faults: certificates::answer, looks_around: true, ..NONE };
-static POLICIES: Hooks = Hooks { faults: admissionregistration::policy, looks_around: true, ..NONE };
-static POLICY_BINDINGS: Hooks = Hooks { faults: admissionregistration::binding, looks_around: true, ..NONE };
-static CLAIMS: Hooks = Hooks { faults: resource::faults, looks_around: true, ..NONE };
+    Hooks { begin_write: Some(certificates::begin_write), has_external_inputs: true, ..NONE };
+static POD_CERTIFICATE_REQUESTS: Hooks =
+    Hooks { faults: certificates::answer, has_external_inputs: true, ..NONE };
+static POLICIES: Hooks = Hooks { faults: admissionregistration::policy, has_external_inputs: true, ..NONE };
+static POLICY_BINDINGS: Hooks =
+    Hooks { faults: admissionregistration::binding, has_external_inputs: true, ..NONE };
+static CLAIMS: Hooks = Hooks { faults: resource::validate, has_external_inputs: true, ..NONE };
 static DEFINITIONS: Hooks = Hooks { deletion: Some(definition::deletion), ..NONE };
 /// EventRateLimit counts every write.
-static EVENTS: Hooks = Hooks { looks_around: true, ..NONE };
+static EVENTS: Hooks = Hooks { has_external_inputs: true, ..NONE };
 /// A taint without a time gets that of the write.
-static SLICES: Hooks = Hooks { looks_around: true, ..NONE };
+static SLICES: Hooks = Hooks { has_external_inputs: true, ..NONE };
 
 /// The hooks of a resource.
 pub fn hooks(resource: &Resource) -> &'static Hooks {
@@ -189,7 +191,7 @@ fn done() -> Outcome {
 pub fn restore(server: &Arc<ApiServer>) {
     if let Some(services) = api::resource("", "v1", "services") {
         let stored = server.storage.read_all(services, "");
-        core::service::addresses::look(server, |known| {
+        core::service::addresses::with_stored_allocations(server, |known| {
             stored.iter().for_each(|service| server.allocators.restore(service, known));
         });
     }

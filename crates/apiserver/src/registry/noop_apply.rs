@@ -1,8 +1,8 @@
 //! A fast path for repeated no-op applies, including dry runs, which GitOps tools send all the time.
 //!
 //! The result of an apply depends on the request, the object, and whatever else is read along the way. If
-//! that is only the object's namespace (see [`crate::state::scope::Warnings`]), a no-op apply is recorded on the
-//! object's revision. The same apply is then answered without decoding the request or the object.
+//! that is only the object's namespace (see [`crate::state::scope::Warnings`]), a no-op apply is recorded on
+//! the object's revision. The same apply is then answered without decoding the request or the object.
 //!
 //! **Invariant:** anything else that admission reads goes through `admission::View` or `Warnings::depend`.
 //! Otherwise an apply would be mistaken for a no-op.
@@ -28,7 +28,7 @@ const RULES: [&str; 6] = [
 ];
 
 /// An apply, and the revision of the object that it found.
-pub struct Repeated<'a> {
+pub struct ApplyAttempt<'a> {
     options: &'a WriteOptions,
     config: &'a [u8],
     /// The newest revision that admission could have seen when the apply arrived. Its configuration comes by
@@ -44,12 +44,12 @@ impl Scope<'_> {
         options: &'a WriteOptions,
         config: &'a [u8],
         object: &'a Arc<KeyValue>,
-    ) -> Option<Repeated<'a>> {
+    ) -> Option<ApplyAttempt<'a>> {
         let storage = &self.server.storage;
-        let anew = hooks(self.resource).looks_around
+        let anew = hooks(self.resource).has_external_inputs
             || crd::needs_webhook(self.resource)
             || storage.is_stale(object);
-        (!anew).then(|| Repeated { options, config, came: storage.store().published(), object })
+        (!anew).then(|| ApplyAttempt { options, config, came: storage.store().published(), object })
     }
 
     /// The revisions of the other objects that an apply may depend on.
@@ -75,7 +75,7 @@ impl Scope<'_> {
     /// The hash that identifies an apply. Applies that change something rarely need it. `None` if a
     /// dependency was written after the apply arrived, and so may have been missed. A dependency deleted
     /// since then matters only if it was read.
-    fn hash(&self, Repeated { options, config, came, .. }: &Repeated<'_>) -> Option<[u8; 32]> {
+    fn hash(&self, ApplyAttempt { options, config, came, .. }: &ApplyAttempt<'_>) -> Option<[u8; 32]> {
         let around = self.around().filter(|around| around.iter().all(|revision| revision <= came))?;
         let version = (self.resource.api_version(), crd::of(self.resource).map(|custom| custom.tag));
         // Debug output quotes strings, so different inputs cannot collide.
@@ -88,14 +88,14 @@ impl Scope<'_> {
     }
 
     /// The outcome, if the same apply was a no-op before. Its warnings are repeated.
-    pub fn answer_again(&self, apply: &Repeated<'_>) -> Option<Outcome> {
+    pub fn cached_outcome(&self, apply: &ApplyAttempt<'_>) -> Option<Outcome> {
         let warnings = self.server.storage.unchanged_by(apply.object, || self.hash(apply))?;
         warnings.iter().for_each(|warning| self.warnings.add(warning.as_str()));
         Some(Outcome::Stored(apply.object.clone()))
     }
 
     /// Records a no-op apply, unless a repeat could have another result on the same revision.
-    pub fn remember(&self, apply: &Repeated<'_>, outcome: &Outcome) {
+    pub fn remember(&self, apply: &ApplyAttempt<'_>, outcome: &Outcome) {
         let Outcome::Stored(now) = outcome else { return };
         if now.mod_revision == apply.object.mod_revision
             && let Some(warnings) = self.warnings.lasting()

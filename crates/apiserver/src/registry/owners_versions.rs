@@ -63,7 +63,7 @@ impl Scope<'_> {
             if self.resource.namespaced && meta::namespace(&object).is_empty() {
                 meta::set(&mut object, "namespace", Some(self.namespace.into()));
             }
-            let made = self.server.shown_in(self.resource, object, &asked.to).await?;
+            let made = self.server.convert_to_version(self.resource, object, &asked.to).await?;
             run.keep(asked, made);
         }
     }
@@ -72,13 +72,13 @@ impl Scope<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::manager_conversions::{Asked, MOST_BYTES};
+    use crate::state::manager_conversions::{ConversionKey, MAX_BYTES};
 
     #[test]
     fn long_answers_fill_a_run() {
-        let mut run = Run { bytes: MOST_BYTES - 5, ..Run::default() };
+        let mut run = Run { bytes: MAX_BYTES - 5, ..Run::default() };
         assert!(!run.is_full());
-        run.keep(Asked { object: Value::Null, to: String::new() }, "long".into());
+        run.keep(ConversionKey { object: Value::Null, to: String::new() }, "long".into());
         assert!(run.is_full());
     }
 }

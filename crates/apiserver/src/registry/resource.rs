@@ -15,7 +15,7 @@ const LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 /// The errors for permissions that the claim's writer lacks.
-pub fn faults(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
+pub fn validate(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = admin_access(scope, new, old);
     if let (Some(old), "status") = (old, scope.subresource) {
         let (new, old) = (&new["status"], &old["status"]);

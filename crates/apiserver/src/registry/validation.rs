@@ -7,7 +7,7 @@ use tree::Value;
 
 use super::validate_meta;
 use crate::state::{ApiServer, scope::Warnings};
-use crate::storage::Warned;
+use crate::storage::CachedWarnings;
 use crate::strategy::{for_rules, of, with};
 use crate::{crd, meta};
 
@@ -63,9 +63,9 @@ pub fn warnings_of_update(
     (resource, subresource): (&Resource, &str),
     new: &Value,
     old: &Value,
-    earlier: Option<Arc<Warned>>,
+    earlier: Option<Arc<CachedWarnings>>,
     all: &Warnings,
-) -> Option<Arc<Warned>> {
+) -> Option<Arc<CachedWarnings>> {
     if crd::of(resource).is_some() {
         finalizers(new, Some(old), all);
     }
@@ -81,7 +81,7 @@ pub fn warnings_of_update(
         earlier.iter().all(|earlier| earlier.texts == texts()),
         "the warnings depend on more than the cached part"
     );
-    let warned = earlier.unwrap_or_else(|| Arc::new(Warned { of: part.clone(), texts: texts() }));
+    let warned = earlier.unwrap_or_else(|| Arc::new(CachedWarnings { of: part.clone(), texts: texts() }));
     warned.texts.iter().for_each(|text| all.add(text.as_str()));
     Some(warned)
 }

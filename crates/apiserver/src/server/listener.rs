@@ -25,8 +25,8 @@ use tokio_util::{
 };
 
 use super::{
-    conduct::{Conduct, Stranger},
     pipeline::MAX_HEADERS,
+    rapid_reset::{RapidResetGuard, UnauthenticatedClient},
     streams::Streams,
     tls::Acceptor,
 };
@@ -38,7 +38,7 @@ use crate::state::ApiServer;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// A connection that has sent no request by then is closed. An HTTP/2 connection that has had no stream for
 /// this long gets a GOAWAY.
-const SILENCE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The ping interval and timeout. It is long, because a ping queues behind everything that a slow client has
 /// yet to read, and TCP detects dead peers. Upstream sends no pings, but without them hyper would wait
 /// forever for a silent client after a GOAWAY.
@@ -49,7 +49,7 @@ const MAX_STREAMS: u32 = 1024;
 /// Limit on streams that are reset before they are accepted. Exceeding it closes the connection, with its
 /// watches. A client that cancels its work while the server is busy quickly reaches hyper's default of 20.
 /// Upstream lets 400 requests wait.
-const MAX_TAKEN_BACK: usize = 400;
+const MAX_PENDING_RESETS: usize = 400;
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// How much of a request body is buffered before it is read, as upstream.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -58,7 +58,7 @@ const CONNECTION_WINDOW: u32 = STREAM_WINDOW * MAX_STREAMS;
 /// How long long-running requests may continue after shutdown begins. Other requests get their full timeout.
 const DRAIN: Duration = Duration::from_secs(10);
 /// Replaces that period if in-flight requests were already awaited before the GOAWAY.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const FINAL_DRAIN: Duration = Duration::from_secs(2);
 
 /// Serves connections and runs the background tasks until `shutdown`. Then it drains requests and watches
 /// (`ending`), and returns.
@@ -90,7 +90,7 @@ async fn accept(
         // Watches would hold their connections until the drain is over.
         server.stop();
         if sends_retry_after {
-            tokio::join!(server.ending.watches_are_over(), at_rest(&server, server.settings.request_timeout));
+            tokio::join!(server.ending.wait_for_watches(), at_rest(&server, server.settings.request_timeout));
         }
     });
     loop {
@@ -119,10 +119,10 @@ async fn accept(
     drop(listener);
     closing.cancel();
     connections.close();
-    server.ending.watches_are_over().await;
+    server.ending.wait_for_watches().await;
     let is_over = async {
         if sends_retry_after {
-            sleep(LAST_WORDS).await;
+            sleep(FINAL_DRAIN).await;
         } else {
             sleep(DRAIN).await;
             at_rest(&server, server.settings.request_timeout.saturating_sub(DRAIN)).await;
@@ -137,9 +137,9 @@ async fn accept(
     }
 }
 
-/// Waits until no request is in flight, or `patience` has passed.
-async fn at_rest(server: &ApiServer, patience: Duration) {
-    let last = Instant::now() + patience;
+/// Waits until no request is in flight, or `time_limit` has passed.
+async fn at_rest(server: &ApiServer, time_limit: Duration) {
+    let last = Instant::now() + time_limit;
     while server.flow.is_busy() && Instant::now() < last {
         sleep(Duration::from_millis(100)).await;
     }
@@ -188,7 +188,7 @@ async fn connection(
         .map(|certificate| certificate.as_ref().to_vec())
         .collect();
     let peer = Peer::Tls { address, certificates };
-    let conduct = Conduct::new(shutdown.child_token());
+    let conduct = RapidResetGuard::new(shutdown.child_token());
     let (wire, begun) = (Wire::new(stream), Begun::default());
     let noted = conduct.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
@@ -196,7 +196,7 @@ async fn connection(
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();
         }
-        let unanswered = noted.asks(is_http2);
+        let unanswered = noted.begin_request(is_http2);
         let (long, head) = (takes_long(&request), Head::of(&request));
         let answer = server.handle(peer.clone(), request.map(response::incoming));
         async move {
@@ -206,8 +206,9 @@ async fn connection(
             } else {
                 Ok(answer.await)
             };
-            unanswered
-                .answered(answered.as_ref().is_ok_and(|it| it.extensions().get::<Stranger>().is_some()));
+            unanswered.complete(
+                answered.as_ref().is_ok_and(|it| it.extensions().get::<UnauthenticatedClient>().is_some()),
+            );
             answered
                 .map(|answer| head.fit(answer))
                 .inspect_err(|error| tracing::error!(%error, "a request panicked"))
@@ -220,14 +221,14 @@ async fn connection(
         .timer(TokioTimer::new())
         // This timeout also runs between requests, and load balancers expect idle connections to last a
         // minute.
-        .header_read_timeout(SILENCE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEADER_BYTES as usize);
     builder
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
-        .max_pending_accept_reset_streams(MAX_TAKEN_BACK)
+        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_header_list_size(MAX_HEADER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -240,16 +241,16 @@ async fn connection(
         tokio::select! {
             biased;
             () = conduct.goaway.cancelled() => {}
-            () = streams.idle_for(SILENCE) => {}
+            () = streams.idle_for(IDLE_TIMEOUT) => {}
         }
     };
     let mut served = pin!(turns.until(ending, |connection| connection.graceful_shutdown()));
     // That is more than can have been in flight when the first GOAWAY was sent.
-    let mut served = poll_fn(|cx| match conduct.strangers() > MAX_STREAMS {
+    let mut served = poll_fn(|cx| match conduct.unauthenticated_requests() > MAX_STREAMS {
         true => Poll::Ready(Ok(())),
         false => served.as_mut().poll(cx),
     });
-    let ended = match timeout(SILENCE, &mut served).await {
+    let ended = match timeout(IDLE_TIMEOUT, &mut served).await {
         Ok(ended) => ended,
         Err(_) if conduct.has_spoken() => served.await,
         Err(_) => return,

@@ -128,7 +128,7 @@ fn stored(server: &ApiServer, out: &mut String) {
 }
 
 /// Removes the series of resources and versions that no longer exist.
-pub fn forget_gone(server: &ApiServer) {
+pub fn remove_stale_series(server: &ApiServer) {
     server.metrics.retain(&|labels| is_there(server, labels));
 }
 
@@ -152,5 +152,6 @@ fn is_there(server: &ApiServer, labels: &Labels) -> bool {
         return true;
     }
     let path = format!("/apis/{group}/{version}");
-    server.aggregator.elsewhere(server.storage.store(), &path).is_some() || metrics_api::serves(server, &path)
+    server.aggregator.remote_service(server.storage.store(), &path).is_some()
+        || metrics_api::serves(server, &path)
 }

@@ -1,12 +1,13 @@
-//! The server itself: what it is built from, who can talk to it, and how a request goes through it.
+//! The top of the API server: its configuration, its listener and its request pipeline.
 //!
-//! [`ApiServer::handle`] (in `pipeline`) is the whole way of a request; [`serve`] feeds it from connections.
+//! [`ApiServer::build`] assembles a server from a [`Config`]. [`ApiServer::handle`] (in `pipeline`) processes
+//! one request, and [`serve`] feeds it from network connections.
 
-mod conduct;
 mod in_process;
 mod listener;
 pub mod metrics_endpoint;
 mod pipeline;
+mod rapid_reset;
 mod request_metrics;
 mod streams;
 pub mod tls;
@@ -32,7 +33,7 @@ use crate::connection::{Address, egress::Egress};
 use crate::encryption::Encryption;
 use crate::proxy::Backend;
 use crate::request::{Peer, UserInfo};
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 use crate::state::Settings;
 use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
@@ -43,7 +44,7 @@ pub use crate::state::ApiServer;
 /// The server's configuration. [`Config::new`] has upstream's defaults.
 pub struct Config {
     pub authentication: authentication::Config,
-    pub authorization: Vec<authorization::Asked>,
+    pub authorization: Vec<authorization::AuthorizerEntry>,
     pub admission: admission::Chain,
     /// Issues service account tokens. Without it, TokenRequests fail.
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
@@ -90,7 +91,7 @@ pub struct Config {
     /// `--etcd-compaction-interval`; zero: nothing is compacted.
     pub compaction: Duration,
     /// `--runtime-config`.
-    pub served: Served,
+    pub served: ServedResources,
     /// `--feature-gates`.
     pub gates: crate::feature_gates::Gates,
     /// `--coordinated-leadership-*`: the leader election for the server that runs coordinated elections. Each
@@ -101,7 +102,7 @@ pub struct Config {
     /// `--service-account-jwks-uri`: where relying parties find the keys, if not at this server.
     pub jwks_uri: Option<String>,
     /// `--cors-allowed-origins` and `--strict-transport-security-directives`.
-    pub headers: crate::browser_headers::Extra,
+    pub headers: crate::browser_headers::BrowserHeaders,
     /// `--allow-privileged`.
     pub allow_privileged: bool,
     /// The connection settings for extension servers.
@@ -131,7 +132,7 @@ impl Config {
             service_cidrs: "10.96.0.0/12".parse().into_iter().collect(),
             node_ports: (30000, 32767),
             advertise: None,
-            kubelet_tls: Arc::new(crate::connection::trust::trusting_anybody().with_no_client_auth()),
+            kubelet_tls: Arc::new(crate::connection::trust::insecure_client_config().with_no_client_auth()),
             metrics_api: false,
             kubelet_address_types: ["InternalIP", "InternalDNS", "Hostname", "ExternalIP", "ExternalDNS"]
                 .map(String::from)
@@ -150,12 +151,12 @@ impl Config {
             fair: true,
             goaway_chance: 0.0,
             compaction: Duration::from_secs(300),
-            served: Served::default(),
+            served: ServedResources::default(),
             gates: crate::feature_gates::Gates::default(),
             coordinator: LeaderConfig::new("kube-system", "leader-election-controller", ""),
             livez_grace: Duration::ZERO,
             jwks_uri: None,
-            headers: crate::browser_headers::Extra::default(),
+            headers: crate::browser_headers::BrowserHeaders::default(),
             allow_privileged: true,
             aggregator: crate::apiservices::Config::default(),
             peers: crate::apiservices::peers::Config::default(),
@@ -179,7 +180,7 @@ impl ApiServer {
     ) -> Arc<Self> {
         let (peers, peer_address) = (
             Peers::new(&config.peers, &config.egress.control_plane, config.aggregator.identity.as_ref()),
-            own_address(&config),
+            published_peer_address(&config),
         );
         let allocators = Arc::new(Allocators::new(&config.service_cidrs, config.node_ports, entropy.clone()));
         let rbac = Arc::<authorization::rbac::Rbac>::default();
@@ -207,11 +208,16 @@ impl ApiServer {
             allocators,
             kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
             shutdown,
-            ending: crate::state::shutdown::Ending::new(config.watch_grace, config.sends_retry_after),
+            ending: crate::state::shutdown::GracefulShutdown::new(
+                config.watch_grace,
+                config.sends_retry_after,
+            ),
             ready: AtomicBool::new(false),
             lease_holder: tokio::sync::Mutex::default(),
-            has_told_its_port: AtomicBool::new(false),
-            owes_versions: AtomicBool::new(config.gates.enabled(crate::bootstrap::storage_versions::GATE)),
+            has_published_port: AtomicBool::new(false),
+            storage_versions_pending: AtomicBool::new(
+                config.gates.enabled(crate::bootstrap::storage_versions::GATE),
+            ),
             terminating: AtomicBool::new(false),
             hooks: Mutex::default(),
             flow: crate::flowcontrol::FlowControl::new(
@@ -292,7 +298,7 @@ impl ApiServer {
 }
 
 /// The address that this server advertises to peers.
-pub(crate) fn own_address(config: &Config) -> Option<Address> {
+pub(crate) fn published_peer_address(config: &Config) -> Option<Address> {
     let of_clients = config.advertise.map(|(ip, port)| Address { host: ip.to_string(), port });
     config.peers.advertise.clone().or(of_clients).filter(|_| config.gates.enabled(GATE))
 }

@@ -9,32 +9,32 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use tokio::time::{Instant, timeout, timeout_at};
 use tree::Value;
 
-use super::{conduct::Stranger, metrics_endpoint, request_metrics};
-use crate::authentication::{self, Remark, Sender};
+use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
+use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
 use crate::proxy::backend;
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::ApiServer;
 use crate::{
-    aggregator, apart, audit, authorization, browser_headers, discovery, flowcontrol, handlers, health,
-    metrics, metrics_api, negotiation, openapi, response, storage, zpages,
+    aggregator, audit, authorization, boxed_future, browser_headers, discovery, flowcontrol, handlers,
+    health, metrics, metrics_api, negotiation, openapi, response, storage, zpages,
 };
 
 /// How long token authentication waits for the store to catch up with other servers' writes.
-const CATCHING_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit for an error response to an unauthenticated client. Errors quote the request, and stay in
 /// memory without a seat until they are read.
-const MOST_TOLD: u64 = 16 << 10;
+const MAX_UNAUTHENTICATED_ERROR_BYTES: u64 = 16 << 10;
 /// Limit on headers per request, enough for a front proxy to name a thousand groups. In HTTP/2 a header can
 /// take one byte to send, and far more to store.
 pub(super) const MAX_HEADERS: usize = 2048;
 
 /// A request's source address, audit ID and deadline.
-struct Arrived<'a> {
+struct Arrival<'a> {
     address: Option<IpAddr>,
     audit_id: &'a HeaderValue,
     /// `None` for long-running requests.
-    patience: Option<Duration>,
+    time_limit: Option<Duration>,
     deadline: Option<Instant>,
 }
 
@@ -55,20 +55,20 @@ impl ApiServer {
 
     async fn respond(self: &Arc<Self>, peer: Peer, request: Request<Body>) -> Response<Body> {
         if request.headers().len() > MAX_HEADERS {
-            return to_a_stranger(response::text(431, "Request Header Fields Too Large"));
+            return limit_unauthenticated(response::text(431, "Request Header Fields Too Large"));
         }
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
-        if browser_headers::Extra::is_preflight(origin.as_ref(), request.method()) {
+        if browser_headers::BrowserHeaders::is_preflight(origin.as_ref(), request.method()) {
             let mut response = response::text(204, "");
             response.headers_mut().clear();
             self.settings.headers.add(origin, response.headers_mut());
-            return to_a_stranger(response);
+            return limit_unauthenticated(response);
         }
         let query = Query::parse(request.uri().query());
         let output = negotiation::for_error(request.headers(), &query);
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
-            Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => to_a_stranger(late),
+            Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => limit_unauthenticated(late),
             Ok(info) => {
                 let mut measured = request_metrics::start(self, &info, &query, request.headers());
                 let (answer, waited) = {
@@ -82,7 +82,7 @@ impl ApiServer {
             // Upstream's `InternalError`, which comes before content negotiation.
             Err(why) => {
                 let path = field::quote(request.uri().path());
-                to_a_stranger(response::text(
+                limit_unauthenticated(response::text(
                     500,
                     &format!("Internal Server Error: {path}: failed to create RequestInfo: {why}"),
                 ))
@@ -98,56 +98,60 @@ impl ApiServer {
     async fn answer(
         self: &Arc<Self>,
         peer: Peer,
-        measured: &mut request_metrics::Measured<'_>,
+        measured: &mut request_metrics::RequestMeasurement<'_>,
         query: &Query,
         mut request: Request<Body>,
         output: negotiation::Output,
         audit_id: &HeaderValue,
     ) -> Result<Response<Body>, Status> {
         let (began, info) = (Instant::now(), measured.info);
-        let patience = (!info.is_long_running()).then(|| patience(query, self.settings.request_timeout));
+        let time_limit =
+            (!info.is_long_running()).then(|| request_timeout(query, self.settings.request_timeout));
         let address = match &peer {
             Peer::Tls { address, .. } => Some(address.ip()),
             Peer::Identity(_) | Peer::Plain => None,
         };
-        let (arrived, Sender { user: sender, remarks, .. }) = match patience.transpose() {
-            Ok(patience) => {
-                let deadline = patience.and_then(|patience| began.checked_add(patience));
+        let (arrived, AuthenticationResult { user: sender, remarks, .. }) = match time_limit.transpose() {
+            Ok(time_limit) => {
+                let deadline = time_limit.and_then(|time_limit| began.checked_add(time_limit));
                 let sender = std::pin::pin!(self.authenticate(&peer, info, request.headers()));
                 let sender = until(deadline, sender).await;
-                (Arrived { address, audit_id, patience, deadline }, sender.unwrap_or_else(Sender::from))
+                (
+                    Arrival { address, audit_id, time_limit, deadline },
+                    sender.unwrap_or_else(AuthenticationResult::from),
+                )
             }
-            Err(status) => (Arrived { address, audit_id, patience: None, deadline: None }, status.into()),
+            Err(status) => (Arrival { address, audit_id, time_limit: None, deadline: None }, status.into()),
         };
         if sender.is_ok() {
-            measured.let_in();
+            measured.mark_authenticated();
         }
-        let is_stranger = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
+        let is_unauthenticated = sender.as_ref().map_or(true, |user| user.name == authentication::ANONYMOUS);
         let trail = self.auditor.as_ref().and_then(|auditor| {
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());
             let is_opaque = info.path.starts_with("/openapi/")
-                || self.aggregator.elsewhere(self.storage.store(), &info.path).is_some();
+                || self.aggregator.remote_service(self.storage.store(), &info.path).is_some();
             auditor.begin(&audit::Arrival { audit_id, info, address, user, is_opaque }, &request, &self.clock)
         });
         if let Some(trail) = &trail {
             remarks.iter().filter_map(Remark::annotation).for_each(|(key, value)| trail.annotate(key, value));
-            request = apart(|| trail.received(request, info.has_object())).await?;
+            request = boxed_future(|| trail.received(request, info.has_object())).await?;
         }
         let is_unknown = sender.is_err();
         let answer = self.serve(sender, info, query, request, output, &arrived).await;
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
         if is_unknown {
-            response = not_let_in(response);
+            response = mark_auth_failure(response);
         }
-        if is_stranger {
-            response = to_a_stranger(response);
+        if is_unauthenticated {
+            response = limit_unauthenticated(response);
         }
         for warning in remarks.iter().filter_map(Remark::warning) {
             response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
         }
         let Some(trail) = trail else { return Ok(response) };
         metrics::latencies(began.elapsed()).into_iter().for_each(|(key, value)| trail.annotate(key, value));
-        Ok(apart(|| trail.answered(response, info)).await)
+        Ok(boxed_future(|| trail.answered(response, info)).await)
     }
 
     async fn serve(
@@ -157,7 +161,7 @@ impl ApiServer {
         query: &Query,
         request: Request<Body>,
         output: negotiation::Output,
-        arrived: &Arrived<'_>,
+        arrived: &Arrival<'_>,
     ) -> Result<Response<Body>, Status> {
         let user = match self.act_as(sender?, info, &request) {
             Ok(user) => user,
@@ -165,7 +169,7 @@ impl ApiServer {
         };
         let context =
             flowcontrol::Context { storage: &self.storage, catalog: &self.catalog, clock: &*self.clock };
-        let admitted = match self.flow.admit(&context, &user, info, query, arrived.patience).await {
+        let admitted = match self.flow.admit(&context, &user, info, query, arrived.time_limit).await {
             Ok(admitted) => admitted,
             Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
         };
@@ -176,7 +180,7 @@ impl ApiServer {
         let answer = answer.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
         let mut response = answer.unwrap_or_else(|status| response::status(&status, output));
         admitted.mark(response.headers_mut());
-        admitted.leave_after(&mut response, arrived.deadline);
+        admitted.release_after(&mut response, arrived.deadline);
         Ok(response)
     }
 
@@ -186,7 +190,7 @@ impl ApiServer {
         info: &RequestInfo,
         query: &Query,
         mut request: Request<Body>,
-        arrived: &Arrived<'_>,
+        arrived: &Arrival<'_>,
     ) -> Result<Response<Body>, Status> {
         // Other servers may write to the same store, and what a client saw there must be visible here. A read
         // with a resourceVersion is served from local state, or waits for that version.
@@ -201,7 +205,10 @@ impl ApiServer {
             trail.inspect(|trail| trail.annotate("authorization.k8s.io/reason", "internal error"));
             self.metrics.authorized(false);
             let path = field::quote(request.uri().path());
-            return Ok(not_let_in(response::text(500, &format!("Internal Server Error: {path}: {why}"))));
+            return Ok(mark_auth_failure(response::text(
+                500,
+                &format!("Internal Server Error: {path}: {why}"),
+            )));
         }
         if let Some(trail) = trail {
             let said = if decision.is_allowed() { "allow" } else { "forbid" };
@@ -218,25 +225,27 @@ impl ApiServer {
         }
         let store = self.storage.store();
         // Look it up again: the lookup for audit came before queuing, and before the store caught up.
-        let elsewhere = self.aggregator.elsewhere(store, &info.path);
-        if let Some(service) = elsewhere.or_else(|| self.aggregator.document_elsewhere(store, &info.path)) {
-            self.hand_over(request.headers_mut(), arrived);
-            return Ok(apart(|| aggregator::forward(self, &service, user, info, query, request)).await);
+        let elsewhere = self.aggregator.remote_service(store, &info.path);
+        if let Some(service) =
+            elsewhere.or_else(|| self.aggregator.remote_document_service(store, &info.path))
+        {
+            self.prepare_for_api_server(request.headers_mut(), arrived);
+            return Ok(boxed_future(|| aggregator::forward(self, &service, user, info, query, request)).await);
         }
         if metrics_api::serves(self, &info.path) {
-            return apart(|| metrics_api::handle(self, info, query, request)).await;
+            return boxed_future(|| metrics_api::handle(self, info, query, request)).await;
         }
         if info.is_resource_request {
             let Some(resource) = handlers::find(self, info) else {
-                return apart(|| self.not_served(user, info, query, request, arrived)).await;
+                return boxed_future(|| self.not_served(user, info, query, request, arrived)).await;
             };
             if info.is_long_running() && !info.subresource.is_empty() {
-                self.sign_over(request.headers_mut(), arrived);
+                self.prepare_for_forwarding(request.headers_mut(), arrived);
             }
             return handlers::resource(self, &resource, user, info, query, request, arrived.deadline).await;
         }
         let _turn = if info.path.starts_with("/openapi/") { Some(self.openapi.turn().await) } else { None };
-        let special = apart(|| health::handle(self, info, query))
+        let special = boxed_future(|| health::handle(self, info, query))
             .await
             .or_else(|| metrics_endpoint::handle(self, info, query, &request))
             .or_else(|| discovery::handle(self, info, query, &request))
@@ -258,24 +267,24 @@ impl ApiServer {
         info: &RequestInfo,
         query: &Query,
         mut request: Request<Body>,
-        arrived: &Arrived<'_>,
+        arrived: &Arrival<'_>,
     ) -> Result<Response<Body>, Status> {
         let Some(peers) = &self.peers else { return handlers::unknown(self, info) };
         let found = peers.locate(self, info, request.headers())?;
         let Some(address) = found else { return handlers::unknown(self, info) };
-        self.hand_over(request.headers_mut(), arrived);
+        self.prepare_for_api_server(request.headers_mut(), arrived);
         Ok(peers.forward(self, &address, user, info, query, request).await)
     }
 
-    /// Like [`Self::sign_over`], for another API server, which also gets the audit ID.
-    fn hand_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
-        self.sign_over(headers, arrived);
+    /// Like [`Self::prepare_for_forwarding`], for another API server, which also gets the audit ID.
+    fn prepare_for_api_server(&self, headers: &mut HeaderMap, arrived: &Arrival<'_>) {
+        self.prepare_for_forwarding(headers, arrived);
         headers.insert(audit::ids::HEADER, arrived.audit_id.clone());
     }
 
     /// Prepares headers for forwarding: removes front-proxy and hop-by-hop headers, and adds the client to
     /// `X-Forwarded-For`.
-    fn sign_over(&self, headers: &mut HeaderMap, arrived: &Arrived<'_>) {
+    fn prepare_for_forwarding(&self, headers: &mut HeaderMap, arrived: &Arrival<'_>) {
         const WAY: &str = "x-forwarded-for";
         self.authenticator.request_header().inspect(|proxies| proxies.strip(headers));
         if !backend::is_upgrade(headers) {
@@ -299,13 +308,18 @@ impl ApiServer {
         }
     }
 
-    async fn authenticate(self: &Arc<Self>, peer: &Peer, info: &RequestInfo, headers: &HeaderMap) -> Sender {
+    async fn authenticate(
+        self: &Arc<Self>,
+        peer: &Peer,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+    ) -> AuthenticationResult {
         let now = self.clock.now();
         let store = self.storage.store();
         let seen = store.revision();
         let catch_up = move || async move {
             // If the store does not respond, use the local state.
-            let _ = apart(|| timeout(CATCHING_UP, store.linearizable())).await;
+            let _ = boxed_future(|| timeout(CATCH_UP_TIMEOUT, store.linearizable())).await;
             store.revision() != seen
         };
         let lookup = self.lookup();
@@ -384,29 +398,31 @@ impl ApiServer {
 fn refusal(why: &Status, output: negotiation::Output) -> Response<Body> {
     let mut answer = response::status(why, output);
     answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    not_let_in(answer)
+    mark_auth_failure(answer)
 }
 
-fn not_let_in(mut answer: Response<Body>) -> Response<Body> {
-    answer.extensions_mut().insert(request_metrics::NotLetIn);
+fn mark_auth_failure(mut answer: Response<Body>) -> Response<Body> {
+    answer.extensions_mut().insert(request_metrics::AuthFailure);
     answer
 }
 
 /// Marks a response as unauthenticated, and caps the size of an error. Responses sent before authentication
 /// are marked too, or one such request would make its connection count as authenticated.
-fn to_a_stranger(mut answer: Response<Body>) -> Response<Body> {
+fn limit_unauthenticated(mut answer: Response<Body>) -> Response<Body> {
     let code = answer.status();
-    if code.as_u16() >= 400 && http_body::Body::size_hint(answer.body()).lower() > MOST_TOLD {
+    if code.as_u16() >= 400
+        && http_body::Body::size_hint(answer.body()).lower() > MAX_UNAUTHENTICATED_ERROR_BYTES
+    {
         let marks = std::mem::take(answer.extensions_mut());
         answer = response::text(code.as_u16(), code.canonical_reason().unwrap_or_default());
         *answer.extensions_mut() = marks;
     }
-    answer.extensions_mut().insert(Stranger);
+    answer.extensions_mut().insert(UnauthenticatedClient);
     answer
 }
 
 fn terminated(mut answer: Response<Body>) -> Response<Body> {
-    answer.extensions_mut().insert(request_metrics::Terminated);
+    answer.extensions_mut().insert(request_metrics::TerminatedRequest);
     answer
 }
 
@@ -418,7 +434,7 @@ async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> R
 }
 
 /// The request's timeout: `?timeout=`, capped by the server's limit.
-fn patience(query: &Query, most: Duration) -> Result<Duration, Status> {
+fn request_timeout(query: &Query, most: Duration) -> Result<Duration, Status> {
     let Some(text) = query.get("timeout").filter(|text| !text.is_empty()) else { return Ok(most) };
     let bad = |why: &dyn std::fmt::Display| {
         Status::bad_request(format!("invalid timeout specified in the request URL - {why}"))

@@ -14,22 +14,22 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 
 use crate::body::Body;
-use crate::metrics::requests::{Counters, Sort};
+use crate::metrics::requests::{Counters, RequestLabels};
 use crate::request::{Query, RequestInfo};
 use crate::state::ApiServer;
 
 /// Marks a response that the server generated because it was overloaded or the request timed out.
 #[derive(Clone, Copy)]
-pub struct Terminated;
+pub struct TerminatedRequest;
 
 /// Marks an authentication or authorization failure. Upstream's request metrics come after both filters, so
 /// these count only as attempts.
 #[derive(Clone, Copy)]
-pub struct NotLetIn;
+pub struct AuthFailure;
 
 /// Measures one request. If it is dropped without a response, it counts as a 504, as upstream: clients
 /// abandon the slowest requests.
-pub struct Measured<'a> {
+pub struct RequestMeasurement<'a> {
     server: &'a ApiServer,
     pub info: &'a RequestInfo,
     /// The client is authenticated, and has no response yet.
@@ -39,27 +39,27 @@ pub struct Measured<'a> {
     dry_run: bool,
 }
 
-impl Measured<'_> {
+impl RequestMeasurement<'_> {
     /// Starts counting the request. A client that fails authentication creates no series, even by
     /// disconnecting.
-    pub fn let_in(&mut self) {
+    pub fn mark_authenticated(&mut self) {
         self.is_owed = true;
     }
 
     fn count(&self, code: u16, is_terminated: bool) -> Arc<Counters> {
         let (server, info) = (self.server, self.info);
         let all = &server.metrics.requests;
-        let sort = Sort::of(info, self, code);
-        let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.vouched_for(server, info)));
+        let sort = RequestLabels::of(info, self, code);
+        let counters = all.find(&sort).unwrap_or_else(|| all.add(sort.with_known_names(server, info)));
         counters.requests.inc();
         if is_terminated {
-            all.terminations.of(&sort.vouched_for(server, info).labels(&["dry_run"])).inc();
+            all.terminations.of(&sort.with_known_names(server, info).labels(&["dry_run"])).inc();
         }
         counters
     }
 }
 
-impl Drop for Measured<'_> {
+impl Drop for RequestMeasurement<'_> {
     fn drop(&mut self) {
         if !self.is_owed || self.info.is_long_running() || std::thread::panicking() {
             return;
@@ -73,16 +73,16 @@ impl Drop for Measured<'_> {
 }
 
 /// Increments a gauge until it is dropped.
-pub struct Raised(Gauge);
+pub struct GaugeGuard(Gauge);
 
-impl Raised {
-    fn new(gauge: &Gauge) -> Raised {
+impl GaugeGuard {
+    fn new(gauge: &Gauge) -> GaugeGuard {
         gauge.inc();
-        Raised(gauge.clone())
+        GaugeGuard(gauge.clone())
     }
 }
 
-impl Drop for Raised {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -94,8 +94,8 @@ pub fn start<'a>(
     info: &'a RequestInfo,
     query: &Query,
     headers: &HeaderMap,
-) -> Measured<'a> {
-    Measured {
+) -> RequestMeasurement<'a> {
+    RequestMeasurement {
         server,
         info,
         is_owed: false,
@@ -106,9 +106,10 @@ pub fn start<'a>(
 }
 
 /// Counts a request as in flight until the guard is dropped. Queued requests are not in flight.
-pub fn in_flight(server: &ApiServer, info: &RequestInfo) -> Option<Raised> {
+pub fn in_flight(server: &ApiServer, info: &RequestInfo) -> Option<GaugeGuard> {
     let all = &server.metrics.requests;
-    (!info.is_long_running()).then(|| Raised::new(if reads(info) { &all.read_only } else { &all.mutating }))
+    (!info.is_long_running())
+        .then(|| GaugeGuard::new(if reads(info) { &all.read_only } else { &all.mutating }))
 }
 
 fn reads(info: &RequestInfo) -> bool {
@@ -117,15 +118,19 @@ fn reads(info: &RequestInfo) -> bool {
 
 /// Records the response; for a watch, its start. A long-running request counts as open until its body is
 /// dropped. `waited` comes from [`crate::metrics::with_waits`].
-pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<Body>) -> Response<Body> {
+pub fn finish(
+    mut measured: RequestMeasurement<'_>,
+    waited: Duration,
+    response: Response<Body>,
+) -> Response<Body> {
     measured.is_owed = false;
-    if response.extensions().get::<NotLetIn>().is_some() {
+    if response.extensions().get::<AuthFailure>().is_some() {
         return response;
     }
-    let is_terminated = response.extensions().get::<Terminated>().is_some();
+    let is_terminated = response.extensions().get::<TerminatedRequest>().is_some();
     let counters = measured.count(response.status().as_u16(), is_terminated);
     if counters.served.is_none() {
-        let open = Raised::new(&counters.open);
+        let open = GaugeGuard::new(&counters.open);
         let keep = move |frame| {
             let _ = &open;
             frame
@@ -133,7 +138,8 @@ pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<B
         return response.map(|body| body.map_frame(keep).boxed_unsync());
     }
     let size = http_body::Body::size_hint(response.body()).exact();
-    let mut answer = Answer { counters, began: measured.began, waited, bytes: size.unwrap_or(0) };
+    let mut answer =
+        ResponseMeasurement { counters, began: measured.began, waited, bytes: size.unwrap_or(0) };
     if size.is_some() {
         return response;
     }
@@ -142,21 +148,21 @@ pub fn finish(mut measured: Measured<'_>, waited: Duration, response: Response<B
 }
 
 /// Records a response's duration and size when it is dropped.
-struct Answer {
+struct ResponseMeasurement {
     counters: Arc<Counters>,
     began: Instant,
     waited: Duration,
     bytes: u64,
 }
 
-impl Answer {
+impl ResponseMeasurement {
     fn send(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
         self.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
         frame
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseMeasurement {
     fn drop(&mut self) {
         let Some((durations, sizes)) = &self.counters.served else { return };
         let took = self.began.elapsed();
@@ -200,12 +206,18 @@ fn path(path: &str) -> &str {
     }
 }
 
-impl<'a> Sort<'a> {
-    fn of(info: &'a RequestInfo, measured: &Measured<'_>, code: u16) -> Self {
+impl<'a> RequestLabels<'a> {
+    fn of(info: &'a RequestInfo, measured: &RequestMeasurement<'_>, code: u16) -> Self {
         let (verb, dry_run) = (measured.verb, measured.dry_run);
-        let any = Sort { code, verb, dry_run, long_running: info.is_long_running(), ..Sort::default() };
+        let any = RequestLabels {
+            code,
+            verb,
+            dry_run,
+            long_running: info.is_long_running(),
+            ..RequestLabels::default()
+        };
         if !info.is_resource_request {
-            return Sort { subresource: path(&info.path), ..any };
+            return RequestLabels { subresource: path(&info.path), ..any };
         }
         let scope = match () {
             () if info.parts.len() > 1 || info.verb == "create" => "resource",
@@ -213,12 +225,19 @@ impl<'a> Sort<'a> {
             () => "namespace",
         };
         let (group, version) = (&info.api_group, &info.api_version);
-        Sort { scope, group, version, resource: &info.resource, subresource: &info.subresource, ..any }
+        RequestLabels {
+            scope,
+            group,
+            version,
+            resource: &info.resource,
+            subresource: &info.subresource,
+            ..any
+        }
     }
 
     /// Clears the names that do not refer to a known resource.
-    fn vouched_for(self, server: &ApiServer, info: &RequestInfo) -> Self {
-        let nameless = Sort { group: "", version: "", resource: "", subresource: "", ..self };
+    fn with_known_names(self, server: &ApiServer, info: &RequestInfo) -> Self {
+        let nameless = RequestLabels { group: "", version: "", resource: "", subresource: "", ..self };
         if server.metrics.requests.is_full() && info.is_resource_request {
             return nameless;
         }
@@ -228,9 +247,9 @@ impl<'a> Sort<'a> {
         let built_in = api::resource(self.group, self.version, self.resource).map(ResourceRef::from);
         match built_in.or_else(|| server.catalog.find(self.group, self.version, self.resource)) {
             Some(found) if found.subresource(self.subresource).is_some() => self,
-            Some(_) => Sort { subresource: "", ..self },
-            None if server.aggregator.elsewhere(server.storage.store(), &info.path).is_some() => {
-                Sort { resource: "", subresource: "", ..self }
+            Some(_) => RequestLabels { subresource: "", ..self },
+            None if server.aggregator.remote_service(server.storage.store(), &info.path).is_some() => {
+                RequestLabels { resource: "", subresource: "", ..self }
             }
             None => nameless,
         }

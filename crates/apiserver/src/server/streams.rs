@@ -24,13 +24,13 @@ struct Count {
 }
 
 /// Counts a stream as open until it is dropped.
-struct Open(Arc<Mutex<Count>>);
+struct StreamGuard(Arc<Mutex<Count>>);
 
 fn lock(count: &Mutex<Count>) -> MutexGuard<'_, Count> {
     count.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Open {
+impl StreamGuard {
     fn new(shared: &Arc<Mutex<Count>>) -> Self {
         let mut count = lock(shared);
         count.open += 1;
@@ -39,7 +39,7 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         let mut count = lock(&self.0);
         count.open -= 1;
@@ -52,12 +52,12 @@ impl Streams {
         Self { executor, count: Arc::default() }
     }
 
-    /// Returns once the connection has had streams, and then none for `patience`. It polls periodically, so
+    /// Returns once the connection has had streams, and then none for `time_limit`. It polls periodically, so
     /// that requests need not wake it.
-    pub async fn idle_for(&self, patience: Duration) {
+    pub async fn idle_for(&self, time_limit: Duration) {
         loop {
             let since = lock(&self.count).idle_since;
-            let left = patience.saturating_sub(since.map_or(Duration::ZERO, |since| since.elapsed()));
+            let left = time_limit.saturating_sub(since.map_or(Duration::ZERO, |since| since.elapsed()));
             if left.is_zero() {
                 return;
             }
@@ -68,7 +68,7 @@ impl Streams {
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        let open = Open::new(&self.count);
+        let open = StreamGuard::new(&self.count);
         self.executor.execute(stream.map(move |()| drop(open)));
     }
 }
@@ -81,15 +81,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_is_what_has_had_streams_and_has_none() {
-        const PATIENCE: Duration = Duration::from_secs(90);
+        const TIME_LIMIT: Duration = Duration::from_secs(90);
         let streams = Streams::new(Begun::default());
-        let goes_within = |time: Duration| timeout(time, streams.idle_for(PATIENCE));
-        assert!(goes_within(PATIENCE * 10).await.is_err(), "it may be one of HTTP/1.1");
-        drop(Open::new(&streams.count));
-        assert!(goes_within(PATIENCE / 2).await.is_err());
-        assert!(goes_within(PATIENCE).await.is_ok());
+        let goes_within = |time: Duration| timeout(time, streams.idle_for(TIME_LIMIT));
+        assert!(goes_within(TIME_LIMIT * 10).await.is_err(), "it may be one of HTTP/1.1");
+        drop(StreamGuard::new(&streams.count));
+        assert!(goes_within(TIME_LIMIT / 2).await.is_err());
+        assert!(goes_within(TIME_LIMIT).await.is_ok());
         streams.execute(std::future::pending::<()>());
-        drop(Open::new(&streams.count));
-        assert!(goes_within(PATIENCE * 10).await.is_err(), "a watch is open");
+        drop(StreamGuard::new(&streams.count));
+        assert!(goes_within(TIME_LIMIT * 10).await.is_err(), "a watch is open");
     }
 }

@@ -12,7 +12,7 @@ pub use tls::Agreement;
 
 /// Size limit for the CA names in a handshake. Above it none are sent, which lets clients present any
 /// certificate.
-const MOST_NAMED: usize = 16 << 10;
+const MAX_CA_NAMES_BYTES: usize = 16 << 10;
 
 /// The TLS configuration for [`super::serve`]. The handshake lists the client CAs, so that a browser or
 /// keystore can choose a certificate. They may change at run time.
@@ -72,7 +72,7 @@ fn config(
 ) -> Result<Arc<ServerConfig>, Error> {
     let builder = agreement.server()?;
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
-    let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MOST_NAMED;
+    let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MAX_CA_NAMES_BYTES;
     let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
     let verifier = Arc::new(AnyClient { named, algorithms });
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);

@@ -36,7 +36,7 @@ pub(super) async fn compact(server: Arc<ApiServer>, shutdown: CancellationToken)
 /// Removes the metrics of deleted resources, and unread encodings. Runs until `shutdown`.
 pub(super) async fn sweep(server: Arc<ApiServer>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
-        super::metrics_endpoint::forget_gone(&server);
+        super::metrics_endpoint::remove_stale_series(&server);
         server.storage.forget_unread_encodings();
     }
 }

@@ -1,7 +1,8 @@
 //! CRD conversion webhooks (upstream's `apiserver/conversion/webhook_converter.go`). Stored objects are
 //! converted to the requested version before anything else reads them.
 //!
-//! Without a webhook this module does nothing: only apiVersion differs, and [`Custom::decode`] sets it.
+//! Without a webhook this module does nothing: only apiVersion differs, and [`CustomResource::decode`] sets
+//! it.
 
 use std::sync::Arc;
 
@@ -18,22 +19,23 @@ use tokio::time::Instant;
 use tree::{Value, json};
 
 use super::ApiServer;
-use crate::crd::{Custom, needs_webhook, object, webhook_of};
-use crate::flights::Errands;
+use crate::crd::{CustomResource, needs_webhook, object, webhook_of};
 use crate::metrics::conversions::Failure;
+use crate::single_flight::BorrowingSingleFlight;
 use crate::webhook::{Limits, credentials::Credentials};
-use crate::{apart, meta};
+use crate::{boxed_future, meta};
 
 /// Timeout and response size limit of a conversion.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-const LARGEST: usize = 16 << 20;
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// A ConversionReview holds one object, or at most this many stored bytes, which bounds the memory for its
 /// response.
-const FULL: usize = 1 << 20;
+const MAX_REVIEW_BYTES: usize = 1 << 20;
 
-/// In-flight conversions, keyed by [`Custom::tag`] and the objects' revisions and values. All watchers need
-/// the same event at the same time.
-pub(crate) type Conversions = Errands<(u64, Vec<(i64, Bytes)>), Result<Vec<Arc<KeyValue>>, Status>>;
+/// In-flight conversions, keyed by [`CustomResource::tag`] and the objects' revisions and values. All
+/// watchers need the same event at the same time.
+pub(crate) type Conversions =
+    BorrowingSingleFlight<(u64, Vec<(i64, Bytes)>), Result<Vec<Arc<KeyValue>>, Status>>;
 
 impl ApiServer {
     /// Converts a stored object to the resource's version.
@@ -48,7 +50,7 @@ impl ApiServer {
         if !needs_webhook(resource) {
             return Ok(kv);
         }
-        let mut one = apart(|| self.all_in_version(resource, vec![kv])).await?;
+        let mut one = boxed_future(|| self.all_in_version(resource, vec![kv])).await?;
         one.pop().ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
@@ -72,14 +74,14 @@ impl ApiServer {
     /// Converts as many objects as fit into one review, and returns how many leading entries are done.
     async fn first_in_version(
         &self,
-        custom: &Custom,
+        custom: &CustomResource,
         webhook: &Value,
         kvs: &mut [Arc<KeyValue>],
     ) -> Result<usize, Status> {
         let (mut stored, mut places) = (Vec::new(), Vec::new());
         let (mut bytes, mut done) = (0, 0);
         for kv in kvs {
-            if bytes > 0 && bytes + kv.value.len() > FULL {
+            if bytes > 0 && bytes + kv.value.len() > MAX_REVIEW_BYTES {
                 break;
             }
             done += 1;
@@ -109,7 +111,7 @@ impl ApiServer {
     /// Converts with one review, and caches the results.
     async fn convert_stored(
         &self,
-        custom: &Custom,
+        custom: &CustomResource,
         webhook: &Value,
         mut kvs: Vec<Arc<KeyValue>>,
     ) -> Result<Vec<Arc<KeyValue>>, Status> {
@@ -170,7 +172,7 @@ impl ApiServer {
     ///
     /// # Errors
     /// 500 if the webhook fails.
-    pub(crate) async fn shown_in(
+    pub(crate) async fn convert_to_version(
         &self,
         resource: &Resource,
         mut object: Value,
@@ -192,17 +194,21 @@ impl ApiServer {
         &self,
         resource: &Resource,
         object: &mut Value,
-        replaced: Option<crate::storage::Replaced<'_>>,
+        replaced: Option<crate::storage::ReplacedRevision<'_>>,
     ) -> Result<Bytes, Status> {
         if let Some((custom, webhook)) = webhook_of(resource)
             && custom.definition.storage != custom.version
         {
             meta::set(object, "resourceVersion", None);
-            let stored =
-                Custom { definition: custom.definition.clone(), version: custom.definition.storage, tag: 0 };
+            let stored = CustomResource {
+                definition: custom.definition.clone(),
+                version: custom.definition.storage,
+                tag: 0,
+            };
             let api_version = stored.api_version();
             let mut one =
-                apart(|| self.convert(custom, webhook, &api_version, vec![object.clone()].into())).await?;
+                boxed_future(|| self.convert(custom, webhook, &api_version, vec![object.clone()].into()))
+                    .await?;
             let mut converted =
                 one.pop().ok_or_else(|| Status::internal("the conversion returned no object"))?;
             stored.coerce(&mut converted).map_err(Status::internal)?;
@@ -214,7 +220,7 @@ impl ApiServer {
 
     async fn convert(
         &self,
-        custom: &Custom,
+        custom: &CustomResource,
         webhook: &Value,
         api_version: &str,
         mut objects: tree::List,
@@ -252,7 +258,7 @@ impl ApiServer {
         let uid = meta::uid(&*self.entropy);
         let review_version = format!("apiextensions.k8s.io/{version}");
         let review = question(&review_version, &uid, api_version, objects);
-        let limits = Limits { timeout: TIMEOUT, bytes: LARGEST };
+        let limits = Limits { timeout: TIMEOUT, bytes: MAX_RESPONSE_BYTES };
         let answer = match self.webhooks.target(&webhook["clientConfig"], &Credentials::default()) {
             Ok(target) => self.webhooks.post(&target, review.to_string().into(), limits).await,
             Err(why) => Err(why),

@@ -8,7 +8,7 @@ use std::{
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::flights::Flights;
+use crate::single_flight::SingleFlight;
 
 /// The parts of a summary that are used. A missing value was not measured.
 #[derive(Debug, Default, Deserialize)]
@@ -56,13 +56,13 @@ pub(crate) struct PodRef {
 /// The latest summary per node. Concurrent requests for one node share a single scrape.
 #[derive(Default)]
 pub struct Scrapes {
-    pub(crate) last: Arc<Last>,
-    pub(crate) flights: Flights<String, Option<Arc<Summary>>>,
+    pub(crate) last: Arc<ScrapeCache>,
+    pub(crate) flights: SingleFlight<String, Option<Arc<Summary>>>,
 }
 
-pub(crate) type Last = Mutex<BTreeMap<String, Scraped>>;
+pub(crate) type ScrapeCache = Mutex<BTreeMap<String, ScrapeResult>>;
 
-pub(crate) struct Scraped {
+pub(crate) struct ScrapeResult {
     pub(crate) at: Instant,
     pub(crate) summary: Option<Arc<Summary>>,
 }

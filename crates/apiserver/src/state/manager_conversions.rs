@@ -8,9 +8,9 @@ use tree::Value;
 /// Limits on the conversions of one write, by count and by bytes. A write needs up to four per version that
 /// has managers, and keeps them all. A CRD may have thousands of versions, and its webhook controls the
 /// response size.
-const MOST: usize = 64;
+const MAX_CONVERSIONS: usize = 64;
 
-pub(crate) const MOST_BYTES: usize = 32 << 20;
+pub(crate) const MAX_BYTES: usize = 32 << 20;
 
 /// The conversions of one write. Empty except during `Scope::converting`.
 #[derive(Default)]
@@ -18,26 +18,26 @@ pub struct Versions(Mutex<Option<Run>>);
 
 #[derive(Default)]
 pub(crate) struct Run {
-    pub(crate) made: Vec<(Asked, Value)>,
+    pub(crate) made: Vec<(ConversionKey, Value)>,
     /// The JSON size of the converted objects.
     pub(crate) bytes: usize,
-    pub(crate) missing: Option<Asked>,
+    pub(crate) missing: Option<ConversionKey>,
 }
 
 #[derive(PartialEq)]
-pub(crate) struct Asked {
+pub(crate) struct ConversionKey {
     pub(crate) object: Value,
     pub(crate) to: String,
 }
 
 impl Run {
-    pub(crate) fn keep(&mut self, asked: Asked, made: Value) {
+    pub(crate) fn keep(&mut self, asked: ConversionKey, made: Value) {
         self.bytes += made.to_string().len();
         self.made.push((asked, made));
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.made.len() >= MOST || self.bytes >= MOST_BYTES
+        self.made.len() >= MAX_CONVERSIONS || self.bytes >= MAX_BYTES
     }
 }
 
@@ -54,7 +54,7 @@ impl Versions {
         if run.missing.is_some() {
             return None;
         }
-        let asked = Asked { object: object.clone(), to: to.to_owned() };
+        let asked = ConversionKey { object: object.clone(), to: to.to_owned() };
         let made = run.made.iter().find(|(earlier, _)| *earlier == asked).map(|(_, made)| made.clone());
         if made.is_none() {
             run.missing = Some(asked);

@@ -36,7 +36,7 @@ use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::Peers;
 use crate::connection::{Address, egress::Egress};
 use crate::proxy::Backend;
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
@@ -54,16 +54,16 @@ pub struct ApiServer {
     pub kubelets: Backend,
     /// Cancelled on shutdown, which ends all watches.
     pub shutdown: CancellationToken,
-    pub(crate) ending: Arc<shutdown::Ending>,
+    pub(crate) ending: Arc<shutdown::GracefulShutdown>,
     /// Set once the bootstrap objects exist.
     pub ready: AtomicBool,
     /// This process's holder identity in its Lease. Locked while the Lease is written, so that no renewal
     /// undoes its deletion.
     pub(crate) lease_holder: tokio::sync::Mutex<String>,
     /// Whether this server has written its port to the `kubernetes` Service, which it does once.
-    pub(crate) has_told_its_port: AtomicBool,
+    pub(crate) has_published_port: AtomicBool,
     /// The server has not published its storage versions yet (`bootstrap::storage_versions`).
-    pub(crate) owes_versions: AtomicBool,
+    pub(crate) storage_versions_pending: AtomicBool,
     /// Set when shutdown begins. `/readyz` then fails, but requests are still served.
     pub terminating: AtomicBool,
     /// The post-start hooks of `bootstrap::run` that have finished.
@@ -73,7 +73,7 @@ pub struct ApiServer {
     pub(crate) auditor: Option<Arc<audit::Auditor>>,
     pub settings: Settings,
     pub metrics: crate::metrics::Metrics,
-    pub served: Served,
+    pub served: ServedResources,
     pub gates: crate::feature_gates::Gates,
     pub openapi: openapi_cache::Documents,
     /// Routes requests to extension servers.
@@ -89,7 +89,7 @@ pub struct ApiServer {
     pub(crate) conversions: conversion_webhook::Conversions,
 }
 
-/// The plain values of [`Config`].
+/// The plain values of `server::Config`.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub service_cidrs: Vec<Cidr>,
@@ -105,7 +105,7 @@ pub struct Settings {
     pub coordinator: LeaderConfig,
     pub livez_grace: Duration,
     pub jwks_uri: Option<String>,
-    pub headers: crate::browser_headers::Extra,
+    pub headers: crate::browser_headers::BrowserHeaders,
     pub allow_privileged: bool,
     pub hostname: String,
     pub publish_endpoints: bool,

@@ -4,12 +4,12 @@ use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 
 /// The cache of generated documents.
 #[derive(Default)]
 pub struct Documents {
-    pub(crate) served: Served,
+    pub(crate) served: ServedResources,
     /// Keyed by path and whether in protobuf, oldest first.
     pub(crate) kept: Mutex<Vec<((String, bool), Bytes)>>,
     pub(crate) fingerprint: OnceLock<String>,
@@ -18,7 +18,7 @@ pub struct Documents {
 
 impl Documents {
     /// Creates the cache for the served resources.
-    pub fn new(served: Served) -> Self {
+    pub fn new(served: ServedResources) -> Self {
         Self { served, ..Self::default() }
     }
 }

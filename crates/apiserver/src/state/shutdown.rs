@@ -29,7 +29,7 @@ const LONGEST_STEP: Duration = Duration::from_millis(5);
 /// Path prefixes that are served until the end.
 const PROBES: [&str; 4] = ["/healthz", "/livez", "/metrics", "/readyz"];
 
-pub(crate) struct Ending {
+pub(crate) struct GracefulShutdown {
     grace: Duration,
     pub(crate) sends_retry_after: bool,
     /// Tracked only if there is a grace period.
@@ -44,14 +44,14 @@ struct Pace {
     turns_taken: AtomicU32,
 }
 
-impl Ending {
+impl GracefulShutdown {
     pub(crate) fn new(grace: Duration, sends_retry_after: bool) -> Arc<Self> {
         Arc::new(Self { grace, sends_retry_after, watches: TaskTracker::new(), pace: OnceLock::new() })
     }
 
     /// Registers a new watch; `None` without a grace period.
-    pub(crate) fn place(self: &Arc<Self>) -> Option<Place> {
-        (!self.grace.is_zero()).then(|| Place {
+    pub(crate) fn place(self: &Arc<Self>) -> Option<ShutdownSlot> {
+        (!self.grace.is_zero()).then(|| ShutdownSlot {
             ending: self.clone(),
             _counted: self.watches.token(),
             turn: None,
@@ -77,7 +77,7 @@ impl Ending {
 
     /// Waits until every watch is closed, but no longer than the grace period, since a client may not be
     /// reading.
-    pub(crate) async fn watches_are_over(&self) {
+    pub(crate) async fn wait_for_watches(&self) {
         if let Some(pace) = self.pace.get() {
             let _ = timeout_at(pace.began + self.grace, self.watches.wait()).await;
         }
@@ -104,13 +104,13 @@ impl Ending {
 }
 
 /// One watch's slot in the paced shutdown.
-pub(crate) struct Place {
-    ending: Arc<Ending>,
+pub(crate) struct ShutdownSlot {
+    ending: Arc<GracefulShutdown>,
     _counted: TaskTrackerToken,
     turn: Option<Pin<Box<Sleep>>>,
 }
 
-impl Place {
+impl ShutdownSlot {
     /// For a watch that has sent its last event: ready when its response may end.
     pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() {
@@ -139,8 +139,8 @@ mod tests {
             // These watches started after the others were counted.
             (4, 2, vec![0, 5, 10, 15, 20, 20]),
         ] {
-            let ending = Ending::new(Duration::from_millis(20), false);
-            let mut places: Vec<Place> = (0..counted).map(|_| ending.place().unwrap()).collect();
+            let ending = GracefulShutdown::new(Duration::from_millis(20), false);
+            let mut places: Vec<ShutdownSlot> = (0..counted).map(|_| ending.place().unwrap()).collect();
             // Before shutdown, a watch can end immediately.
             assert!(poll_fn(|cx| places[0].poll_turn(cx)).now_or_never().is_some());
             ending.begin();
@@ -156,18 +156,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn watches_are_waited_for_but_not_for_ever() {
-        assert!(Ending::new(Duration::ZERO, true).place().is_none());
-        let ending = Ending::new(SECOND, false);
+        assert!(GracefulShutdown::new(Duration::ZERO, true).place().is_none());
+        let ending = GracefulShutdown::new(SECOND, false);
         let (stuck, began) = (ending.place(), Instant::now());
         ending.begin();
-        ending.watches_are_over().await;
+        ending.wait_for_watches().await;
         assert_eq!(began.elapsed(), SECOND);
         drop(stuck);
 
-        let ending = Ending::new(SECOND, false);
+        let ending = GracefulShutdown::new(SECOND, false);
         drop(ending.place());
         ending.begin();
-        assert!(ending.watches_are_over().now_or_never().is_some());
+        assert!(ending.wait_for_watches().now_or_never().is_some());
     }
 
     #[tokio::test]
@@ -185,7 +185,7 @@ mod tests {
             (Duration::ZERO, true, [Some(429), Some(429), None, None]),
             (SECOND, true, [Some(429), Some(429), None, None]),
         ] {
-            let ending = Ending::new(grace, sends_retry_after);
+            let ending = GracefulShutdown::new(grace, sends_retry_after);
             let codes = || {
                 asked.map(|(peer, verb, path)| {
                     let info = RequestInfo { verb: verb.into(), path: path.into(), ..RequestInfo::default() };

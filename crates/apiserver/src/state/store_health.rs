@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::ApiServer;
 
 /// Timeout for an external etcd (`--etcd-healthcheck-timeout`).
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that the store, embedded or external, serves linearizable reads. Write failures show up in the
 /// writes themselves.
-pub async fn etcd(server: &ApiServer) -> Result<(), String> {
-    let asked = tokio::time::timeout(PATIENCE, server.storage.store().linearizable()).await;
+pub async fn check(server: &ApiServer) -> Result<(), String> {
+    let asked = tokio::time::timeout(TIMEOUT, server.storage.store().linearizable()).await;
     asked
         .map_err(|_| "error getting data from etcd: context deadline exceeded".to_owned())?
         .map_err(|e| e.to_string())

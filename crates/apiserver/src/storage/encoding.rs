@@ -25,26 +25,26 @@ use tokio::time::Instant;
 use tree::Value;
 
 use super::WriteCache;
-use crate::store_format::compact::{metadata_in, version_in};
+use crate::store_format::compact_json::{metadata_in, version_in};
 
 /// The unused capacity that a frame's buffer may keep.
 const SLACK: usize = 96;
 /// A frame of at least this size is shared for as long as any reader holds it, even if it does not fit into
 /// the cache.
-pub const LONG: usize = 64 << 10;
+pub const LARGE_FRAME_BYTES: usize = 64 << 10;
 
 /// Returns the same bytes, which keep `held` alive.
 pub fn holding<T: Send + 'static>(bytes: Bytes, held: T) -> Bytes {
-    struct Holding<T> {
+    struct OwnedBytes<T> {
         bytes: Bytes,
         _held: T,
     }
-    impl<T> AsRef<[u8]> for Holding<T> {
+    impl<T> AsRef<[u8]> for OwnedBytes<T> {
         fn as_ref(&self) -> &[u8] {
             &self.bytes
         }
     }
-    Bytes::from_owner(Holding { bytes, _held: held })
+    Bytes::from_owner(OwnedBytes { bytes, _held: held })
 }
 
 /// A JSON watch frame, with the offsets of its parts.
@@ -61,14 +61,14 @@ pub struct Frame {
 
 /// A frame, with the parts that the object's next revision can copy from it.
 #[derive(Clone, Debug)]
-pub struct Made {
+pub struct BuiltFrame {
     pub frame: Frame,
     pub parts: Parts,
 }
 
-impl From<Frame> for Made {
-    fn from(frame: Frame) -> Made {
-        Made { frame, parts: Parts::default() }
+impl From<Frame> for BuiltFrame {
+    fn from(frame: Frame) -> BuiltFrame {
+        BuiltFrame { frame, parts: Parts::default() }
     }
 }
 
@@ -89,7 +89,7 @@ impl Frame {
         event: &str,
         head: &str,
         write: impl FnOnce(&mut Vec<u8>) -> Result<Layout, Error>,
-    ) -> Result<Made, Error> {
+    ) -> Result<BuiltFrame, Error> {
         let mut out = Vec::with_capacity(32);
         let start = prefix(&mut out, event);
         let Layout { metadata, parts } = write(&mut out)?;
@@ -103,7 +103,7 @@ impl Frame {
             out.shrink_to_fit();
         }
         let metadata = metadata.unwrap_or_else(|| metadata_in(&out, rest));
-        Ok(Made { frame: Self { bytes: out.into(), object: start..end, rest, metadata }, parts })
+        Ok(BuiltFrame { frame: Self { bytes: out.into(), object: start..end, rest, metadata }, parts })
     }
 
     /// Copies the frame with another event type, and for deletions another resourceVersion.
@@ -188,16 +188,16 @@ pub struct Row {
 }
 
 #[derive(Clone)]
-enum Kept {
+enum CacheEntry {
     /// The tag is 0 for built-in kinds, and the CRD version's tag for custom ones.
-    Json(u64, Made),
+    Json(u64, BuiltFrame),
     Other(Form, Bytes),
     Row(Arc<Row>),
     /// The result of a webhook conversion to the CRD version with this tag.
     Converted(u64, Arc<KeyValue>),
 }
 
-impl Kept {
+impl CacheEntry {
     fn size(&self) -> usize {
         match self {
             Self::Json(_, made) => made.frame.size() + made.parts.size(),
@@ -210,7 +210,9 @@ impl Kept {
     /// Clones the entry, with a frame that keeps `self` alive.
     fn lend(self: &Arc<Self>) -> Self {
         let mut lent = Self::clone(self);
-        if let Self::Json(_, Made { frame: Frame { bytes, .. }, .. }) | Self::Other(_, bytes) = &mut lent {
+        if let Self::Json(_, BuiltFrame { frame: Frame { bytes, .. }, .. }) | Self::Other(_, bytes) =
+            &mut lent
+        {
             *bytes = holding(std::mem::take(bytes), Arc::clone(self));
         }
         lent
@@ -219,21 +221,21 @@ impl Kept {
 
 /// The cache entry of a key-value: its encodings, unless evicted, and its selectable fields.
 pub struct Cell {
-    kept: Mutex<Vec<Kept>>,
+    kept: Mutex<Vec<CacheEntry>>,
     /// Locks held while a frame is built, so that concurrent readers wait for it: one for JSON, and one for
     /// other formats, which may need the JSON. Each has a weak reference to the last large frame.
-    making: [Mutex<Weak<Kept>>; 2],
+    making: [Mutex<Weak<CacheEntry>>; 2],
     read_lately: AtomicBool,
     fields: OnceLock<BTreeMap<String, String>>,
     object: OnceLock<Option<Arc<Value>>>,
-    written: Mutex<Option<Written>>,
+    written: Mutex<Option<RecentWrite>>,
     /// The hashes of no-op applies, with their warnings.
     unchanged: Mutex<Vec<([u8; 32], Vec<String>)>>,
     owner: Arc<Encodings>,
 }
 
 /// The data that is kept for a short time after a revision is written.
-struct Written {
+struct RecentWrite {
     /// The decoded object, for the next write.
     object: Value,
     known: WriteCache,
@@ -253,7 +255,7 @@ impl Cell {
     fn forget(&self) {
         let kept = std::mem::take(&mut *lock(&self.kept));
         if !kept.is_empty() {
-            self.owner.used.fetch_sub(kept.iter().map(Kept::size).sum(), Relaxed);
+            self.owner.used.fetch_sub(kept.iter().map(CacheEntry::size).sum(), Relaxed);
             self.owner.kept.fetch_sub(1, Relaxed);
         }
     }
@@ -274,8 +276,10 @@ pub(super) fn peek(kv: &KeyValue, tag: u64, look: impl FnOnce(&Frame, Option<&Ro
     let (mut frame, mut row) = (None, None);
     for kept in all.iter() {
         match kept {
-            Kept::Json(of, made) if *of == tag && made.frame.size() < LONG => frame = Some(&made.frame),
-            Kept::Row(kept) => row = Some(&**kept),
+            CacheEntry::Json(of, made) if *of == tag && made.frame.size() < LARGE_FRAME_BYTES => {
+                frame = Some(&made.frame)
+            }
+            CacheEntry::Row(kept) => row = Some(&**kept),
             _ => {}
         }
     }
@@ -291,10 +295,10 @@ pub fn unchanged_by(kv: &KeyValue, apply: impl FnOnce() -> Option<[u8; 32]>) -> 
 }
 
 /// The revision that a recent write replaced, with its JSON, if that is cached for a built-in kind.
-pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, Made)> {
+pub fn replaced(kv: &KeyValue) -> Option<(Arc<KeyValue>, BuiltFrame)> {
     let replaced = lock(&kv.derived.get::<Cell>()?.written).as_ref()?.replaced.as_ref()?.upgrade()?;
     let made = lock(&replaced.derived.get::<Cell>()?.kept).iter().find_map(|kept| match kept {
-        Kept::Json(0, made) => Some(made.clone()),
+        CacheEntry::Json(0, made) => Some(made.clone()),
         _ => None,
     })?;
     Some((replaced, made))
@@ -326,9 +330,9 @@ pub struct Encodings {
 
 /// How long a written object stays decoded. Objects are often written several times in quick succession: a
 /// pod is created, bound and started.
-const WRITTEN: Duration = Duration::from_secs(5);
+const RECENT_WRITE_TTL: Duration = Duration::from_secs(5);
 /// Limit on the number of such objects.
-const MOST_WRITTEN: usize = 1024;
+const MAX_RECENT_WRITES: usize = 1024;
 
 impl Encodings {
     /// `limit` is the cache's capacity in bytes.
@@ -363,14 +367,14 @@ impl Encodings {
         self: &Arc<Self>,
         kv: &KeyValue,
         tag: u64,
-        make: impl FnOnce() -> Result<Made, Error>,
+        make: impl FnOnce() -> Result<BuiltFrame, Error>,
     ) -> Result<Frame, Error> {
-        let find = |kept: &Kept| match kept {
-            Kept::Json(of, made) if *of == tag => Some(made.frame.clone()),
+        let find = |kept: &CacheEntry| match kept {
+            CacheEntry::Json(of, made) if *of == tag => Some(made.frame.clone()),
             _ => None,
         };
         let make = || make().map(|made| (made.frame.clone(), made));
-        self.find_or(kv, 0, find, || make().map(|(frame, made)| (Kept::Json(tag, made), frame)))
+        self.find_or(kv, 0, find, || make().map(|(frame, made)| (CacheEntry::Json(tag, made), frame)))
     }
 
     /// The same for a frame in another format.
@@ -380,11 +384,11 @@ impl Encodings {
         form: Form,
         make: impl FnOnce() -> Result<Bytes, E>,
     ) -> Result<Bytes, E> {
-        let find = |kept: &Kept| match kept {
-            Kept::Other(of, bytes) if *of == form => Some(bytes.clone()),
+        let find = |kept: &CacheEntry| match kept {
+            CacheEntry::Other(of, bytes) if *of == form => Some(bytes.clone()),
             _ => None,
         };
-        self.find_or(kv, 1, find, || make().map(|bytes| (Kept::Other(form, bytes.clone()), bytes)))
+        self.find_or(kv, 1, find, || make().map(|bytes| (CacheEntry::Other(form, bytes.clone()), bytes)))
     }
 
     /// The cached webhook conversion of a key-value.
@@ -392,14 +396,14 @@ impl Encodings {
         let cell = kv.derived.get::<Cell>()?;
         let kept = lock(&cell.kept);
         kept.iter().find_map(|kept| match kept {
-            Kept::Converted(of, kv) if *of == tag => Some(kv.clone()),
+            CacheEntry::Converted(of, kv) if *of == tag => Some(kv.clone()),
             _ => None,
         })
     }
 
     /// Caches a webhook conversion.
     pub fn keep_converted(self: &Arc<Self>, kv: &KeyValue, tag: u64, converted: Arc<KeyValue>) {
-        self.add(&self.cell(kv), Kept::Converted(tag, converted));
+        self.add(&self.cell(kv), CacheEntry::Converted(tag, converted));
     }
 
     /// The cached table row.
@@ -407,22 +411,22 @@ impl Encodings {
         let cell = kv.derived.get::<Cell>()?;
         let kept = lock(&cell.kept);
         kept.iter().find_map(|kept| match kept {
-            Kept::Row(row) => Some(row.clone()),
+            CacheEntry::Row(row) => Some(row.clone()),
             _ => None,
         })
     }
 
     /// Caches a table row.
     pub fn keep_row(self: &Arc<Self>, kv: &KeyValue, row: Arc<Row>) {
-        self.add(&self.cell(kv), Kept::Row(row));
+        self.add(&self.cell(kv), CacheEntry::Row(row));
     }
 
     fn find_or<T, E>(
         self: &Arc<Self>,
         kv: &KeyValue,
         making: usize,
-        find: impl Fn(&Kept) -> Option<T>,
-        make: impl FnOnce() -> Result<(Kept, T), E>,
+        find: impl Fn(&CacheEntry) -> Option<T>,
+        make: impl FnOnce() -> Result<(CacheEntry, T), E>,
     ) -> Result<T, E> {
         let cell = self.cell(kv);
         let kept = || {
@@ -442,7 +446,7 @@ impl Encodings {
         }
         self.made.fetch_add(1, Relaxed);
         let (mut new, mut value) = make()?;
-        if new.size() >= LONG {
+        if new.size() >= LARGE_FRAME_BYTES {
             let held = Arc::new(new);
             *lent = Arc::downgrade(&held);
             new = held.lend();
@@ -452,7 +456,7 @@ impl Encodings {
         Ok(value)
     }
 
-    fn add(&self, cell: &Arc<Cell>, new: Kept) {
+    fn add(&self, cell: &Arc<Cell>, new: CacheEntry) {
         let size = new.size();
         if size > self.limit / 4 {
             return;
@@ -500,12 +504,14 @@ impl Encodings {
         replaced: Option<&Arc<KeyValue>>,
     ) {
         let (cell, now) = (self.cell(kv), Instant::now());
-        *lock(&cell.written) = Some(Written { object, known, replaced: replaced.map(Arc::downgrade) });
+        *lock(&cell.written) = Some(RecentWrite { object, known, replaced: replaced.map(Arc::downgrade) });
         // Cells are dropped after the lock is released, because their destructor takes other locks.
         let mut old = Vec::new();
         let mut written = lock(&self.written);
         written.push_back((now, Arc::downgrade(&cell)));
-        while written.len() > MOST_WRITTEN || written.front().is_some_and(|(at, _)| now - *at > WRITTEN) {
+        while written.len() > MAX_RECENT_WRITES
+            || written.front().is_some_and(|(at, _)| now - *at > RECENT_WRITE_TTL)
+        {
             old.extend(written.pop_front().and_then(|(_, cell)| cell.upgrade()));
         }
         drop(written);
@@ -519,10 +525,10 @@ impl Encodings {
 
     /// Records a no-op apply. Only the last few are kept.
     pub fn note_unchanged(self: &Arc<Self>, kv: &KeyValue, apply: [u8; 32], warnings: Vec<String>) {
-        const MOST: usize = 4;
+        const MAX_APPLIES: usize = 4;
         let cell = self.cell(kv);
         let mut unchanged = lock(&cell.unchanged);
-        if unchanged.len() == MOST {
+        if unchanged.len() == MAX_APPLIES {
             unchanged.remove(0);
         }
         unchanged.push((apply, warnings));
@@ -550,7 +556,7 @@ impl Encodings {
         old.retain(|cell| {
             let Some(cell) = cell.upgrade() else { return false };
             let stays = cell.read_lately.swap(false, Relaxed)
-                || lock(&cell.kept).iter().any(|kept| matches!(kept, Kept::Converted(..)));
+                || lock(&cell.kept).iter().any(|kept| matches!(kept, CacheEntry::Converted(..)));
             if !stays {
                 cell.forget();
             }
@@ -597,7 +603,7 @@ mod tests {
 
     const HEAD: &str = r#""kind":"A","apiVersion":"v1","#;
 
-    fn frame(rest: &str) -> Result<Made, Error> {
+    fn frame(rest: &str) -> Result<BuiltFrame, Error> {
         Frame::build("ADDED", HEAD, |out| {
             out.extend_from_slice(format!("{{{HEAD}{rest}").as_bytes());
             Ok(Layout::default())
@@ -663,7 +669,7 @@ mod tests {
     #[test]
     fn a_frame_too_long_to_keep_is_shared_while_it_is_held() {
         let (encodings, kv) = (Encodings::new(4000), KeyValue::default());
-        let rest = format!(r#""metadata":{{}},"a":"{}"}}"#, "a".repeat(LONG));
+        let rest = format!(r#""metadata":{{}},"a":"{}"}}"#, "a".repeat(LARGE_FRAME_BYTES));
         let read = || encodings.frame(&kv, 0, || frame(&rest)).unwrap().bytes();
         let (first, second) = (read(), read());
         assert_eq!(first.as_ptr(), second.as_ptr());
@@ -674,7 +680,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_reads_is_let_go() {
+    fn unread_encodings_are_evicted() {
         let encodings = Encodings::new(4000);
         let [busy, resting, converted] = [(); 3].map(|()| KeyValue::default());
         let read = |kv| encodings.frame(kv, 0, || frame(r#""metadata":{}}"#)).unwrap().size();

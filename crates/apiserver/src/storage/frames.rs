@@ -14,7 +14,7 @@ use tree::Value;
 
 use super::{
     Storage, decode,
-    encoding::{self, Form, Frame, Made},
+    encoding::{self, BuiltFrame, Form, Frame},
     is_plain,
     splice::{self, Message},
     unreadable,
@@ -26,7 +26,7 @@ impl Storage {
     /// The JSON of a stored object in the resource's version, cached for the next reader.
     pub fn frame(&self, resource: &Resource, kv: &KeyValue) -> Result<Frame, Status> {
         let event = usual_event(kv);
-        let made = match kept_as(resource) {
+        let made = match cache_tag(resource) {
             Some(tag) => self.encodings.frame(kv, tag, || self.make(resource, kv, event)),
             None => self.make(resource, kv, event).map(|made| made.frame),
         };
@@ -41,7 +41,7 @@ impl Storage {
         tombstone: &KeyValue,
         last: &KeyValue,
     ) -> Result<Frame, Status> {
-        let tag = kept_as(resource);
+        let tag = cache_tag(resource);
         let last_frame = || {
             // This frame is cached, and later watchers get it for that revision, so it needs the usual event
             // type.
@@ -53,13 +53,13 @@ impl Storage {
             Ok(frame.derive("DELETED", Some(tombstone.mod_revision)))
         };
         let made = match tag {
-            Some(tag) => self.encodings.frame(tombstone, tag, || last_frame().map(Made::from)),
+            Some(tag) => self.encodings.frame(tombstone, tag, || last_frame().map(BuiltFrame::from)),
             None => last_frame(),
         };
         made.map_err(|e: encoding::Error| unreadable(last, &e))
     }
 
-    fn make(&self, resource: &Resource, kv: &KeyValue, event: &str) -> Result<Made, encoding::Error> {
+    fn make(&self, resource: &Resource, kv: &KeyValue, event: &str) -> Result<BuiltFrame, encoding::Error> {
         let api_version = resource.api_version();
         if crd::of(resource).is_some() {
             let head = format!("\"apiVersion\":\"{api_version}\",\"kind\":\"{}\",", resource.kind);
@@ -253,7 +253,7 @@ pub(super) const STORED_VERSION: u64 = 0;
 
 /// The cache tag for the JSON of a resource's objects. `None` means that it is not cached, since several
 /// resources share the objects.
-pub(super) fn kept_as(resource: &Resource) -> Option<u64> {
+pub(super) fn cache_tag(resource: &Resource) -> Option<u64> {
     let plain = resource.storage.as_ref().is_some_and(|at| is_plain(resource, at));
     plain.then_some(STORED_VERSION).or_else(|| crd::of(resource).map(|custom| custom.tag))
 }

@@ -10,7 +10,7 @@ use tree::Value;
 use super::{
     METADATA_ONLY, Storage,
     encoding::{self, Error, Frame, Row},
-    frames::{STORED_VERSION, kept_as, picked, shown_message},
+    frames::{STORED_VERSION, cache_tag, picked, shown_message},
 };
 use crate::store_format::{codec, scan};
 
@@ -21,7 +21,7 @@ const SAMPLE: usize = 16;
 pub struct ItemReader {
     storage: Storage,
     resource: ResourceRef,
-    /// See [`kept_as`].
+    /// See [`cache_tag`].
     tag: Option<u64>,
     /// Whether only the metadata is encoded as JSON, without caching it.
     skims: bool,
@@ -39,7 +39,7 @@ pub struct Rows<'a> {
 
 impl ItemReader {
     pub fn new(storage: Storage, resource: ResourceRef) -> Self {
-        Self { storage, tag: kept_as(&resource), resource, skims: false }
+        Self { storage, tag: cache_tag(&resource), resource, skims: false }
     }
 
     pub fn resource(&self) -> &ResourceRef {

@@ -11,9 +11,9 @@ const REUSE: Duration = Duration::from_secs(60);
 const MAX_OBJECTS: u32 = 1000;
 
 #[derive(Default)]
-pub struct Leases(Mutex<Option<Current>>);
+pub struct Leases(Mutex<Option<CurrentLease>>);
 
-struct Current {
+struct CurrentLease {
     id: i64,
     ttl: i64,
     until: Instant,
@@ -34,7 +34,7 @@ impl Leases {
             return Ok(current.id);
         }
         let granted = store.lease_grant(0, ttl + REUSE.as_secs() as i64).await?;
-        *slot = Some(Current { id: granted.id, ttl, until: now + REUSE, objects: 1 });
+        *slot = Some(CurrentLease { id: granted.id, ttl, until: now + REUSE, objects: 1 });
         Ok(granted.id)
     }
 

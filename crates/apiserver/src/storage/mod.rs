@@ -30,7 +30,7 @@ use bytes::Bytes;
 use etcd::{KeyValue, Store};
 use tree::{List, Value};
 
-use self::{encoding::Encodings, write_cache::Defaulted};
+use self::{encoding::Encodings, write_cache::DefaultedObject};
 use crate::encryption::{self, Encryption, Era};
 use crate::metrics::StoreTimes;
 use crate::store_format::{self, keys::prefix_string};
@@ -40,8 +40,8 @@ pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     items::{ItemReader, Rows},
     selection::Selection,
-    write_cache::{LastApplied, Warned, WriteCache},
-    writes::Beside,
+    write_cache::{CachedWarnings, LastApply, WriteCache},
+    writes::ExtraOperations,
 };
 pub use crate::store_format::keys::{ROOT, key, name_in, prefix, range};
 
@@ -97,12 +97,12 @@ impl Storage {
         self.encryption.as_ref().map(|encryption| encryption.era()).unwrap_or_default()
     }
 
-    /// See [`Encryption::knew_the_rules`].
+    /// See [`Encryption::check_rules_readable`].
     ///
     /// # Errors
     /// 503.
-    pub fn knew_the_rules(&self, since: Era) -> Result<(), Status> {
-        self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.knew_the_rules(since))
+    pub fn check_rules_readable(&self, since: Era) -> Result<(), Status> {
+        self.encryption.as_ref().map_or(Ok(()), |encryption| encryption.check_rules_readable(since))
     }
 
     /// See [`Encodings::forget_unread`].
@@ -160,7 +160,7 @@ impl Storage {
     }
 
     /// Like [`Storage::kept`], for every object of a resource, in one namespace if that is given.
-    pub fn kept_all(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Value>> {
+    pub fn cached_all(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Value>> {
         self.all(resource, namespace).iter().filter_map(|kv| self.keep(resource, kv)).collect()
     }
 
@@ -240,12 +240,12 @@ impl Storage {
         &self,
         resource: &Resource,
         kv: &KeyValue,
-        object: Defaulted,
+        object: DefaultedObject,
         replaced: Option<&Arc<KeyValue>>,
         found: WriteCache,
     ) {
         let known = found.or(replaced.and_then(|kv| encoding::overwritten(kv)).unwrap_or_default());
-        if keeps_written(resource) {
+        if uses_write_cache(resource) {
             let object = object.into_value();
             debug_assert_eq!(
                 decode(resource, &kv.value).as_ref(),
@@ -259,18 +259,18 @@ impl Storage {
 
     /// The write cache of a revision; empty unless it was written recently.
     pub fn known(&self, resource: &Resource, kv: &KeyValue) -> WriteCache {
-        encoding::known(kv, |known| known.clone()).filter(|_| keeps_written(resource)).unwrap_or_default()
+        encoding::known(kv, |known| known.clone()).filter(|_| uses_write_cache(resource)).unwrap_or_default()
     }
 
     /// Sets [`WriteCache::applied`] on a recently written revision.
-    pub fn note_applied(&self, kv: &KeyValue, applied: Arc<LastApplied>) {
+    pub fn note_applied(&self, kv: &KeyValue, applied: Arc<LastApply>) {
         // The previous value is dropped after the lock is released.
         drop(encoding::known(kv, |known| known.applied.replace(applied)));
     }
 
     /// The object that [`Storage::note_written`] cached.
     fn written(&self, resource: &Resource, kv: &KeyValue) -> Option<Value> {
-        self.encodings.written(kv).filter(|_| keeps_written(resource))
+        self.encodings.written(kv).filter(|_| uses_write_cache(resource))
     }
 
     /// One selectable field of an object's latest revision. `None` if the object does not exist, and empty if
@@ -325,7 +325,7 @@ fn is_plain(resource: &Resource, at: &Location) -> bool {
 
 /// Whether a resource uses the write cache. Its values must equal what is stored, with no conversion and no
 /// CRD that may change. Objects that expire are excluded, since they are rarely written twice.
-pub(crate) fn keeps_written(resource: &Resource) -> bool {
+pub(crate) fn uses_write_cache(resource: &Resource) -> bool {
     crd::of(resource).is_none()
         && !store_format::expires(resource)
         && resource.storage.as_ref().is_some_and(|at| is_plain(resource, at))
@@ -349,13 +349,13 @@ pub fn encode(resource: &Resource, object: &mut Value) -> Result<Bytes, Status> 
 }
 
 /// The revision that a write replaces, and its value from [`Storage::decode`].
-pub type Replaced<'a> = (&'a KeyValue, &'a Value);
+pub type ReplacedRevision<'a> = (&'a KeyValue, &'a Value);
 
 /// Like [`encode`], for an object that replaces another. Unchanged parts are not encoded again.
 pub fn encode_after(
     resource: &Resource,
     object: &mut Value,
-    replaced: Option<Replaced<'_>>,
+    replaced: Option<ReplacedRevision<'_>>,
 ) -> Result<Bytes, Status> {
     meta::set(object, "resourceVersion", None);
     if let Some(custom) = crd::of(resource) {
@@ -399,7 +399,7 @@ fn in_stored_version(resource: &Resource, at: &Location, object: &Value) -> Valu
 fn keep_unchanged(
     (resource, at): (&Resource, &Location),
     converted: &mut Value,
-    (kv, old): Replaced<'_>,
+    (kv, old): ReplacedRevision<'_>,
 ) -> Result<(), Status> {
     let Some(plain) = api::resource(&at.group, &at.version, &resource.plural) else { return Ok(()) };
     let mut stored = decode(plain, &kv.value)?;

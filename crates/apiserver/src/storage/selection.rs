@@ -12,11 +12,11 @@ use crate::strategy;
 pub struct Selection {
     labels: labels::Selector,
     fields: fields::Selector,
-    look: Look,
+    look: FieldSource,
 }
 
 /// The cheapest source of the selected fields.
-enum Look {
+enum FieldSource {
     Nowhere,
     /// Name and namespace.
     InKey,
@@ -33,14 +33,18 @@ impl Selection {
             TextPath::new(api::schema(), resource.object, strategy::text_pointer(resource, &term.field)?)
         };
         let look = if terms.is_empty() {
-            Look::Nowhere
+            FieldSource::Nowhere
         } else if terms.iter().all(|term| matches!(&*term.field, "metadata.name" | "metadata.namespace")) {
-            Look::InKey
+            FieldSource::InKey
         } else if terms.len() > 8 {
             // Each term would scan the whole message.
-            Look::InObject
+            FieldSource::InObject
         } else {
-            terms.iter().map(path).collect::<Option<_>>().map_or(Look::InObject, Look::InMessage)
+            terms
+                .iter()
+                .map(path)
+                .collect::<Option<_>>()
+                .map_or(FieldSource::InObject, FieldSource::InMessage)
         };
         Self { labels, fields, look }
     }
@@ -56,18 +60,18 @@ impl Selection {
             return false;
         }
         let told = match &self.look {
-            Look::Nowhere => Some(true),
-            Look::InKey => {
+            FieldSource::Nowhere => Some(true),
+            FieldSource::InKey => {
                 let (namespace, name) = name_in(resource, &kv.key);
                 Some(
                     self.fields
                         .matches(|field| Some(if field == "metadata.name" { name } else { namespace })),
                 )
             }
-            Look::InMessage(paths) => {
+            FieldSource::InMessage(paths) => {
                 stored_message(resource, kv).and_then(|message| self.texts(paths, message))
             }
-            Look::InObject => None,
+            FieldSource::InObject => None,
         };
         told.unwrap_or_else(|| {
             storage
@@ -110,7 +114,7 @@ mod tests {
         let told = |selector: &str, message: &[u8]| {
             let fields = fields::Selector::parse(selector).unwrap();
             let selection = Selection::new(pods, labels::Selector::new(Vec::new()), fields);
-            let Look::InMessage(paths) = &selection.look else { return None };
+            let FieldSource::InMessage(paths) = &selection.look else { return None };
             selection.texts(paths, message)
         };
         let message = scan::raw(&stored).unwrap();

@@ -9,14 +9,14 @@ use tree::Value;
 /// that `Storage::note_written` caches. They stay valid whatever happens to the object, so they save work but
 /// never change a response.
 ///
-/// Only built-in kinds have them (`keeps_written`): [`Configured`] is valid for one schema, and a CRD's
+/// Only built-in kinds have them (`uses_write_cache`): [`Configured`] is valid for one schema, and a CRD's
 /// schema can change.
 #[derive(Clone, Default)]
 pub struct WriteCache {
     /// See [`apimachinery::field::ErrorList::unless_passed`].
     pub passed: Option<Value>,
-    pub warned: Option<Arc<Warned>>,
-    pub applied: Option<Arc<LastApplied>>,
+    pub warned: Option<Arc<CachedWarnings>>,
+    pub applied: Option<Arc<LastApply>>,
 }
 
 impl WriteCache {
@@ -32,14 +32,14 @@ impl WriteCache {
 
 /// An update's warnings, and the part of the object that they depend on: see
 /// [`kinds::strategy::Strategy::warned_of`].
-pub struct Warned {
+pub struct CachedWarnings {
     pub of: Value,
     pub texts: Vec<String>,
 }
 
 /// The last applied configuration, from any field manager.
 #[derive(Default)]
-pub struct LastApplied {
+pub struct LastApply {
     pub text: json::Parts,
     pub fields: Option<Configured>,
     /// The pod spec after defaulting; null if there was none.
@@ -47,10 +47,10 @@ pub struct LastApplied {
 }
 
 /// An object that was just written, and to which `Scope::old` would add nothing.
-pub(crate) struct Defaulted(Value);
+pub(crate) struct DefaultedObject(Value);
 
-impl Defaulted {
-    /// Only `registry::old` may call this, since it is what applies the defaults.
+impl DefaultedObject {
+    /// Only `registry::existing_object` may call this, since it applies the defaults.
     pub(crate) fn new_unchecked(object: Value) -> Self {
         Self(object)
     }

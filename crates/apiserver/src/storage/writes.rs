@@ -24,7 +24,7 @@ impl Storage {
         value: Bytes,
         revision: i64,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
-        self.put_with(resource, key, value, revision, Beside::default()).await
+        self.put_with(resource, key, value, revision, ExtraOperations::default()).await
     }
 
     /// Like [`Storage::put`], atomically with the operations in `beside`. It also fails if a key to create
@@ -38,7 +38,7 @@ impl Storage {
         key: Bytes,
         value: Bytes,
         revision: i64,
-        beside: Beside,
+        beside: ExtraOperations,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, Status> {
         let lease = if crate::store_format::expires(resource) && self.event_ttl != 0 {
             self.leases.get(&self.store, self.event_ttl).await.map_err(|e| store_error(&e))?
@@ -63,7 +63,7 @@ impl Storage {
         key: Bytes,
         op: Op,
         revision: i64,
-        beside: Beside,
+        beside: ExtraOperations,
     ) -> Result<Result<Arc<KeyValue>, Option<Arc<KeyValue>>>, etcd::Error> {
         let creations = beside.create.iter().map(|(key, value)| Op::put(key.clone(), value.clone()));
         let success = together(op, creations.chain(beside.delete.into_iter().map(Op::delete)).collect());
@@ -140,7 +140,7 @@ fn still_absent(keys: &[&Bytes], seen: i64) -> Vec<Compare> {
 
 /// Further operations in the transaction that writes an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Beside {
+pub struct ExtraOperations {
     /// Keys that must not exist yet, and their values.
     pub create: Vec<(Bytes, Bytes)>,
     pub delete: Vec<Bytes>,
@@ -148,7 +148,7 @@ pub struct Beside {
     pub unchanged: Option<(Bytes, i64)>,
 }
 
-impl Beside {
+impl ExtraOperations {
     pub fn is_empty(&self) -> bool {
         self.create.is_empty() && self.delete.is_empty() && self.unchanged.is_none()
     }

@@ -11,7 +11,7 @@ use apimachinery::{
 };
 use tree::{Value, json};
 
-use super::{codec, version::Written};
+use super::{codec, version::WrittenVersion};
 
 /// Whether a stored value starts like a JSON object.
 pub fn is_json(value: &[u8]) -> bool {
@@ -26,8 +26,8 @@ pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Va
     if api_version == "apiextensions.k8s.io/v1beta1" {
         to_v1(&mut object["spec"]);
     }
-    let written =
-        Written::named((resource, at), &api_version, &resource.kind).unwrap_or_else(|| Written::today(at));
+    let written = WrittenVersion::named((resource, at), &api_version, &resource.kind)
+        .unwrap_or_else(|| WrittenVersion::today(at));
     if written.is_of_today() {
         codec::normalize(written.ty, &mut object)?;
     } else {

@@ -9,13 +9,13 @@ use apimachinery::{
 };
 use tree::Value;
 
-use self::version::Written;
+use self::version::WrittenVersion;
 
 pub mod codec;
-pub(crate) mod compact;
+pub(crate) mod compact_json;
 mod json;
 pub(crate) mod keys;
-mod retired;
+mod retired_versions;
 pub mod scan;
 mod version;
 
@@ -34,7 +34,7 @@ pub(crate) fn decode_built_in(resource: &Resource, value: &[u8]) -> Result<Value
         return json::decode((resource, at), value);
     }
     let (api_version, kind) = scan::type_meta(value).ok_or("not a protobuf envelope")?;
-    let written = Written::named((resource, at), api_version, kind)
+    let written = WrittenVersion::named((resource, at), api_version, kind)
         .ok_or_else(|| format!("no kind {} in version {}", field::quote(kind), field::quote(api_version)))?;
     let object = written.decode(kind, scan::raw(value).unwrap_or_default())?;
     written.shown_as(resource, object)

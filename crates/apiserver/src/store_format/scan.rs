@@ -4,7 +4,7 @@
 
 use apimachinery::codec::protobuf::split_varint;
 
-use super::compact;
+use super::compact_json;
 
 /// The prefix of every stored protobuf object.
 pub const MAGIC: &[u8] = b"k8s\0";
@@ -103,7 +103,7 @@ pub fn open(value: &[u8]) -> Option<[&[u8]; 3]> {
 
 /// The labels of a stored object, in stored order.
 pub fn labels(value: &[u8]) -> impl Iterator<Item = (&str, &str)> {
-    let json = if value.first() == Some(&b'{') { compact::labels(value) } else { Vec::new() };
+    let json = if value.first() == Some(&b'{') { compact_json::labels(value) } else { Vec::new() };
     let metadata = raw(value).and_then(|raw| field(raw, 1)).unwrap_or_default();
     let encoded = Fields(metadata).filter(|(tag, _)| *tag == 11).map(|(_, entry)| {
         (text(field(entry, 1).unwrap_or_default()), text(field(entry, 2).unwrap_or_default()))

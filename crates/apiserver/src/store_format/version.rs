@@ -7,11 +7,11 @@ use apimachinery::{
 };
 use tree::Value;
 
-use super::{codec, retired};
+use super::{codec, retired_versions};
 use crate::conversion;
 
 /// The version that an object was written in.
-pub struct Written<'a> {
+pub struct WrittenVersion<'a> {
     api_version: &'a str,
     group_version: (&'a str, &'a str),
     /// The type that decodes it.
@@ -20,7 +20,7 @@ pub struct Written<'a> {
     defaults: Option<TypeId>,
 }
 
-impl<'a> Written<'a> {
+impl<'a> WrittenVersion<'a> {
     /// The current storage version.
     pub fn today(at: &'a Location) -> Self {
         Self { api_version: "", group_version: (&*at.group, &*at.version), ty: at.object, defaults: None }
@@ -36,7 +36,7 @@ impl<'a> Written<'a> {
         if group == at.group && version == at.version {
             return Some(Self::today(at));
         }
-        let (ty, defaults) = match conversion::retired::type_of((resource, at), api_version, kind) {
+        let (ty, defaults) = match conversion::retired_versions::type_of((resource, at), api_version, kind) {
             Some(ty) => (ty, at.object),
             None => {
                 // This beta has the messages of `events.k8s.io/v1`, not those of the core group, in which
@@ -56,7 +56,7 @@ impl<'a> Written<'a> {
     pub fn decode(&self, kind: &str, raw: &[u8]) -> Result<Value, String> {
         match self.is_of_today() {
             true => codec::decode(self.ty, raw),
-            false => retired::decode(self.ty, (self.api_version, kind), raw),
+            false => retired_versions::decode(self.ty, (self.api_version, kind), raw),
         }
     }
 

@@ -21,13 +21,13 @@ pub struct Credential {
 }
 
 /// A certificate and key that are reloaded from their files.
-struct Renewed {
+struct ReloadingCertificate {
     secrets: [Secret; 2],
     /// The last valid file contents, and their parsed form.
     last: Mutex<([String; 2], Arc<dyn ResolvesClientCert>)>,
 }
 
-impl Renewed {
+impl ReloadingCertificate {
     fn new(secrets: [Secret; 2]) -> Result<Self, String> {
         let texts = Self::read(&secrets)?;
         let identity = trust::identity(&texts[0], &texts[1])?;
@@ -43,14 +43,14 @@ impl Renewed {
     }
 }
 
-impl std::fmt::Debug for Renewed {
+impl std::fmt::Debug for ReloadingCertificate {
     /// Omits the file contents.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.secrets.fmt(f)
     }
 }
 
-impl ResolvesClientCert for Renewed {
+impl ResolvesClientCert for ReloadingCertificate {
     /// Returns the same `Arc` while the files are unchanged, so that connections stay open.
     fn resolve(&self, hints: &[&[u8]], schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let texts = Self::read(&self.secrets);
@@ -87,7 +87,7 @@ impl Credentials {
         let users = users.into_iter().map(|(name, access)| {
             let identity = match (&access.client_certificate, &access.client_key) {
                 (Some(certificate), Some(key)) => {
-                    Some(Arc::new(Renewed::new([certificate.clone(), key.clone()])?) as _)
+                    Some(Arc::new(ReloadingCertificate::new([certificate.clone(), key.clone()])?) as _)
                 }
                 _ => None,
             };
@@ -125,7 +125,8 @@ mod tests {
             made.cert.der().clone()
         };
         write();
-        let renewed = Renewed::new([Secret::File(file.clone()), Secret::File(file.clone())]).unwrap();
+        let renewed =
+            ReloadingCertificate::new([Secret::File(file.clone()), Secret::File(file.clone())]).unwrap();
         let shown = || renewed.resolve(&[], &[]).unwrap();
         assert!(Arc::ptr_eq(&shown(), &shown()));
         let second = [write()];

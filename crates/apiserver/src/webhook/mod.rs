@@ -8,8 +8,8 @@
 //! untrusted, so unlike upstream, redirects are followed only within the same server, and responses have a
 //! size limit. Proxies from the environment are not used.
 
-pub(crate) mod answer;
 pub mod credentials;
+pub(crate) mod response_body;
 
 use std::{
     collections::BTreeMap,
@@ -28,8 +28,8 @@ use tokio::time::Instant;
 use tree::{Value, json};
 
 use self::credentials::{Credential, Credentials};
-use crate::apart;
 use crate::body::{Body, body};
+use crate::boxed_future;
 use crate::connection::{Address, Server, egress::Egress, trust::Trust};
 use crate::proxy::service;
 use crate::storage::Storage;
@@ -79,7 +79,7 @@ impl std::fmt::Debug for Target {
 struct Peer {
     /// Host and port, as they appear in URLs and errors.
     authority: String,
-    at: At,
+    at: Location,
     server: Arc<Server>,
     credential: Option<Arc<Credential>>,
     /// The credential's exec plugin, for this server.
@@ -101,7 +101,7 @@ impl Peer {
     }
 }
 
-enum At {
+enum Location {
     /// This API server, which may proxy the request to an extension server.
     Here,
     Host(Address),
@@ -120,20 +120,20 @@ pub struct Limits {
 }
 
 /// Handles requests to this server itself, under its own identity.
-pub type Here = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub type LoopbackHandler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Creates targets, and resolves Services to endpoints for them.
 pub struct Client {
     storage: Storage,
     entropy: Arc<dyn Entropy>,
     egress: Egress,
-    pub(crate) here: OnceLock<Here>,
+    pub(crate) here: OnceLock<LoopbackHandler>,
     /// Equal targets share their connections. Each entry has its time of last use.
     peers: Mutex<BTreeMap<Key, (Arc<Peer>, Instant)>>,
 }
 
 /// How long an unreferenced target stays cached.
-const FORGET: Duration = Duration::from_secs(300);
+const TARGET_TTL: Duration = Duration::from_secs(300);
 
 /// Maximum retries for a busy server, as in client-go.
 const RETRIES: usize = 10;
@@ -143,7 +143,7 @@ const RETRIES: usize = 10;
 type Key = (String, Vec<u8>, usize, bool);
 
 /// A failure before or during the response.
-enum Fault {
+enum CallError {
     Before(String),
     Within(String),
 }
@@ -173,11 +173,11 @@ impl Client {
             let port = u16::try_from(port).map_err(|_| wrong("the port is invalid"))?;
             let host = format!("{name}.{namespace}.svc");
             let at = match (&*namespace, &*name, port) {
-                ("default", "kubernetes", 443) => At::Here,
-                _ => At::Service { namespace, name, port },
+                ("default", "kubernetes", 443) => Location::Here,
+                _ => Location::Service { namespace, name, port },
             };
             // Calls to this server itself use its own identity, even if there is a user `*`.
-            let credential = credentials.of(&host, port).filter(|_| !matches!(at, At::Here));
+            let credential = credentials.of(&host, port).filter(|_| !matches!(at, Location::Here));
             let authority = format!("{host}:{port}");
             return Ok(Target {
                 peer: self.peer(authority, host, at, bundle, credential)?,
@@ -197,7 +197,7 @@ impl Client {
         let address = Address { host: host.clone(), port: uri.port_u16().unwrap_or(443) };
         let credential = credentials.of(&host, address.port);
         Ok(Target {
-            peer: self.peer(authority, host, At::Host(address), bundle, credential)?,
+            peer: self.peer(authority, host, Location::Host(address), bundle, credential)?,
             path: path(uri.path()),
         })
     }
@@ -206,12 +206,12 @@ impl Client {
         &self,
         authority: String,
         host: String,
-        at: At,
+        at: Location,
         bundle: Vec<u8>,
         credential: Option<&Arc<Credential>>,
     ) -> Result<Arc<Peer>, Error> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_url = matches!(at, At::Host(_));
+        let is_url = matches!(at, Location::Host(_));
         let key = (authority, bundle, credential.map_or(0, |one| Arc::as_ptr(one).addr()), is_url);
         let now = Instant::now();
         if let Some((peer, asked)) = peers.get_mut(&key) {
@@ -219,11 +219,11 @@ impl Client {
             return Ok(peer.clone());
         }
         // A target that is unreferenced and long unused belongs to a deleted configuration.
-        peers.retain(|_, (peer, asked)| Arc::strong_count(peer) > 1 || now - *asked < FORGET);
+        peers.retain(|_, (peer, asked)| Arc::strong_count(peer) > 1 || now - *asked < TARGET_TTL);
         let is_near =
             host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let way = match at {
-            At::Service { .. } => self.egress.cluster.clone(),
+            Location::Service { .. } => self.egress.cluster.clone(),
             _ => self.egress.control_plane.clone(),
         };
         let name = if is_url { "" } else { host.as_str() };
@@ -235,7 +235,7 @@ impl Client {
             }))
         });
         let identity = credential.and_then(|one| one.identity.clone());
-        let trust = Trust { authorities: &key.1, anybody: false, identity };
+        let trust = Trust { authorities: &key.1, skip_verification: false, identity };
         let server = Server::new(way, host, &trust, is_near);
         if let Some(fault) = server.fault() {
             return Err(Error::Configuration(fault.to_owned()));
@@ -254,13 +254,14 @@ impl Client {
     pub async fn post(&self, target: &Target, content: Bytes, limits: Limits) -> Result<Bytes, Error> {
         let query = format!("{}?timeout={}s", target.path, limits.timeout.as_secs().max(1));
         let url = format!("https://{}{query}", target.peer.authority);
-        let asking = apart(|| self.ask_until_heard(target, &query, content, limits.bytes));
+        let asking = boxed_future(|| self.ask_until_heard(target, &query, content, limits.bytes));
         let answer = tokio::time::timeout(limits.timeout, asking).await;
-        let answer = answer.unwrap_or_else(|_| Err(Fault::Before("context deadline exceeded".to_owned())));
+        let answer =
+            answer.unwrap_or_else(|_| Err(CallError::Before("context deadline exceeded".to_owned())));
         match answer {
             Ok(answer) => read(answer),
-            Err(Fault::Before(why)) => Err(Error::Transport { url, why }),
-            Err(Fault::Within(why)) => Err(Error::Answer(format!(
+            Err(CallError::Before(why)) => Err(Error::Transport { url, why }),
+            Err(CallError::Within(why)) => Err(Error::Answer(format!(
                 "unexpected error when reading response body. Please retry. Original error: {why}"
             ))),
         }
@@ -274,13 +275,13 @@ impl Client {
         path_and_query: &str,
         content: Bytes,
         largest: usize,
-    ) -> Result<Response<Bytes>, Fault> {
+    ) -> Result<Response<Bytes>, CallError> {
         let mut retries = 0..RETRIES;
         let mut moved: Option<String> = None;
         loop {
             let path_and_query = moved.as_deref().unwrap_or(path_and_query);
             let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
-                Err(Fault::Before(why))
+                Err(CallError::Before(why))
                     if http_plumbing::client::is_turned_away(&why) && retries.next().is_some() =>
                 {
                     continue;
@@ -290,7 +291,7 @@ impl Client {
             // Follow no redirect on a call to this server itself: it uses the server's own identity, and
             // the redirect may come from an extension server.
             if let Some(place) = crate::remote::moved_to(&answer, "https", &target.peer.authority)
-                && !matches!(target.peer.at, At::Here)
+                && !matches!(target.peer.at, Location::Here)
                 && retries.next().is_some()
             {
                 moved = Some(place);
@@ -310,10 +311,10 @@ impl Client {
         path_and_query: &str,
         content: Bytes,
         largest: usize,
-    ) -> Result<Response<Bytes>, Fault> {
+    ) -> Result<Response<Bytes>, CallError> {
         let peer = &target.peer;
-        let issued = peer.issued().await.map_err(Fault::Before)?;
-        let before = |why: &dyn std::fmt::Display| Fault::Before(why.to_string());
+        let issued = peer.issued().await.map_err(CallError::Before)?;
+        let before = |why: &dyn std::fmt::Display| CallError::Before(why.to_string());
         let mut request = Request::post(path_and_query).body(body(content)).map_err(|e| before(&e))?;
         let headers = request.headers_mut();
         for (name, value) in [
@@ -334,24 +335,24 @@ impl Client {
             issued.authorize(headers);
         }
         let answer = match (&peer.at, self.here.get()) {
-            (At::Here, Some(here)) => here(request).await,
+            (Location::Here, Some(here)) => here(request).await,
             _ => {
                 let locate = || self.locate(&peer.at);
                 let to = Address { host: peer.authority.clone(), port: 0 };
-                peer.server.send(&to, &locate, request).await.map_err(Fault::Before)?
+                peer.server.send(&to, &locate, request).await.map_err(CallError::Before)?
             }
         };
         if let Some(issued) = &issued {
             issued.answered(answer.status());
         }
-        answer::whole(answer, largest).await.map_err(Fault::Within)
+        response_body::read_response(answer, largest).await.map_err(CallError::Within)
     }
 
-    fn locate(&self, at: &At) -> Result<Address, String> {
+    fn locate(&self, at: &Location) -> Result<Address, String> {
         let (namespace, name, port) = match at {
-            At::Here => return Err("this server is not up yet".to_owned()),
-            At::Host(address) => return Ok(address.clone()),
-            At::Service { namespace, name, port } => (namespace, name, *port),
+            Location::Here => return Err("this server is not up yet".to_owned()),
+            Location::Host(address) => return Ok(address.clone()),
+            Location::Service { namespace, name, port } => (namespace, name, *port),
         };
         let served = |group: &str, plural: &str| {
             let found = api::resource(group, "v1", plural);

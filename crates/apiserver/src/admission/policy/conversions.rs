@@ -15,7 +15,7 @@ use crate::state::scope::Scope;
 
 /// The direction of a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum To {
+pub(super) enum Direction {
     /// From the request's version to a policy's.
     Policy,
     /// From the version of a policy that mutated the object, back to the request's.
@@ -26,14 +26,14 @@ struct Conversion {
     object: Value,
     /// The kind that the policy matched.
     kind: GroupVersionKind,
-    to: To,
+    to: Direction,
     /// `None` while the conversion is pending.
     made: Option<Result<Value, String>>,
 }
 
 /// Why a converted object is not available.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Missing {
+pub(super) enum ConversionError {
     /// The conversion is pending, so the result of this run is discarded.
     #[error("failed to convert object version: the conversion is pending")]
     NotYet,
@@ -50,15 +50,20 @@ impl Conversions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn get(&self, object: &Value, kind: &GroupVersionKind, to: To) -> Result<Value, Missing> {
+    pub(super) fn get(
+        &self,
+        object: &Value,
+        kind: &GroupVersionKind,
+        to: Direction,
+    ) -> Result<Value, ConversionError> {
         let mut all = self.all();
         let known = all.iter().find(|one| one.to == to && one.kind == *kind && one.object == *object);
         match known {
-            Some(Conversion { made: Some(made), .. }) => made.clone().map_err(Missing::Failed),
-            Some(_) => Err(Missing::NotYet),
+            Some(Conversion { made: Some(made), .. }) => made.clone().map_err(ConversionError::Failed),
+            Some(_) => Err(ConversionError::NotYet),
             None => {
                 all.push(Conversion { object: object.clone(), kind: kind.clone(), to, made: None });
-                Err(Missing::NotYet)
+                Err(ConversionError::NotYet)
             }
         }
     }
@@ -75,10 +80,12 @@ impl Conversions {
         let some = !missing.is_empty();
         for one in missing {
             let made = match one.to {
-                To::Policy => {
-                    version::shown(scope, &one.object, &one.kind).await.map(|made| made.into_owned())
+                Direction::Policy => version::to_matched_version(scope, &one.object, &one.kind)
+                    .await
+                    .map(|made| made.into_owned()),
+                Direction::Request => {
+                    version::from_matched_version(scope, &Value::Null, one.object.clone(), &one.kind).await
                 }
-                To::Request => version::taken(scope, &Value::Null, one.object.clone(), &one.kind).await,
             };
             self.all().push(Conversion { made: Some(made.map_err(|status| status.message)), ..one });
         }
@@ -103,7 +110,7 @@ pub async fn mutate(
     loop {
         let (mut next, mut after) = (object.clone(), rounds.clone());
         let outcome = scope.view(&conversions, |view| mutating::mutate(view, a, &mut next, &mut after));
-        if !crate::apart(|| conversions.make(scope)).await {
+        if !crate::boxed_future(|| conversions.make(scope)).await {
             (*object, *rounds) = (next, after);
             return outcome;
         }
@@ -111,11 +118,11 @@ pub async fn mutate(
 }
 
 /// Converts in advance the objects that validating policies will need.
-pub async fn foreseen(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Conversions {
+pub async fn prefetch(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &Value) -> Conversions {
     let conversions = Conversions::default();
     if crd::needs_webhook(scope.resource) {
         scope.view(&conversions, |view| validating::foresee(view, a, object));
-        crate::apart(|| conversions.make(scope)).await;
+        crate::boxed_future(|| conversions.make(scope)).await;
     }
     conversions
 }

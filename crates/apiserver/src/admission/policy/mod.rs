@@ -29,13 +29,13 @@ use apimachinery::{
 use arc_swap::ArcSwap;
 use tree::Value;
 
-use self::conversions::{Conversions, Missing, To};
+use self::conversions::{ConversionError, Conversions, Direction};
 use super::{
     AdmissionAttributes, View,
-    expression::{Composition, Deciding, MatchConditions},
-    matching::{self, Criteria, Equivalent, Facts, Match},
+    expression::{Composition, ExpressionAuthorizer, MatchConditions},
+    matching::{self, Criteria, EquivalentResource, Match, MatchInputs},
 };
-use crate::authorization::{self, Decision, Set};
+use crate::authorization::{self, Decision, SyncedResources};
 use crate::request::UserInfo;
 use crate::storage::Storage;
 use crate::{conversion, crd, scale};
@@ -59,7 +59,7 @@ const EXCLUDED: [(&str, &str); 6] = [
 
 /// The inputs of policies beyond those of every plugin.
 #[derive(Clone, Copy)]
-pub struct Around<'a> {
+pub struct PolicyContext<'a> {
     pub policies: &'a Policies,
     /// `None` without storage, in which case there are no policies.
     pub storage: Option<&'a Storage>,
@@ -69,7 +69,7 @@ pub struct Around<'a> {
     /// Looks up a served resource by group, version and kind, for parameters and for the matched version.
     pub kind: &'a (dyn Fn(&str, &str, &str) -> Option<ResourceRef> + Send + Sync),
     /// The other versions of the request's resource.
-    pub equivalents: &'a (dyn Fn() -> Vec<Equivalent> + Send + Sync),
+    pub equivalents: &'a (dyn Fn() -> Vec<EquivalentResource> + Send + Sync),
     pub decide: &'a (dyn Fn(&UserInfo, &authorization::Attributes<'_>) -> Decision + Send + Sync),
     /// Objects in versions that need a conversion webhook.
     pub conversions: &'a Conversions,
@@ -82,15 +82,15 @@ pub struct Around<'a> {
 /// The cache of stored policies.
 #[derive(Default)]
 pub struct Policies {
-    followed: OnceLock<Set>,
-    known: Mutex<Known>,
+    followed: OnceLock<SyncedResources>,
+    known: Mutex<PolicyCache>,
     /// Whether there are changes that `hooks` does not reflect yet.
     changed: AtomicBool,
     hooks: ArcSwap<Hooks>,
 }
 
 #[derive(Default)]
-struct Known {
+struct PolicyCache {
     /// By plural and name.
     objects: BTreeMap<(String, String), Arc<Value>>,
     validating: BTreeMap<String, Arc<Policy<validating::Rules>>>,
@@ -178,7 +178,7 @@ impl Binding {
     }
 }
 
-impl Known {
+impl PolicyCache {
     fn observe(&mut self, plural: &str, name: &str, object: Option<&Value>) {
         match plural {
             "validatingadmissionpolicies" => drop(self.validating.remove(name)),
@@ -249,7 +249,7 @@ fn bind<T>(
 }
 
 impl Policies {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, PolicyCache> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -257,7 +257,9 @@ impl Policies {
     fn hooks(&self, storage: &Storage) -> arc_swap::Guard<Arc<Hooks>> {
         let store = storage.store();
         let followed = self.followed.get_or_init(|| {
-            Set::new(PLURALS.iter().filter_map(|plural| api::resource(GROUP, "v1", plural)).collect())
+            SyncedResources::new(
+                PLURALS.iter().filter_map(|plural| api::resource(GROUP, "v1", plural)).collect(),
+            )
         });
         followed.catch_up(store, |resource, _, name, object| {
             self.known().observe(&resource.plural, name, object);
@@ -276,24 +278,24 @@ impl Policies {
 }
 
 /// A configuration error of a policy or a binding, or its reason for denying the request.
-struct Fault {
+struct PolicyFailure {
     binding: Option<Arc<Binding>>,
     message: String,
 }
 
 /// A binding with its parameters, `None` for without.
-type Bound = (Arc<Binding>, Vec<Option<Arc<Value>>>);
+type BindingWithParams = (Arc<Binding>, Vec<Option<Arc<Value>>>);
 
 /// A matching policy, with the bindings and parameters to evaluate it with.
-struct Asked {
+struct MatchedPolicy {
     found: Match,
-    bindings: Vec<Bound>,
+    bindings: Vec<BindingWithParams>,
 }
 
 /// One request, as all policies see it.
 struct Request<'a> {
     view: &'a View<'a>,
-    around: Around<'a>,
+    around: PolicyContext<'a>,
     a: &'a AdmissionAttributes<'a>,
     /// The kind in the request.
     kind: GroupVersionKind,
@@ -328,7 +330,7 @@ impl<'a> Request<'a> {
             name: a.name,
         };
         let labels = |name: &str| (self.view.labels)("", "namespaces", "", name);
-        let facts = Facts {
+        let facts = MatchInputs {
             object,
             old: a.old,
             namespace_labels: &|| matching::namespace_labels(&request, object, labels),
@@ -338,10 +340,17 @@ impl<'a> Request<'a> {
     }
 
     /// Whether a policy matches, and with which bindings. Configuration errors are passed to `fault`.
-    fn asked<T>(&self, hook: &Hook<T>, object: &Value, fault: &mut impl FnMut(Fault)) -> Option<Asked> {
+    fn asked<T>(
+        &self,
+        hook: &Hook<T>,
+        object: &Value,
+        fault: &mut impl FnMut(PolicyFailure),
+    ) -> Option<MatchedPolicy> {
         let policy = &hook.policy;
-        let of_policy =
-            |why: String| Fault { binding: None, message: format!("failed to configure policy: {why}") };
+        let of_policy = |why: String| PolicyFailure {
+            binding: None,
+            message: format!("failed to configure policy: {why}"),
+        };
         let found = match policy.criteria.as_ref().map(|criteria| self.matches(criteria, object)) {
             Ok(Ok(Some(found))) => found,
             Ok(Ok(None)) => return None,
@@ -383,13 +392,13 @@ impl<'a> Request<'a> {
             };
             match params {
                 Ok(params) => bindings.push((binding.clone(), params)),
-                Err(why) => fault(Fault {
+                Err(why) => fault(PolicyFailure {
                     binding: Some(binding.clone()),
                     message: format!("failed to configure binding: {why}"),
                 }),
             }
         }
-        Some(Asked { found, bindings })
+        Some(MatchedPolicy { found, bindings })
     }
 
     /// The request's namespace, if it has one. A Namespace has none.
@@ -404,8 +413,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    fn deciding(&self) -> Deciding<'a> {
-        Deciding { user: self.a.user, decide: self.around.decide }
+    fn deciding(&self) -> ExpressionAuthorizer<'a> {
+        ExpressionAuthorizer { user: self.a.user, decide: self.around.decide }
     }
 
     /// The kind and resource that the request matched.
@@ -424,10 +433,10 @@ impl<'a> Request<'a> {
     fn target(&self, found: &Match) -> Option<Target<'a>> {
         let own = self.around.resource?;
         let resource = match found {
-            Match::Itself => Shown::Own(own),
+            Match::Itself => TargetResource::Own(own),
             Match::As(other) => {
                 let (group, version) = (&other.resource.group, &other.resource.version);
-                Shown::Other((self.around.kind)(group, version, &own.kind)?)
+                TargetResource::Other((self.around.kind)(group, version, &own.kind)?)
             }
         };
         Some(Target { resource, subresource: self.a.subresource })
@@ -448,7 +457,7 @@ impl<'a> Request<'a> {
             (_, Some(resource)) if self.is_scale() => scale::apply(resource, &made, before),
             (Match::Itself, _) => Ok(made),
             (Match::As(other), _) if self.asks_webhook(found) => {
-                let made = self.around.conversions.get(&made, &other.kind, To::Request);
+                let made = self.around.conversions.get(&made, &other.kind, Direction::Request);
                 made.map_err(Status::internal)
             }
             (Match::As(other), _) => {
@@ -458,7 +467,7 @@ impl<'a> Request<'a> {
     }
 
     /// An object as a policy sees it: in the matched version, and with its kind set.
-    fn shown<'b>(&self, object: &'b Value, found: &Match) -> Result<Cow<'b, Value>, Missing> {
+    fn shown<'b>(&self, object: &'b Value, found: &Match) -> Result<Cow<'b, Value>, ConversionError> {
         let told = object.get("kind").is_some() && object.get("apiVersion").is_some();
         Ok(match found {
             _ if object.is_null() => Cow::Borrowed(object),
@@ -474,7 +483,7 @@ impl<'a> Request<'a> {
                 Cow::Owned(object)
             }
             Match::As(other) if self.asks_webhook(found) => {
-                Cow::Owned(self.around.conversions.get(object, &other.kind, To::Policy)?)
+                Cow::Owned(self.around.conversions.get(object, &other.kind, Direction::Policy)?)
             }
             Match::As(other) => {
                 Cow::Owned(converted(object, &self.kind, &other.kind, self.target(found).as_ref()))
@@ -487,7 +496,7 @@ impl<'a> Request<'a> {
         &self,
         object: &'b Value,
         found: &Match,
-    ) -> Result<(Cow<'b, Value>, Cow<'a, Value>), Missing> {
+    ) -> Result<(Cow<'b, Value>, Cow<'a, Value>), ConversionError> {
         // Request both conversions, even if the first one is missing.
         let (object, old) =
             (self.shown(object, found), self.shown(self.a.old.unwrap_or(&Value::Null), found));
@@ -522,11 +531,11 @@ fn converted(
 
 /// The type of a request's objects: a resource, or one of its subresources.
 struct Target<'a> {
-    resource: Shown<'a>,
+    resource: TargetResource<'a>,
     subresource: &'a str,
 }
 
-enum Shown<'a> {
+enum TargetResource<'a> {
     Own(&'a Resource),
     Other(ResourceRef),
 }
@@ -534,13 +543,13 @@ enum Shown<'a> {
 impl Target<'_> {
     fn resource(&self) -> &Resource {
         match &self.resource {
-            Shown::Own(resource) => resource,
-            Shown::Other(resource) => resource,
+            TargetResource::Own(resource) => resource,
+            TargetResource::Other(resource) => resource,
         }
     }
 
     /// The objects' custom resource, unless the subresource has its own kind.
-    fn custom(&self) -> Option<&crd::Custom> {
+    fn custom(&self) -> Option<&crd::CustomResource> {
         crd::of(self.resource()).filter(|_| matches!(self.subresource, "" | "status"))
     }
 

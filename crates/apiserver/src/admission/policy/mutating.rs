@@ -7,13 +7,20 @@ use kinds::admissionregistration::expression::Wanted;
 use tokio::time::Instant;
 use tree::Value;
 
-use super::super::expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET};
-use super::super::matching::Match;
-use super::super::reinvocation::Rounds;
-use super::super::{AdmissionAttributes, Operation, View, forbidden};
-use super::conversions::Missing;
-use super::patch::{self, Failure};
-use super::{Binding, Policy, Request, items, text};
+use super::{
+    Binding, Policy, Request,
+    conversions::ConversionError,
+    items,
+    patch::{self, Failure},
+    text,
+};
+use crate::admission::{
+    AdmissionAttributes, Operation, View,
+    expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET},
+    forbidden,
+    matching::Match,
+    reinvocation::Rounds,
+};
 
 pub const NAME: &str = "MutatingAdmissionPolicy";
 
@@ -64,7 +71,7 @@ impl Invocation<'_> {
 }
 
 /// An error that rejects the request.
-struct Complaint {
+struct Rejection {
     message: String,
     /// The error is in the request, not in the policy's configuration.
     invalid: bool,
@@ -94,7 +101,7 @@ pub fn mutate(
         let asked = request.asked(hook, object, &mut |fault| {
             if policy.fail {
                 let message = denial(policy, fault.binding.as_deref(), &fault.message);
-                complaints.push(Complaint { message, invalid: false });
+                complaints.push(Rejection { message, invalid: false });
             }
         });
         for (binding, params) in asked.iter().flat_map(|asked| &asked.bindings) {
@@ -116,7 +123,7 @@ fn invoke(
     object: &mut Value,
     invocations: &[Invocation<'_>],
     rounds: &mut Rounds,
-    complaints: &mut Vec<Complaint>,
+    complaints: &mut Vec<Rejection>,
 ) -> Result<(), Status> {
     if rounds.is_second() {
         rounds.policies.enter(object);
@@ -129,7 +136,7 @@ fn invoke(
         let described = expression::Request::new(request.a, request.kind.clone(), kind.clone(), resource);
         let (shown, old) = match request.both(object, &invocation.found) {
             Ok(both) => both,
-            Err(missing @ Missing::NotYet) => return Err(Status::internal(missing)),
+            Err(missing @ ConversionError::NotYet) => return Err(Status::internal(missing)),
             Err(missing) => {
                 complain(invocation, &missing.to_string(), complaints);
                 continue;
@@ -237,10 +244,10 @@ fn mutated(
     patch::settle(patched, target, types, kind)
 }
 
-fn complain(invocation: &Invocation<'_>, why: &str, complaints: &mut Vec<Complaint>) {
+fn complain(invocation: &Invocation<'_>, why: &str, complaints: &mut Vec<Rejection>) {
     if invocation.policy.fail {
         let message = denial(invocation.policy, Some(&invocation.binding), why);
-        complaints.push(Complaint { message, invalid: true });
+        complaints.push(Rejection { message, invalid: true });
     }
 }
 
@@ -254,7 +261,7 @@ fn denial(policy: &Policy<Rules>, binding: Option<&Binding>, why: &str) -> Strin
 }
 
 /// The first error becomes the message, and all of them become causes.
-fn refusal(a: &AdmissionAttributes<'_>, object: &Value, complaints: Vec<Complaint>) -> Status {
+fn refusal(a: &AdmissionAttributes<'_>, object: &Value, complaints: Vec<Rejection>) -> Status {
     let mut status = forbidden(a, object, "admission request denied by policy");
     if let Some(first) = complaints.first() {
         status.message.clone_from(&first.message);

@@ -61,7 +61,7 @@ impl Request<'_> {
             ("", Some(Err(why))) => return Err(why.clone()),
             ("", Some(Ok(selector))) => {
                 let all = match crd::of(kind) {
-                    None => storage.kept_all(kind, namespace),
+                    None => storage.cached_all(kind, namespace),
                     Some(_) => storage.read_all(kind, namespace).into_iter().map(Arc::new).collect(),
                 };
                 all.into_iter().filter(|object| selector.matches_object(object)).collect()

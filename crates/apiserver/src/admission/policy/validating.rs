@@ -1,4 +1,5 @@
-//! ValidatingAdmissionPolicy: expressions that must be true of a request (upstream's `plugin/policy/validating`).
+//! ValidatingAdmissionPolicy: expressions that must be true of a request (upstream's
+//! `plugin/policy/validating`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use super::{Binding, Policy, Request, items, text};
 
 pub const NAME: &str = "ValidatingAdmissionPolicy";
 /// Maximum size in bytes of a message from an expression. A longer one is ignored.
-const MOST_MESSAGE: usize = 5 * 1024;
+const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 /// Maximum size in bytes of an audit annotation. A longer one is truncated.
-const MOST_ANNOTATION: usize = 10 * 1024;
+const MAX_ANNOTATION_BYTES: usize = 10 * 1024;
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// An item of [`FAILURE`], in upstream's order.
@@ -157,7 +158,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
                 for (key, value) in values {
                     match value {
                         Annotation::Publish(mut value) => {
-                            value.truncate(value.floor_char_boundary(MOST_ANNOTATION));
+                            value.truncate(value.floor_char_boundary(MAX_ANNOTATION_BYTES));
                             let all = annotations.entry(key).or_default();
                             if !all.contains(&value) {
                                 all.push(value);
@@ -340,7 +341,7 @@ impl Policy<Rules> {
                         .as_ref()
                         .and_then(expression::text)
                         .map(str::trim)
-                        .filter(|it| it.len() <= MOST_MESSAGE && !it.contains('\n'))
+                        .filter(|it| it.len() <= MAX_MESSAGE_BYTES && !it.contains('\n'))
                         .map(str::to_owned),
                 };
                 let fixed = || validation.message.trim().to_owned();

@@ -11,7 +11,7 @@ use crate::audit::Trail;
 
 /// One invocation of a hook, in a request that may be audited.
 #[derive(Clone, Copy)]
-pub(super) struct Turn<'a> {
+pub(super) struct Invocation<'a> {
     pub hook: &'a Hook,
     pub trail: Option<&'a Trail>,
     /// 1 on reinvocation.
@@ -22,7 +22,7 @@ pub(super) struct Turn<'a> {
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Note<'a> {
+struct AnnotationValue<'a> {
     configuration: &'a str,
     webhook: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,17 +33,21 @@ struct Note<'a> {
     patch_type: Option<&'a str>,
 }
 
-impl Turn<'_> {
+impl Invocation<'_> {
     /// Records that a mutating hook was called, with any outcome.
     pub fn mutated(self, mutated: bool) {
-        self.annotate("mutation", || self.said(Note { mutated: Some(mutated), ..Note::default() }));
+        self.annotate("mutation", || {
+            self.said(AnnotationValue { mutated: Some(mutated), ..AnnotationValue::default() })
+        });
     }
 
     /// A patch reveals as much as the object, so it is recorded only at levels that record the object.
     pub fn patched(self, patch: &[u8]) {
         if self.trail.is_some_and(Trail::has_objects) {
             let (patch, patch_type) = (serde_json::from_slice(patch).ok(), Some("JSONPatch"));
-            self.annotate("patch", || self.said(Note { patch, patch_type, ..Note::default() }));
+            self.annotate("patch", || {
+                self.said(AnnotationValue { patch, patch_type, ..AnnotationValue::default() })
+            });
         }
     }
 
@@ -53,8 +57,9 @@ impl Turn<'_> {
         self.annotate(sort, || self.hook.name.to_string());
     }
 
-    fn said(self, note: Note<'_>) -> String {
-        let note = Note { configuration: &self.hook.configuration, webhook: &self.hook.name, ..note };
+    fn said(self, note: AnnotationValue<'_>) -> String {
+        let note =
+            AnnotationValue { configuration: &self.hook.configuration, webhook: &self.hook.name, ..note };
         serde_json::to_string(&note).unwrap_or_default()
     }
 

@@ -97,17 +97,17 @@ impl Hook {
 /// The stored configurations of one kind, in name order.
 pub struct Configurations {
     plural: &'static str,
-    known: ArcSwap<Known>,
+    known: ArcSwap<HookCache>,
 }
 
 #[derive(Default)]
-struct Known {
-    read: Vec<Read>,
+struct HookCache {
+    read: Vec<ParsedConfiguration>,
     hooks: Arc<[Arc<Hook>]>,
 }
 
 /// One configuration at one revision.
-struct Read {
+struct ParsedConfiguration {
     key: Bytes,
     version: Option<i64>,
     hooks: Vec<Arc<Hook>>,
@@ -128,11 +128,13 @@ impl Configurations {
             return known.hooks.clone();
         }
         let stored = server.storage.all(resource, "");
-        let same = |(read, kv): (&Read, &Arc<KeyValue>)| read.version == version(kv) && read.key == kv.key;
+        let same = |(read, kv): (&ParsedConfiguration, &Arc<KeyValue>)| {
+            read.version == version(kv) && read.key == kv.key
+        };
         if known.read.len() == stored.len() && known.read.iter().zip(&stored).all(same) {
             return known.hooks.clone();
         }
-        let read: Vec<Read> = stored
+        let read: Vec<ParsedConfiguration> = stored
             .iter()
             .map(|kv| {
                 let before = known.read.iter().find(|read| same((read, kv)));
@@ -140,11 +142,11 @@ impl Configurations {
                     Some(before) => before.hooks.clone(),
                     None => read(server, resource, kv),
                 };
-                Read { key: kv.key.clone(), version: version(kv), hooks }
+                ParsedConfiguration { key: kv.key.clone(), version: version(kv), hooks }
             })
             .collect();
         let hooks: Arc<[Arc<Hook>]> = read.iter().flat_map(|read| read.hooks.iter().cloned()).collect();
-        self.known.store(Arc::new(Known { read, hooks: hooks.clone() }));
+        self.known.store(Arc::new(HookCache { read, hooks: hooks.clone() }));
         hooks
     }
 }

@@ -27,31 +27,31 @@ use tokio::time::Instant;
 use tree::{List, Value};
 
 use self::{
-    audit::Turn,
+    audit::Invocation,
     configurations::{Configurations, Hook, SideEffects},
 };
 use super::{
     AdmissionAttributes,
-    expression::{self, Deciding, Input},
-    matching::{self, Facts, Match},
+    expression::{self, ExpressionAuthorizer, Input},
+    matching::{self, Match, MatchInputs},
     reinvocation::Rounds,
     version,
 };
 use crate::metrics::{
-    Wait, Waiting,
-    webhooks::{Call, Calling},
+    Wait, WaitTimer,
+    webhooks::{Call, CallTimer},
 };
 use crate::request::{UserInfo, user_info};
 use crate::state::scope::Scope;
 use crate::webhook::{Error as CallError, Limits};
-use crate::{apart, meta};
+use crate::{boxed_future, meta};
 
 pub const MUTATING: &str = "MutatingAdmissionWebhook";
 pub const VALIDATING: &str = "ValidatingAdmissionWebhook";
 
 /// Maximum size of a webhook response. Upstream has no limit. This one equals the request size limit, so a
 /// larger patch could not be stored.
-const LARGEST_ANSWER: usize = 3 << 20;
+const MAX_RESPONSE_BYTES: usize = 3 << 20;
 
 /// Both plugins' configurations.
 pub struct Webhooks {
@@ -89,7 +89,7 @@ pub async fn mutate(
     let hooks = hooks(scope, a, scope.server.admission.webhooks().mutating.as_ref());
     match hooks.is_empty() {
         true => Ok(()),
-        false => apart(|| mutate_in_order(scope, a, object, rounds, &hooks)).await,
+        false => boxed_future(|| mutate_in_order(scope, a, object, rounds, &hooks)).await,
     }
 }
 
@@ -104,14 +104,14 @@ async fn mutate_in_order(
         rounds.webhooks.enter(object);
     }
     // A generated name is not assigned yet.
-    let asking = Asking::new(scope, a, scope.name)?;
+    let asking = HookRequest::new(scope, a, scope.name)?;
     for (index, hook) in hooks.iter().enumerate() {
         if rounds.is_second() && !rounds.webhooks.is_asked_again(&hook.uid) {
             continue;
         }
         let Some(wanted) = asking.wanted(hook, object, "admit").await? else { continue };
         let calling = asking.calling(hook, "admit");
-        let turn = Turn { hook, trail: scope.trail, round: rounds.is_second().into(), index };
+        let turn = Invocation { hook, trail: scope.trail, round: rounds.is_second().into(), index };
         let outcome = asking.mutate_by(turn, &wanted, object).await;
         let outcome = outcome.map(|new| new.filter(|new| new != object));
         turn.mutated(matches!(outcome, Ok(Some(_))));
@@ -141,7 +141,7 @@ pub async fn validate(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, object: &V
     let hooks = hooks(scope, a, scope.server.admission.webhooks().validating.as_ref());
     match hooks.is_empty() {
         true => Ok(()),
-        false => apart(|| validate_at_once(scope, a, object, &hooks)).await,
+        false => boxed_future(|| validate_at_once(scope, a, object, &hooks)).await,
     }
 }
 
@@ -151,7 +151,7 @@ async fn validate_at_once(
     object: &Value,
     hooks: &[Arc<Hook>],
 ) -> Result<(), Status> {
-    let asking = Asking::new(scope, a, a.name)?;
+    let asking = HookRequest::new(scope, a, a.name)?;
     let mut wanted = Vec::new();
     for hook in hooks.iter() {
         if let Some(as_what) = asking.wanted(hook, object, "validating").await? {
@@ -163,8 +163,8 @@ async fn validate_at_once(
     for (_, wanted) in &wanted {
         if !shown.contains_key(&wanted.kind) {
             let objects = (
-                version::shown(scope, object, &wanted.kind).await?,
-                version::shown(scope, a.old.unwrap_or(&Value::Null), &wanted.kind).await?,
+                version::to_matched_version(scope, object, &wanted.kind).await?,
+                version::to_matched_version(scope, a.old.unwrap_or(&Value::Null), &wanted.kind).await?,
             );
             shown.insert(wanted.kind.clone(), objects);
         }
@@ -172,7 +172,7 @@ async fn validate_at_once(
     let mut calls = Vec::new();
     for (index, (hook, wanted)) in wanted.iter().enumerate() {
         if let Some((object, old)) = shown.get(&wanted.kind) {
-            let turn = Turn { hook, trail: scope.trail, round: 0, index };
+            let turn = Invocation { hook, trail: scope.trail, round: 0, index };
             calls.push(asking.allowed_by(turn, wanted, object, old));
         }
     }
@@ -180,7 +180,7 @@ async fn validate_at_once(
 }
 
 /// The version in which a hook matched the request.
-struct Wanted {
+struct MatchedVersion {
     kind: GroupVersionKind,
     resource: GroupVersionResource,
 }
@@ -196,7 +196,7 @@ enum Failure {
 }
 
 /// One request, as it is sent to its hooks.
-struct Asking<'a> {
+struct HookRequest<'a> {
     scope: &'a Scope<'a>,
     a: &'a AdmissionAttributes<'a>,
     /// The request's original kind.
@@ -207,7 +207,7 @@ struct Asking<'a> {
     user: Value,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> HookRequest<'a> {
     fn new(scope: &'a Scope<'a>, a: &'a AdmissionAttributes<'a>, name: &'a str) -> Result<Self, Status> {
         let kind = matching::kind_of(scope.resource, a.subresource)
             .ok_or_else(|| Status::internal(format_args!("{} has no {}", a.resource, a.subresource)))?;
@@ -229,15 +229,15 @@ impl<'a> Asking<'a> {
         hook: &Hook,
         object: &Value,
         step: &'static str,
-    ) -> Result<Option<Wanted>, Status> {
+    ) -> Result<Option<MatchedVersion>, Status> {
         let (scope, a) = (self.scope, self.a);
         let Some(wanted) = self.matched(hook, object)? else { return Ok(None) };
         scope.warnings.depend();
         if hook.conditions.is_empty() {
             return Ok(Some(wanted));
         }
-        let shown = version::shown(scope, object, &wanted.kind).await?;
-        let old = version::shown(scope, a.old.unwrap_or(&Value::Null), &wanted.kind).await?;
+        let shown = version::to_matched_version(scope, object, &wanted.kind).await?;
+        let old = version::to_matched_version(scope, a.old.unwrap_or(&Value::Null), &wanted.kind).await?;
         if self.hold(hook, &wanted, &shown, &old)? {
             return Ok(Some(wanted));
         }
@@ -246,12 +246,12 @@ impl<'a> Asking<'a> {
     }
 
     /// Matches by rules and selectors only.
-    fn matched(&self, hook: &Hook, object: &Value) -> Result<Option<Wanted>, Status> {
+    fn matched(&self, hook: &Hook, object: &Value) -> Result<Option<MatchedVersion>, Status> {
         let (scope, a) = (self.scope, self.a);
         let criteria = hook.criteria.as_ref().map_err(Status::internal)?;
         let namespaces = api::resource("", "v1", "namespaces");
         let labels = |name: &str| scope.server.storage.labels(namespaces?, "", name);
-        let facts = Facts {
+        let facts = MatchInputs {
             object,
             old: a.old,
             namespace_labels: &|| matching::namespace_labels(&self.request, object, labels),
@@ -259,17 +259,25 @@ impl<'a> Asking<'a> {
         };
         Ok(match criteria.matches(&self.request, &facts)? {
             None => None,
-            Some(Match::Itself) => Some(Wanted { kind: self.kind.clone(), resource: self.resource.clone() }),
-            Some(Match::As(other)) => Some(Wanted { kind: other.kind, resource: other.resource }),
+            Some(Match::Itself) => {
+                Some(MatchedVersion { kind: self.kind.clone(), resource: self.resource.clone() })
+            }
+            Some(Match::As(other)) => Some(MatchedVersion { kind: other.kind, resource: other.resource }),
         })
     }
 
-    fn hold(&self, hook: &Hook, wanted: &Wanted, object: &Value, old: &Value) -> Result<bool, Status> {
+    fn hold(
+        &self,
+        hook: &Hook,
+        wanted: &MatchedVersion,
+        object: &Value,
+        old: &Value,
+    ) -> Result<bool, Status> {
         let (scope, a) = (self.scope, self.a);
         let decide = |user: &UserInfo, attributes: &crate::authorization::Attributes<'_>| {
             scope.server.authorizer.decide(user, attributes)
         };
-        let authorizer = Deciding { user: a.user, decide: &decide };
+        let authorizer = ExpressionAuthorizer { user: a.user, decide: &decide };
         let attributes =
             AdmissionAttributes { name: self.request.name, namespace: self.request.namespace, ..a.clone() };
         let (kind, resource) = (wanted.kind.clone(), wanted.resource.clone());
@@ -288,8 +296,8 @@ impl<'a> Asking<'a> {
 
     async fn allowed_by(
         &self,
-        turn @ Turn { hook, .. }: Turn<'_>,
-        wanted: &Wanted,
+        turn @ Invocation { hook, .. }: Invocation<'_>,
+        wanted: &MatchedVersion,
         object: &Value,
         old: &Value,
     ) -> Result<(), Status> {
@@ -302,14 +310,14 @@ impl<'a> Asking<'a> {
     /// The object after a hook has changed it; `None` if it did not.
     async fn mutate_by(
         &self,
-        turn @ Turn { hook, .. }: Turn<'_>,
-        wanted: &Wanted,
+        turn @ Invocation { hook, .. }: Invocation<'_>,
+        wanted: &MatchedVersion,
         object: &Value,
     ) -> Result<Option<Value>, Failure> {
         let other = Failure::Other;
         let old = self.a.old.unwrap_or(&Value::Null);
-        let shown = version::shown(self.scope, object, &wanted.kind).await.map_err(other)?;
-        let old = version::shown(self.scope, old, &wanted.kind).await.map_err(other)?;
+        let shown = version::to_matched_version(self.scope, object, &wanted.kind).await.map_err(other)?;
+        let old = version::to_matched_version(self.scope, old, &wanted.kind).await.map_err(other)?;
         let answer = self.call(hook, wanted, &shown, &old, true).await?;
         if answer.patch.is_empty() {
             return Ok(None);
@@ -339,24 +347,27 @@ impl<'a> Asking<'a> {
         if !patched.is_object() {
             return Err(other(Status::internal("the patched value is not an object")));
         }
-        if !version::is_still(self.scope, &patched, &wanted.kind) {
+        if !version::has_kind(self.scope, &patched, &wanted.kind) {
             return Err(other(Status::internal(format_args!(
                 "admission webhook {} changed the apiVersion or kind of the object",
                 quote(&hook.name)
             ))));
         }
-        version::taken(self.scope, object, patched, &wanted.kind).await.map(Some).map_err(other)
+        version::from_matched_version(self.scope, object, patched, &wanted.kind)
+            .await
+            .map(Some)
+            .map_err(other)
     }
 
     /// Calls a hook. `Ok` means that it allows the request.
     async fn call(
         &self,
         hook: &Hook,
-        wanted: &Wanted,
+        wanted: &MatchedVersion,
         object: &Value,
         old: &Value,
         mutating: bool,
-    ) -> Result<review::Answer, Failure> {
+    ) -> Result<review::AdmissionResponse, Failure> {
         let (scope, a) = (self.scope, self.a);
         let failed = |why: String, code: u16| Failure::Call { why, code };
         if a.dry_run {
@@ -375,7 +386,7 @@ impl<'a> Asking<'a> {
             return Err(failed(why.to_owned(), 400));
         };
         let uid = meta::uid(&*scope.server.entropy);
-        let question = review::Question {
+        let question = review::AdmissionRequest {
             uid: &uid,
             kind: &wanted.kind,
             resource: &wanted.resource,
@@ -392,12 +403,13 @@ impl<'a> Asking<'a> {
             options: &self.options,
         };
         let body = review::write(version, &question).map_err(|e| failed(e.to_string(), 400))?;
-        let limits = Limits { timeout: patience(hook.timeout, scope.deadline), bytes: LARGEST_ANSWER };
+        let limits =
+            Limits { timeout: effective_timeout(hook.timeout, scope.deadline), bytes: MAX_RESPONSE_BYTES };
         let credentials = scope.server.admission.configuration().credentials(mutating);
         let answer = match hook.target(scope.server, credentials) {
             Ok(target) => {
                 let _waiting =
-                    Waiting::begin(if mutating { Wait::MutatingWebhook } else { Wait::ValidatingWebhook });
+                    WaitTimer::begin(if mutating { Wait::MutatingWebhook } else { Wait::ValidatingWebhook });
                 scope.server.webhooks.post(target, body, limits).await
             }
             Err(error) => Err(error),
@@ -428,11 +440,11 @@ impl<'a> Asking<'a> {
         Call { name: &hook.name, step, operation: review::operation(self.a.operation) }
     }
 
-    fn calling<'b>(&'b self, hook: &'b Hook, step: &'static str) -> Calling<'b> {
+    fn calling<'b>(&'b self, hook: &'b Hook, step: &'static str) -> CallTimer<'b> {
         self.scope.server.metrics.webhooks.calling(self.named(hook, step), hook.ignores_failures)
     }
 
-    fn observe(&self, hook: &Hook, calling: Calling<'_>, failure: Option<&Failure>) {
+    fn observe(&self, hook: &Hook, calling: CallTimer<'_>, failure: Option<&Failure>) {
         let (error, code) = match failure {
             None => (None, 200),
             Some(Failure::Call { code, .. }) if hook.ignores_failures => (None, *code),
@@ -449,7 +461,7 @@ impl<'a> Asking<'a> {
     /// Applies the failure policy: the failure of a hook that fails open is ignored.
     fn settle(
         &self,
-        turn @ Turn { hook, .. }: Turn<'_>,
+        turn @ Invocation { hook, .. }: Invocation<'_>,
         step: &'static str,
         failure: Failure,
     ) -> Result<(), Status> {
@@ -472,7 +484,7 @@ impl<'a> Asking<'a> {
 
 /// The hook's timeout, capped by the request's remaining time. It is rounded up to whole seconds, the unit
 /// sent to the hook, so the request's deadline expires first.
-fn patience(own: Duration, deadline: Option<Instant>) -> Duration {
+fn effective_timeout(own: Duration, deadline: Option<Instant>) -> Duration {
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     left.map_or(own, |left| own.min(Duration::from_secs(left.as_secs() + 1)))
 }
@@ -490,8 +502,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_hook_has_no_more_time_than_its_request() {
         let within = |millis: u64| Some(Instant::now() + Duration::from_millis(millis));
-        let seconds =
-            [None, within(2_500), within(60_000)].map(|end| patience(Duration::from_secs(10), end).as_secs());
+        let seconds = [None, within(2_500), within(60_000)]
+            .map(|end| effective_timeout(Duration::from_secs(10), end).as_secs());
         assert_eq!(seconds, [10, 3, 10]);
     }
 }

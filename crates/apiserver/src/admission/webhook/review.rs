@@ -45,7 +45,7 @@ impl Version {
 
 /// An admission request. Objects are in the version that the webhook matched, and `Null` if absent.
 #[derive(Debug)]
-pub struct Question<'a> {
+pub struct AdmissionRequest<'a> {
     pub uid: &'a str,
     pub kind: &'a GroupVersionKind,
     pub resource: &'a GroupVersionResource,
@@ -134,7 +134,7 @@ pub fn operation(operation: Operation) -> &'static str {
 ///
 /// # Errors
 /// None that a `Value` could cause.
-pub fn write(version: Version, question: &Question<'_>) -> Result<Bytes, serde_json::Error> {
+pub fn write(version: Version, question: &AdmissionRequest<'_>) -> Result<Bytes, serde_json::Error> {
     let q = question;
     let request = Request {
         uid: q.uid,
@@ -159,7 +159,7 @@ pub fn write(version: Version, question: &Question<'_>) -> Result<Bytes, serde_j
 
 /// A validated admission response.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct AdmissionResponse {
     pub allowed: bool,
     /// JSON of a JSON patch; empty for none.
     pub patch: Vec<u8>,
@@ -184,7 +184,7 @@ pub enum Error {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answered {
+struct ReviewResponse {
     #[serde(default)]
     kind: Option<String>,
     #[serde(default)]
@@ -239,7 +239,7 @@ fn drop_nulls(value: &mut serde_json::Value) {
 }
 
 /// Decodes a response that only Go accepts: with duplicate keys, a lone surrogate, or invalid UTF-8.
-fn lenient(body: &[u8]) -> Option<Answered> {
+fn lenient(body: &[u8]) -> Option<ReviewResponse> {
     let (value, _) = apimachinery::codec::json::parse(String::from_utf8_lossy(body).as_bytes()).ok()?;
     serde_json::from_str(&value.to_string()).ok()
 }
@@ -248,7 +248,7 @@ fn lenient(body: &[u8]) -> Option<Answered> {
 ///
 /// # Errors
 /// An invalid response, in upstream's wording.
-pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<Answer, Error> {
+pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<AdmissionResponse, Error> {
     let content = |why: String| Error::Content(why);
     let syntax = |why: &dyn std::fmt::Display| {
         Error::Syntax(format!("couldn't get version/kind; json parse error: {why}"))
@@ -257,7 +257,7 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(syntax(&"json: cannot unmarshal array into Go value of type struct"));
     }
-    let answered: Answered =
+    let answered: ReviewResponse =
         serde_json::from_slice(body).or_else(|e| lenient(body).ok_or_else(|| syntax(&e)))?;
     let kind = answered.kind.unwrap_or_default();
     let api_version = answered.api_version.unwrap_or_default();
@@ -322,7 +322,7 @@ pub fn read(version: Version, mutating: bool, uid: &str, body: &[u8]) -> Result<
         // The patch type of an older review version is ignored.
         patch_type = Some("JSONPatch".to_owned());
     }
-    Ok(Answer {
+    Ok(AdmissionResponse {
         allowed: response.allowed.unwrap_or(false),
         patch: if mutating { patch } else { Vec::new() },
         patch_type: patch_type.unwrap_or_default(),
@@ -366,7 +366,7 @@ mod tests {
         let old_kind = GroupVersionKind::new("autoscaling", "v1", "HorizontalPodAutoscaler");
         let resource = kind.group_version().with_resource("horizontalpodautoscalers");
         let old_resource = old_kind.group_version().with_resource("horizontalpodautoscalers");
-        let question = Question {
+        let question = AdmissionRequest {
             uid: "u",
             kind: &kind,
             resource: &resource,

@@ -1,24 +1,26 @@
 //! The keys of an OIDC issuer. They are found through discovery, and fetched again when a token names an
 //! unknown key, which follows the issuer's rotation.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use arc_swap::ArcSwapOption;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jiff::Timestamp;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::Deserialize;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::metrics::KeyFetches;
-use crate::remote::{Endpoint, Reach};
+use crate::remote::{ConnectOptions, Endpoint};
 
 /// Timeout for requests to the issuer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Retry delay after discovery has failed.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -184,21 +186,21 @@ pub struct Keys {
     issuer: String,
     /// The issuer's discovery endpoint.
     discovery: Endpoint,
-    reach: Reach,
+    reach: ConnectOptions,
     known: ArcSwapOption<Vec<Key>>,
-    fetching: Arc<Mutex<Fetching>>,
+    fetching: Arc<Mutex<FetchState>>,
     /// The number of finished fetches, successful or not.
     ended: AtomicU64,
     pub(super) fetches: KeyFetches,
 }
 
-type Fetched = Result<Arc<Vec<Key>>, String>;
+type FetchResult = Result<Arc<Vec<Key>>, String>;
 
 #[derive(Default)]
-struct Fetching {
+struct FetchState {
     keys: Option<Endpoint>,
     failed: Option<(Instant, String)>,
-    last: Option<Fetched>,
+    last: Option<FetchResult>,
 }
 
 impl Keys {
@@ -206,7 +208,7 @@ impl Keys {
     ///
     /// # Errors
     /// If a URL or the CA bundle is invalid.
-    pub fn new(issuer: &str, discovery: &str, reach: &Reach) -> Result<Self, String> {
+    pub fn new(issuer: &str, discovery: &str, reach: &ConnectOptions) -> Result<Self, String> {
         let url = match discovery {
             "" => format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')),
             url => url.to_owned(),
@@ -247,7 +249,7 @@ impl Keys {
 
     /// The result of a fetch later than the first `ended`. All waiting requests share it, even a failure: any
     /// client can forge tokens, and one fetch per token would block all the others.
-    async fn fetched_after(self: &Arc<Self>, ended: u64, now: Timestamp) -> Fetched {
+    async fn fetched_after(self: &Arc<Self>, ended: u64, now: Timestamp) -> FetchResult {
         let mut state = self.fetching.clone().lock_owned().await;
         if let Some(last) = &state.last
             && self.ended.load(Ordering::Acquire) != ended
@@ -269,7 +271,7 @@ impl Keys {
         fetch.await.map_err(|e| format!("fetching keys: {e}"))?
     }
 
-    async fn fetch(&self, state: &mut Fetching, now: Timestamp) -> Result<Vec<Key>, String> {
+    async fn fetch(&self, state: &mut FetchState, now: Timestamp) -> Result<Vec<Key>, String> {
         if let Some((when, why)) = &state.failed
             && when.elapsed() < PAUSE
         {
@@ -277,7 +279,7 @@ impl Keys {
         }
         let found = match self.endpoint(state).await {
             Ok(endpoint) => {
-                let bytes = endpoint.get(None, PATIENCE).await.map_err(|e| format!("fetching keys: {e}"));
+                let bytes = endpoint.get(None, TIMEOUT).await.map_err(|e| format!("fetching keys: {e}"));
                 bytes.and_then(|bytes| parse(&bytes).inspect(|_| self.fetches.succeeded(&bytes, now)))
             }
             Err(why) => {
@@ -290,7 +292,7 @@ impl Keys {
         found
     }
 
-    async fn endpoint<'a>(&self, state: &'a mut Fetching) -> Result<&'a Endpoint, String> {
+    async fn endpoint<'a>(&self, state: &'a mut FetchState) -> Result<&'a Endpoint, String> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Description {
@@ -298,7 +300,7 @@ impl Keys {
             jwks_uri: String,
         }
         if state.keys.is_none() {
-            let bytes = self.discovery.get(None, PATIENCE).await.map_err(|e| e.to_string())?;
+            let bytes = self.discovery.get(None, TIMEOUT).await.map_err(|e| e.to_string())?;
             let found: Description = serde_json::from_slice(&bytes)
                 .map_err(|e| format!("oidc: failed to decode provider discovery object: {e}"))?;
             if found.issuer != self.issuer {

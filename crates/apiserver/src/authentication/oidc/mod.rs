@@ -3,7 +3,7 @@
 //! claims.
 
 pub mod claims;
-mod distributed;
+mod distributed_claims;
 pub mod keys;
 
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use tree::{Map, Value};
 
-use super::configuration;
-use super::{UserInfo, authenticated};
-use crate::{connection::egress::Egress, metrics::KeyFetches, remote::Reach};
+use super::{UserInfo, authenticated, configuration};
+use crate::connection::egress::Egress;
+use crate::metrics::KeyFetches;
+use crate::remote::ConnectOptions;
 
 /// How far an issuer's clock may be ahead of the local one.
 const LEEWAY: SignedDuration = SignedDuration::from_mins(1);
@@ -26,7 +27,7 @@ pub struct Issuer {
     keys: Arc<keys::Keys>,
     mapper: claims::Mapper,
     /// The resolver of the groups claim, if groups come from a claim.
-    distributed: Option<distributed::Distributed>,
+    distributed: Option<distributed_claims::DistributedClaim>,
 }
 
 /// The requirements that a token must meet.
@@ -36,7 +37,7 @@ struct Rules {
 }
 
 /// The user of a valid token, and the token's expiry.
-pub struct Verified {
+pub struct VerifiedToken {
     pub user: Arc<UserInfo>,
     pub expires: Timestamp,
 }
@@ -56,12 +57,14 @@ impl Issuer {
         if let Some(unknown) = algorithms.iter().find(|a| !keys::ALGORITHMS.contains(&a.as_str())) {
             return Err(format!("oidc: unsupported signing alg: {unknown:?}"));
         }
-        let reach = Reach {
+        let reach = ConnectOptions {
             authorities: Some(settings.certificate_authority.clone()).filter(|pem| !pem.is_empty()),
             way: egress.selected(&settings.egress_selector_type)?,
         };
         let distributed = match &mapper.groups {
-            claims::Source::Claim { name, .. } => Some(distributed::Distributed::new(name, &reach)),
+            claims::Source::Claim { name, .. } => {
+                Some(distributed_claims::DistributedClaim::new(name, &reach))
+            }
             _ => None,
         };
         Ok(Self {
@@ -94,11 +97,11 @@ impl Issuer {
         &'a self,
         token: &'a str,
         now: Timestamp,
-    ) -> BoxFuture<'a, Result<Option<Verified>, String>> {
+    ) -> BoxFuture<'a, Result<Option<VerifiedToken>, String>> {
         Box::pin(self.verify(token, now))
     }
 
-    async fn verify(&self, token: &str, now: Timestamp) -> Result<Option<Verified>, String> {
+    async fn verify(&self, token: &str, now: Timestamp) -> Result<Option<VerifiedToken>, String> {
         let Ok(mut token) = keys::Token::parse(token) else { return Ok(None) };
         let issuer = match token.claims.get("iss").and_then(Value::as_str).unwrap_or_default() {
             "accounts.google.com" => "https://accounts.google.com",
@@ -114,7 +117,7 @@ impl Issuer {
             expanded.map_err(|why| format!("oidc: could not expand distributed claims: {why}"))?;
         }
         let user = self.mapper.user(&token.claims)?;
-        Ok(Some(Verified { user: authenticated(user), expires }))
+        Ok(Some(VerifiedToken { user: authenticated(user), expires }))
     }
 }
 

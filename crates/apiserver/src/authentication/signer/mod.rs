@@ -8,25 +8,30 @@
 mod messages;
 mod metrics;
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
 
 use apimachinery::clock::Clock;
 use arc_swap::ArcSwap;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures::future::{BoxFuture, Shared};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use self::messages::{FetchKeysResponse, MetadataResponse, SignRequest, SignResponse};
-use self::metrics::Counts;
-use super::key_set::KeySet;
-use super::service_account::{Claims, LEAST_SECONDS};
+use self::{
+    messages::{FetchKeysResponse, MetadataResponse, SignRequest, SignResponse},
+    metrics::Counts,
+};
+use super::{
+    key_set::KeySet,
+    service_account::{Claims, LEAST_SECONDS},
+};
 use crate::connection;
-use crate::flights::Flights;
+use crate::single_flight::SingleFlight;
 
 const SIGN: &str = "/v1.ExternalJWTSigner/Sign";
 const FETCH_KEYS: &str = "/v1.ExternalJWTSigner/FetchKeys";
@@ -44,14 +49,14 @@ const REFETCH: Duration = Duration::from_secs(10);
 pub struct Signer {
     /// The maximum token lifetime that it signs.
     pub(super) longest_seconds: i64,
-    program: Arc<Program>,
-    fetching: Flights<(), bool>,
+    program: Arc<SignerClient>,
+    fetching: SingleFlight<(), bool>,
 }
 
 /// The connection to the signer, and its cached state.
-struct Program {
+struct SignerClient {
     socket: PathBuf,
-    patience: Duration,
+    time_limit: Duration,
     clock: Arc<dyn Clock>,
     keys: Arc<ArcSwap<KeySet>>,
     counts: Mutex<Counts>,
@@ -90,18 +95,18 @@ impl Signer {
     /// Fetches the keys and the maximum token lifetime, and refreshes the keys until the signer is dropped.
     ///
     /// `endpoint` is a path, or `@` and the name of an abstract socket. While nothing listens there, this and
-    /// every later call wait up to `patience`, because a signer may start after the server, or restart.
+    /// every later call wait up to `time_limit`, because a signer may start after the server, or restart.
     ///
     /// # Errors
     /// If the signer does not respond, or its response is invalid.
     pub async fn start(
         endpoint: &str,
-        patience: Duration,
+        time_limit: Duration,
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>, String> {
         let socket = endpoint.strip_prefix('@').map_or_else(|| endpoint.into(), connection::abstract_socket);
         let keys = Arc::new(ArcSwap::from_pointee(KeySet::of_files(Vec::new())));
-        let program = Arc::new(Program { socket, patience, clock, keys, counts: Mutex::default() });
+        let program = Arc::new(SignerClient { socket, time_limit, clock, keys, counts: Mutex::default() });
         program.fetch().await.map_err(|failure| failure.why)?;
         let metadata = program.call::<MetadataResponse>(METADATA, (), METADATA_TIMEOUT).await;
         let metadata = metadata.map_err(|failure| failure.during("fetching its metadata").why)?;
@@ -112,7 +117,7 @@ impl Signer {
                  (min {LEAST_SECONDS}s)"
             ));
         }
-        let signer = Arc::new(Self { longest_seconds, program, fetching: Flights::default() });
+        let signer = Arc::new(Self { longest_seconds, program, fetching: SingleFlight::default() });
         tokio::spawn(follow(Arc::downgrade(&signer), signer.pause()));
         Ok(signer)
     }
@@ -188,7 +193,7 @@ async fn follow(signer: Weak<Signer>, mut pause: Duration) {
     }
 }
 
-impl Program {
+impl SignerClient {
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -218,12 +223,12 @@ impl Program {
     ) -> Result<T, Failure> {
         let began = Instant::now();
         // Stop retrying early enough to report the last attempt's error.
-        let patience = self.patience.min(within).saturating_sub(REDIAL);
+        let time_limit = self.time_limit.min(within).saturating_sub(REDIAL);
         let call = async {
             let program = loop {
                 match connection::grpc(&self.socket).await {
                     Ok(program) => break program,
-                    Err(why) if began.elapsed() >= patience => return Err(Status::unavailable(why)),
+                    Err(why) if began.elapsed() >= time_limit => return Err(Status::unavailable(why)),
                     Err(_) => {}
                 }
                 sleep(REDIAL).await;

@@ -19,14 +19,14 @@ pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
 /// seconds.
 fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
     /// The work limit, in bytes of rules scanned: 2,000 rules for each of 20,000 atoms.
-    const WORK: u64 = 1 << 33;
+    const WORK_LIMIT: u64 = 1 << 33;
     /// Creating an atom costs as much as scanning it this many times.
-    const MAKING: usize = 16;
+    const ATOM_COST: usize = 16;
     let weights: Vec<usize> = held.iter().map(Rule::weight).collect();
     let (mut missing, mut work, mut room) = (Vec::new(), 0, Room::new());
     for atom in wanted.iter().flat_map(Rule::breakdown) {
         let weight = atom.weight();
-        work += (MAKING * weight) as u64;
+        work += (ATOM_COST * weight) as u64;
         let is_held = held.iter().zip(&weights).any(|(own, weight)| {
             work += *weight as u64;
             own.covers(&atom)
@@ -37,7 +37,7 @@ fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
             }
             missing.push(atom);
         }
-        if work > WORK {
+        if work > WORK_LIMIT {
             return (!missing.is_empty()).then_some(missing);
         }
     }

@@ -47,7 +47,8 @@ impl Rbac {
         self.index().authorize(user, a)
     }
 
-    /// Everything a user may do in a namespace (cluster-wide rights included), and what could not be resolved.
+    /// Everything a user may do in a namespace (cluster-wide rights included), and what could not be
+    /// resolved.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Option<String>) {
         self.index().rules_for(user, namespace)
     }

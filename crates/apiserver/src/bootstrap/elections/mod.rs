@@ -31,14 +31,14 @@ const GROUP: &str = "coordination.k8s.io";
 /// changes are node heartbeats.
 const ROUND: Duration = Duration::from_secs(1);
 /// After a failed write, an election backs off for up to this many rounds.
-const REST: u64 = 5;
+const MAX_BACKOFF_ROUNDS: u64 = 5;
 /// Expired candidates are deleted at this interval, in rounds.
 const COLLECT: u64 = 1800;
 /// Maximum concurrent pings. Flow control does not limit the server's own requests.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_PINGS: usize = 16;
 
 /// Runs the elections whenever this server leads, until shutdown.
-pub(super) async fn keep(server: Arc<ApiServer>) {
+pub(super) async fn run_elections(server: Arc<ApiServer>) {
     let mut config = server.settings.coordinator.clone();
     config.identity = format!("{}_{}", server.settings.hostname, meta::uid(&*server.entropy));
     let client = server.client(UserInfo::loopback(), apimachinery::version::API_SERVER_AGENT);
@@ -66,7 +66,7 @@ async fn namespaces(server: &Arc<ApiServer>) {
     for round in 0_u64.. {
         while tasks.try_join_next().is_some() {}
         running.retain(|_, task| !task.is_finished());
-        for candidate in server.storage.kept_all(candidates, "") {
+        for candidate in server.storage.cached_all(candidates, "") {
             let namespace = text(&candidate["metadata"], "namespace");
             running.entry(namespace.to_owned()).or_insert_with(|| {
                 tasks.spawn(rounds(server.clone(), (candidates, leases), namespace.to_owned(), round))
@@ -85,10 +85,10 @@ async fn rounds(
 ) {
     let mut resting: BTreeSet<String> = BTreeSet::new();
     for round in first.. {
-        if round.is_multiple_of(REST) {
+        if round.is_multiple_of(MAX_BACKOFF_ROUNDS) {
             resting.clear();
         }
-        let all = server.storage.kept_all(candidates, &namespace);
+        let all = server.storage.cached_all(candidates, &namespace);
         if all.is_empty() {
             return;
         }
@@ -124,7 +124,7 @@ async fn step(
     match plan::plan(standing, lease.as_ref(), server.clock.now()) {
         Plan::Nothing => Ok(()),
         Plan::Ping(pings) => {
-            for some in pings.chunks(AT_ONCE) {
+            for some in pings.chunks(MAX_CONCURRENT_PINGS) {
                 let all = some.iter().map(|ping| write(server, candidates, Method::PUT, ping));
                 join_all(all).await.into_iter().collect::<Result<(), Status>>()?;
             }

@@ -14,14 +14,14 @@ use tree::{Value, json};
 /// Times are in microseconds here.
 const SECOND: i64 = 1_000_000;
 /// How long a candidate has to respond to a ping, and how long the response is valid.
-const ANSWER: i64 = 5 * SECOND;
+const PING_TIMEOUT: i64 = 5 * SECOND;
 /// A candidate expires after this long without renewal. It is pinged after half that time.
-const SILENCE: i64 = 30 * 60 * SECOND;
+const CANDIDATE_TTL: i64 = 30 * 60 * SECOND;
 /// Seconds in which the elected candidate must start renewing the Lease.
 const FIRST_TERM: i64 = 5;
 /// Maximum length of a Lease name or a version. Either field can hold a megabyte, and candidates are read
 /// every second.
-const LONGEST: usize = 253;
+const MAX_FIELD_LENGTH: usize = 253;
 
 #[derive(Debug, PartialEq)]
 pub enum Plan {
@@ -37,7 +37,7 @@ pub fn elections(all: &[Arc<Value>], now: Timestamp) -> BTreeMap<&str, Vec<&Valu
     let mut out: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for candidate in all {
         let name = text(&candidate["spec"], "leaseName");
-        if name.len() <= LONGEST && !is_gone(candidate, now) {
+        if name.len() <= MAX_FIELD_LENGTH && !is_gone(candidate, now) {
             out.entry(name).or_default().push(candidate);
         }
     }
@@ -53,16 +53,16 @@ pub fn plan(candidates: &[&Value], lease: Option<&Value>, now: Timestamp) -> Pla
     for &candidate in candidates {
         let (renewed, asked) = (age(candidate, "renewTime", now), age(candidate, "pingTime", now));
         let owes_answer = asked < renewed;
-        if owes_answer && asked < ANSWER {
+        if owes_answer && asked < PING_TIMEOUT {
             waits = true;
-        } else if renewed < ANSWER {
+        } else if renewed < PING_TIMEOUT {
             answered.push(candidate);
         } else if !owes_answer {
             asks = true;
         }
         // Also ping a candidate whose response is about to expire. Otherwise every round could find another
         // one to ping, forever.
-        if !owes_answer && renewed > ANSWER / 2 {
+        if !owes_answer && renewed > PING_TIMEOUT / 2 {
             to_ask.push(candidate);
         }
     }
@@ -79,14 +79,14 @@ fn ping(candidate: &Value, now: Timestamp) -> Value {
 }
 
 pub fn is_gone(candidate: &Value, now: Timestamp) -> bool {
-    age(candidate, "renewTime", now) > SILENCE
+    age(candidate, "renewTime", now) > CANDIDATE_TTL
 }
 
 /// Whether the Lease is held, no better candidate is known, and no ping is due.
 fn is_settled(candidates: &[&Value], lease: &Value, now: Timestamp) -> bool {
     let holder = text(&lease["spec"], "holderIdentity");
     !is_free(lease, now)
-        && candidates.iter().all(|candidate| age(candidate, "renewTime", now) <= SILENCE / 2)
+        && candidates.iter().all(|candidate| age(candidate, "renewTime", now) <= CANDIDATE_TTL / 2)
         && (strategy(candidates) != Some(OLDEST) || oldest(candidates).is_none_or(|best| best == holder))
 }
 
@@ -151,7 +151,11 @@ fn order(one: &Value, other: &Value, field: &str) -> Ordering {
 /// 0.0.0 for an invalid or overlong version. The best candidate's version is parsed again for each
 /// comparison.
 fn version(given: &str) -> Version<'_> {
-    if given.len() > LONGEST { Version::default() } else { Version::parse(given).unwrap_or_default() }
+    if given.len() > MAX_FIELD_LENGTH {
+        Version::default()
+    } else {
+        Version::parse(given).unwrap_or_default()
+    }
 }
 
 /// The age of a timestamp in the spec; infinite if it is absent.
@@ -251,7 +255,7 @@ mod tests {
 
     #[test]
     fn what_is_too_long_is_not_read() {
-        let long = "a".repeat(LONGEST + 1);
+        let long = "a".repeat(MAX_FIELD_LENGTH + 1);
         assert!(version(&format!("1.2.3-{long}")).compare(&Version::default()).is_eq());
         let mut odd = candidate("b", 9, 0, None);
         odd["spec"]["leaseName"] = long.into();

@@ -20,7 +20,7 @@ impl StreamingService<Packet> for Echo {
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Packet>>) -> Self::Future {
-        let (packets, waiting) = mpsc::channel(WAITING);
+        let (packets, waiting) = mpsc::channel(QUEUE_LENGTH);
         tokio::spawn(answer(request.into_inner(), packets, self.0.clone()));
         let waiting =
             unfold(waiting, |mut waiting| async move { Some((Ok(waiting.recv().await?), waiting)) });
@@ -54,13 +54,13 @@ async fn answer(mut asked: Streaming<Packet>, packets: mpsc::Sender<Packet>, clo
                 let error =
                     if address == "[::1]:80" { "no agent is near it".to_owned() } else { String::new() };
                 // A packet for another dial is ignored.
-                let other = Dialled { error: "x".to_owned(), connection: 1, random: random ^ 1 };
+                let other = DialResponse { error: "x".to_owned(), connection: 1, random: random ^ 1 };
                 packets.send(Payload::Dialled(other).into()).await.unwrap();
-                Payload::Dialled(Dialled { error, connection: 7, random })
+                Payload::Dialled(DialResponse { error, connection: 7, random })
             }
             Payload::Close(Close { connection }) => {
                 closed.send(connection).await.unwrap();
-                Payload::Closed(Closed { error: String::new(), connection })
+                Payload::Closed(CloseResponse { error: String::new(), connection })
             }
             data @ Payload::Data(_) => data,
             other => panic!("{other:?}"),
@@ -78,7 +78,7 @@ async fn connections_through_a_server() {
 
     let to = |host: &str, port| Address { host: host.to_owned(), port };
     let mut stream = connect(&socket, &to("node", 10250)).await.unwrap();
-    let said: Vec<u8> = (0..3 * PIECE).map(|n| n as u8).collect();
+    let said: Vec<u8> = (0..3 * MAX_PACKET_BYTES).map(|n| n as u8).collect();
     let (mut from, mut into) = split(&mut stream);
     let mut heard = vec![0; said.len()];
     let (written, read) = tokio::join!(into.write_all(&said), from.read_exact(&mut heard));

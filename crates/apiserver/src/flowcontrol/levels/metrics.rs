@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use exposition::Samples;
 
-use super::{Levels, Room};
+use super::{LevelState, Levels};
 use crate::metrics::Tally;
 
 /// Upstream's buckets, in seconds.
@@ -15,7 +15,7 @@ const WAITS: [f64; 14] =
 pub(super) type Waits = Tally<{ WAITS.len() }>;
 
 /// A gauge's name, its help text, and its value for a level that has one.
-type Gauge = (&'static str, &'static str, fn(&Room) -> Option<u32>);
+type Gauge = (&'static str, &'static str, fn(&LevelState) -> Option<u32>);
 
 const GAUGES: [Gauge; 4] = [
     ("nominal_limit_seats", "Nominal number of seats of each priority level.", |room| {
@@ -41,7 +41,7 @@ const BY_SCHEMA: [(&str, &str); 4] = [
     ("current_inqueue_requests", "Number of queued requests."),
 ];
 
-impl Room {
+impl LevelState {
     /// The values of [`BY_SCHEMA`].
     fn by_schema(&self) -> BTreeMap<&str, [u32; 4]> {
         let seated = self.schemas.iter().map(|(name, it)| (&**name, [it.seats, it.requests, 0, 0]));

@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use tree::{Value, json};
 
 use crate::admission_attributes::Operation;
-use crate::authentication::service_account::{Bound, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS};
+use crate::authentication::service_account::{BoundObject, LEAST_SECONDS, Ref, Request, WARN_ONLY_SECONDS};
 use crate::meta;
 use crate::options::WriteOptions;
 use crate::state::scope::Scope;
@@ -17,7 +17,7 @@ use crate::state::scope::Scope;
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
 const DEFAULT_SECONDS: i64 = 3600;
-const MOST_SECONDS: i64 = 1 << 32;
+const MAX_SECONDS: i64 = 1 << 32;
 
 /// Handles a TokenRequest for the service account that the scope names.
 pub async fn token_request(
@@ -81,7 +81,7 @@ pub async fn token_request(
     // Legacy clients never reload their token, so they get an extended one and only cause warnings. As
     // upstream, the maximum limits the requested lifetime, not the extension.
     let extended = issuer.extend
-        && matches!(bound, Bound::Pod(..))
+        && matches!(bound, BoundObject::Pod(..))
         && seconds == WARN_ONLY_SECONDS
         && audiences.iter().all(|a| own_audiences.contains(a));
     let jti = meta::uid(&*server.entropy);
@@ -112,7 +112,7 @@ pub async fn token_request(
 fn check_seconds(seconds: i64) -> Result<(), Status> {
     let why = match seconds {
         s if s < LEAST_SECONDS => "may not specify a duration less than 10 minutes",
-        s if s > MOST_SECONDS => "may not specify a duration larger than 2^32 seconds",
+        s if s > MAX_SECONDS => "may not specify a duration larger than 2^32 seconds",
         _ => return Ok(()),
     };
     let spec = Path::new("spec");
@@ -127,9 +127,9 @@ fn read(scope: &Scope<'_>, plural: &str, namespace: &str, name: &str) -> Result<
 }
 
 /// Resolves the object that the token is bound to. It must exist, and have the given UID.
-fn bound(scope: &Scope<'_>, reference: &Value) -> Result<Bound, Status> {
+fn bound(scope: &Scope<'_>, reference: &Value) -> Result<BoundObject, Status> {
     if reference.is_null() {
-        return Ok(Bound::Nothing);
+        return Ok(BoundObject::Nothing);
     }
     let text = |key: &str| reference[key].as_str().unwrap_or_default();
     let (api_version, kind, name) = (text("apiVersion"), text("kind"), text("name"));
@@ -153,15 +153,15 @@ fn bound(scope: &Scope<'_>, reference: &Value) -> Result<Bound, Status> {
                 }),
             };
             let pod = Ref::to(&pod);
-            (Bound::Pod(pod.clone(), node), pod.uid)
+            (BoundObject::Pod(pod.clone(), node), pod.uid)
         }
         ("", "Node") => {
             let node = Ref::to(&read(scope, "nodes", "", name)?);
-            (Bound::Node(node.clone()), node.uid)
+            (BoundObject::Node(node.clone()), node.uid)
         }
         ("", "Secret") => {
             let secret = Ref::to(&read(scope, "secrets", scope.namespace, name)?);
-            (Bound::Secret(secret.clone()), secret.uid)
+            (BoundObject::Secret(secret.clone()), secret.uid)
         }
         _ => {
             return Err(Status::bad_request(format!(

@@ -9,7 +9,7 @@ use crate::authorization::{
     Attributes,
     rbac::{RoleRef, Rule, escalation},
 };
-use crate::meta::{self, only_owners_change};
+use crate::meta::{self, only_gc_fields_change};
 use crate::state::scope::Scope;
 
 fn attributes<'a>(scope: &'a Scope<'_>) -> Attributes<'a> {
@@ -37,7 +37,7 @@ pub fn role(
     _dry_run: bool,
 ) -> Result<Option<Reservation>, Status> {
     // Any other change needs all of the role's permissions, since a label can add them to an aggregated role.
-    if old.is_some_and(|old| only_owners_change(new, old)) {
+    if old.is_some_and(|old| only_gc_fields_change(new, old)) {
         return Ok(None);
     }
     let (authorizer, attributes) = (&*scope.server.authorizer, attributes(scope));
@@ -61,7 +61,7 @@ pub fn binding(
     old: Option<&Value>,
     _dry_run: bool,
 ) -> Result<Option<Reservation>, Status> {
-    if old.is_some_and(|old| only_owners_change(new, old)) {
+    if old.is_some_and(|old| only_gc_fields_change(new, old)) {
         return Ok(None);
     }
     let text = |key: &str| new["roleRef"][key].as_str().unwrap_or_default().to_owned();

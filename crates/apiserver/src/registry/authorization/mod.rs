@@ -190,7 +190,7 @@ fn rules(scope: &Scope<'_>, mut object: Value) -> Value {
             urls.push(json!({"verbs": value["verbs"], "nonResourceURLs": value["nonResourceURLs"]}));
         }
     }
-    let incomplete = scope.server.authorizer.has_untold_rights(scope.user);
+    let incomplete = scope.server.authorizer.has_unlisted_permissions(scope.user);
     let mut status = json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": incomplete});
     if let Some(error) = error {
         status["evaluationError"] = error.into();

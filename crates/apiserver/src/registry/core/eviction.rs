@@ -133,7 +133,7 @@ async fn end(scope: &Scope<'_>, options: &DeleteOptions) -> Result<(), Status> {
             options.resource_version = Some(revision.to_string());
         }
     }
-    pod_scope.delete_unasked(&options).await.map(drop)
+    pod_scope.delete_without_admission(&options).await.map(drop)
 }
 
 /// Adds the DisruptionTarget condition (KEP-3329), and returns the pod's new revision.

@@ -33,7 +33,7 @@ pub async fn backend(
                 location::of_node(&node, &settings.kubelet_address_types, settings.kubelet_port)?;
             checked = check_host(&host, port).await?;
             if target.port.is_empty() || target.port == port.to_string() {
-                return Ok((server.kubelets.clone().only_at(checked), Address { tls: true, host, port }));
+                return Ok((server.kubelets.clone().pinned_to(checked), Address { tls: true, host, port }));
             }
             target.node(&host)?
         }
@@ -60,7 +60,7 @@ pub async fn backend(
         }
         _ => target.pod(&stored("pods", own_namespace, target.name)?)?,
     };
-    Ok((Backend::proxy(server.settings.egress.cluster.clone(), address.tls)?.only_at(checked), address))
+    Ok((Backend::proxy(server.settings.egress.cluster.clone(), address.tls)?.pinned_to(checked), address))
 }
 
 /// Resolves a node's host. A node reports its own address, so it must not point at one that only this machine

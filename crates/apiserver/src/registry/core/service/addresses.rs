@@ -12,7 +12,7 @@ use crate::allocator::{self, Addresses, Cidr, Reservation, family, held_addresse
 use crate::meta;
 use crate::options::WriteOptions;
 use crate::state::{ApiServer, scope::Scope};
-use crate::storage::{self, Beside};
+use crate::storage::{self, ExtraOperations};
 
 /// The `managed-by` label value of the IPAddresses that this server creates and deletes.
 pub const MANAGED_BY: &str = "ipallocator.k8s.io";
@@ -33,7 +33,7 @@ fn is_listed(server: &ApiServer, address: &IpAddr) -> bool {
 
 /// The ranges to allocate from.
 pub fn ranges(server: &ApiServer) -> Vec<Cidr> {
-    let stored = resources().map(|(_, cidrs)| server.storage.kept_all(cidrs, "")).unwrap_or_default();
+    let stored = resources().map(|(_, cidrs)| server.storage.cached_all(cidrs, "")).unwrap_or_default();
     usable(stored.iter().map(|object| &**object), &server.settings.service_cidrs)
 }
 
@@ -86,9 +86,13 @@ pub(super) fn labels(address: &IpAddr) -> Value {
 ///
 /// # Errors
 /// 500 if encoding fails.
-pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservation) -> Result<Beside, Status> {
+pub fn extra_write_operations(
+    scope: &Scope<'_>,
+    service: &Value,
+    reservation: &Reservation,
+) -> Result<ExtraOperations, Status> {
     let (taken, given_up) = reservation.changes();
-    let mut beside = Beside::default();
+    let mut beside = ExtraOperations::default();
     let Some((resource, _)) = resources() else { return Ok(beside) };
     for address in taken {
         let name = address.to_string();
@@ -117,7 +121,7 @@ pub fn beside_write(scope: &Scope<'_>, service: &Value, reservation: &Reservatio
 }
 
 /// The keys that are deleted together with a Service.
-pub fn beside_delete(service: &Value) -> Vec<Bytes> {
+pub fn extra_delete_keys(service: &Value) -> Vec<Bytes> {
     resources()
         .map(|(resource, _)| keys(resource, &held_addresses(service), &held_ports(service)))
         .unwrap_or_default()
@@ -130,7 +134,7 @@ fn keys(resource: &Resource, addresses: &[IpAddr], ports: &[u16]) -> Vec<Bytes> 
 }
 
 /// Runs `allocate` with a view of the stored allocations.
-pub fn look<T>(server: &ApiServer, allocate: impl FnOnce(&Addresses<'_>) -> T) -> T {
+pub fn with_stored_allocations<T>(server: &ApiServer, allocate: impl FnOnce(&Addresses<'_>) -> T) -> T {
     let listed = |address: &IpAddr| is_listed(server, address);
     let port_listed = |port| node_ports::is_listed(server, port);
     allocate(&Addresses { ranges: ranges(server), listed: &listed, port_listed: &port_listed })

@@ -1,5 +1,5 @@
 //! Reconciles Services and IPAddresses, like upstream's `ipallocator/controller/repairip.go`. The plan is
-//! pure; [`keep`] runs it after startup, and some time after each change.
+//! pure; [`run`] runs it after startup, and some time after each change.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -131,7 +131,7 @@ fn is_labelled(object: &Value, address: &IpAddr) -> bool {
 ///
 /// # Errors
 /// The first failed write, other than one that lost a race.
-pub async fn once(server: &Arc<ApiServer>) -> Result<bool, Status> {
+pub async fn repair_once(server: &Arc<ApiServer>) -> Result<bool, Status> {
     let Some((resource, cidrs)) = addresses::resources() else { return Ok(true) };
     let Some(services) = api::resource("", "v1", "services") else { return Ok(true) };
     let storage = &server.storage;
@@ -140,22 +140,23 @@ pub async fn once(server: &Arc<ApiServer>) -> Result<bool, Status> {
     let services = storage.read_all(services, "");
     let mut ranges = server.settings.service_cidrs.clone();
     ranges.extend(
-        storage.kept_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
+        storage.cached_all(cidrs, "").iter().flat_map(|object| addresses::cidrs(object).collect::<Vec<_>>()),
     );
     // The allocations of a Service that cannot be decrypted would appear leaked.
-    storage.knew_the_rules(era)?;
+    storage.check_rules_readable(era)?;
     let now = server.clock.now();
     let repairs = plan(&services, &stored, &ranges, now);
     node_ports::repair(server, ports, &services).await?;
-    let mut done = futures::stream::iter(repairs).map(|repair| mend(server, repair)).buffer_unordered(64);
+    let mut done =
+        futures::stream::iter(repairs).map(|repair| apply_repair(server, repair)).buffer_unordered(64);
     while let Some(result) = done.next().await {
         result?;
     }
-    addresses::look(server, |known| server.allocators.settle(known));
+    addresses::with_stored_allocations(server, |known| server.allocators.settle(known));
     Ok(stored.iter().all(|object| is_old(object, now)))
 }
 
-async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
+async fn apply_repair(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
     let call = |method, path: String, body: Option<Value>| async move {
         match server.call(UserInfo::loopback(), method, &path, body.as_ref()).await {
             Err(status) if !(status.is_already_exists() || status.is_not_found() || status.is_conflict()) => {
@@ -179,12 +180,13 @@ async fn mend(server: &Arc<ApiServer>, repair: Repair) -> Result<(), Status> {
 }
 
 /// Repairs after changes, until the server stops.
-pub async fn keep(server: Arc<ApiServer>) {
+pub async fn run(server: Arc<ApiServer>) {
     let ranges: Vec<KeyRange> = [("", "services"), (addresses::GROUP, "ipaddresses")]
         .into_iter()
         .filter_map(|(group, plural)| storage::range(api::resource(group, "v1", plural)?, "", None).ok())
         .collect();
-    let turns = in_turns(server.storage.store(), &ranges, &server.allocators.left_over, || once(&server));
+    let turns =
+        in_turns(server.storage.store(), &ranges, &server.allocators.left_over, || repair_once(&server));
     server.shutdown.run_until_cancelled(turns).await;
 }
 

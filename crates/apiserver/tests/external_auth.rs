@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use apiserver::authentication::{self, configuration, jwt, oidc, token_webhook};
 use apiserver::authorization::configuration::WebhookSettings;
-use apiserver::authorization::{Asked, Mode, webhook};
+use apiserver::authorization::{AuthorizerEntry, Mode, webhook};
 use apiserver::body::body;
 use apiserver::connection::egress::{self, Egress};
-use apiserver::remote::{Endpoint, Reach};
+use apiserver::connection::trust;
+use apiserver::remote::{ConnectOptions, Endpoint};
 use apiserver::request::Peer;
-use apiserver::server::{Config, tls};
+use apiserver::server::Config;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Request, Response};
@@ -31,11 +32,10 @@ use tree::{List, Value, json};
 use crate::metrics::sum;
 use crate::tls::Authority;
 use crate::world::{Answer, World};
-use apiserver::connection::trust;
 
 /// The mock server's responses, and the requests that it received.
 #[derive(Default)]
-struct Said {
+struct MockState {
     keys: List,
     asked: Vec<(String, Value)>,
     /// The token with distributed claims, served to the bearer of `t`.
@@ -44,13 +44,13 @@ struct Said {
     first: VecDeque<Response<Full<Bytes>>>,
 }
 
-pub struct Outside {
+pub struct MockServer {
     pub url: String,
     pub pem: String,
-    said: Arc<Mutex<Said>>,
+    said: Arc<Mutex<MockState>>,
 }
 
-impl Outside {
+impl MockServer {
     pub async fn new() -> Self {
         let authority = Authority::new();
         let (chain, key) = authority.certificate();
@@ -63,7 +63,7 @@ impl Outside {
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://127.0.0.1:{}", listener.local_addr().unwrap().port());
-        let said = Arc::new(Mutex::new(Said::default()));
+        let said = Arc::new(Mutex::new(MockState::default()));
         let (own, state) = (url.clone(), said.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -79,8 +79,8 @@ impl Outside {
         Self { url, pem: authority.pem(), said }
     }
 
-    fn reach(&self) -> Reach {
-        Reach { authorities: Some(self.pem.clone()), ..Reach::default() }
+    fn reach(&self) -> ConnectOptions {
+        ConnectOptions { authorities: Some(self.pem.clone()), ..ConnectOptions::default() }
     }
 
     fn endpoint(&self, path: &str) -> Endpoint {
@@ -95,7 +95,7 @@ impl Outside {
 async fn answer(
     request: Request<Incoming>,
     own: String,
-    state: Arc<Mutex<Said>>,
+    state: Arc<Mutex<MockState>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
     if path == "/claims" {
@@ -194,13 +194,17 @@ async fn who(world: &World, token: &str) -> Option<Value> {
     }
 }
 
-fn believing(config: &str, outside: &Outside, own: &[String]) -> Result<Vec<Arc<oidc::Issuer>>, String> {
-    believing_through(config, outside, own, &Egress::default())
+fn configured_issuers(
+    config: &str,
+    outside: &MockServer,
+    own: &[String],
+) -> Result<Vec<Arc<oidc::Issuer>>, String> {
+    issuers_through(config, outside, own, &Egress::default())
 }
 
-fn believing_through(
+fn issuers_through(
     config: &str,
-    outside: &Outside,
+    outside: &MockServer,
     own: &[String],
     egress: &Egress,
 ) -> Result<Vec<Arc<oidc::Issuer>>, String> {
@@ -235,11 +239,11 @@ const ISSUER: &str = "jwt:
 
 #[tokio::test]
 async fn issuers() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let (first, second) = (key(), key());
     outside.said.lock().unwrap().keys = vec![first.public.to_jwk(), json!({"kty": "oct", "k": "AA"})].into();
     let mut config = Config::new(authentication::Config {
-        issuers: believing(ISSUER, &outside, &[]).unwrap(),
+        issuers: configured_issuers(ISSUER, &outside, &[]).unwrap(),
         ..authentication::Config::default()
     });
     config.authorization = vec![Mode::AlwaysAllow.into()];
@@ -321,7 +325,7 @@ async fn issuers() {
     assert_eq!(who(&world, &forged).await, None);
     // Reconfigure with other issuers, and allow anonymous access on only one path.
     let condition = configuration::AnonymousCondition { path: "/livez/ping".into() };
-    let anonymous = configuration::Anonymous { enabled: true, conditions: vec![condition] };
+    let anonymous = configuration::AnonymousConfig { enabled: true, conditions: vec![condition] };
     world.server.authenticator.reconfigure(Vec::new(), anonymous);
     assert_eq!(who(&world, &rotated).await, None);
     for (path, code) in [("/livez/ping", 200), ("/livez", 401), ("/version", 401)] {
@@ -333,8 +337,8 @@ async fn issuers() {
 #[tokio::test]
 async fn the_fetching_of_keys_is_shown() {
     const FAMILY: &str = "apiserver_authentication_jwt_authenticator_jwks_fetch_last";
-    let outside = Outside::new().await;
-    let issuers = believing(ISSUER, &outside, &[]).unwrap();
+    let outside = MockServer::new().await;
+    let issuers = configured_issuers(ISSUER, &outside, &[]).unwrap();
     let world =
         World::with(Config::new(authentication::Config { issuers, ..authentication::Config::default() }));
     let token = key().sign(&json!({"iss": outside.url, "aud": "us", "exp": 1_700_003_600})).unwrap();
@@ -377,13 +381,13 @@ fn proxied(socket: &std::path::Path) -> (Egress, Arc<Mutex<usize>>) {
 
 #[tokio::test]
 async fn issuers_and_webhooks_are_reached_by_the_selected_way() {
-    let (outside, directory) = (Outside::new().await, tempfile::tempdir().unwrap());
+    let (outside, directory) = (MockServer::new().await, tempfile::tempdir().unwrap());
     outside.said.lock().unwrap().keys = vec![key().public.to_jwk()].into();
     let (egress, made) = proxied(&directory.path().join("proxy"));
     let tunnels = || std::mem::take(&mut *made.lock().unwrap());
     let issuer = |selected: &str| {
         let config = ISSUER.replace("url: URL", &format!("url: URL\n    egressSelectorType: '{selected}'"));
-        believing_through(&config, &outside, &[], &egress).map(|mut all| all.remove(0))
+        issuers_through(&config, &outside, &[], &egress).map(|mut all| all.remove(0))
     };
     issuer("").unwrap().reach(Timestamp::UNIX_EPOCH).await.unwrap();
     assert_eq!(tunnels(), 0);
@@ -404,7 +408,7 @@ async fn issuers_and_webhooks_are_reached_by_the_selected_way() {
 
 #[tokio::test]
 async fn redirects_are_followed_and_a_token_stays_with_its_server() {
-    let (outside, mut other) = (Outside::new().await, Outside::new().await);
+    let (outside, mut other) = (MockServer::new().await, MockServer::new().await);
     other.pem.push_str(&outside.pem);
     let get = async |path: &str| {
         let endpoint = Endpoint::of(&format!("{}/{path}", outside.url), &other.reach()).unwrap();
@@ -418,9 +422,9 @@ async fn redirects_are_followed_and_a_token_stays_with_its_server() {
 
 #[tokio::test]
 async fn one_fetch_of_keys_serves_all_who_wait_for_it() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     outside.said.lock().unwrap().keys = vec![json!("no key")].into();
-    let issuer = believing(ISSUER, &outside, &[]).unwrap().remove(0);
+    let issuer = configured_issuers(ISSUER, &outside, &[]).unwrap().remove(0);
     let token = key().sign(&json!({"iss": outside.url, "aud": "us", "exp": 1_700_003_600})).unwrap();
     let now = jiff::Timestamp::from_second(1_700_000_000).unwrap();
     // A failed fetch is shared too.
@@ -441,7 +445,7 @@ async fn one_fetch_of_keys_serves_all_who_wait_for_it() {
 
 #[tokio::test]
 async fn what_is_wrong_with_issuers() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let head = "jwt: [{issuer: {url: 'https://i', audiences: [a]}, claimMappings: {username: ";
     let table = [
         (
@@ -484,14 +488,14 @@ async fn what_is_wrong_with_issuers() {
         ("jwt: [{issuer: {urls: a}}]".into(), "strict decoding error: unknown field"),
     ];
     for (text, expect) in table {
-        let found = believing(&text, &outside, &[]).err().unwrap_or_default();
+        let found = configured_issuers(&text, &outside, &[]).err().unwrap_or_default();
         assert!(found.contains(expect), "{text}: {found}");
     }
 }
 
 #[tokio::test]
 async fn tokens_that_a_webhook_knows() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let hook = token_hook(&outside);
     let mut config =
         Config::new(authentication::Config { webhook: Some(hook), ..authentication::Config::default() });
@@ -545,14 +549,14 @@ async fn tokens_that_a_webhook_knows() {
     }
 }
 
-fn token_hook(outside: &Outside) -> token_webhook::Webhook {
+fn token_hook(outside: &MockServer) -> token_webhook::Webhook {
     let holds = jiff::SignedDuration::from_secs(120);
     token_webhook::Webhook::new(outside.endpoint("tokens"), "v1", holds, vec!["api".to_owned()]).unwrap()
 }
 
 #[tokio::test]
 async fn a_burst_with_one_token_is_one_review_for_each_audience() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let (hook, other) = (token_hook(&outside), ["other".to_owned()]);
     let ask = |audiences| hook.authenticate("outsider", audiences, jiff::Timestamp::UNIX_EPOCH);
     let found = futures::future::join_all([None, Some(other.as_slice()), None, None].map(ask)).await;
@@ -562,8 +566,8 @@ async fn a_burst_with_one_token_is_one_review_for_each_audience() {
 }
 
 #[tokio::test]
-async fn a_client_with_less_patience_than_the_webhook_needs_gets_in() {
-    let outside = Outside::new().await;
+async fn a_client_with_a_shorter_timeout_than_the_webhook_gets_in() {
+    let outside = MockServer::new().await;
     let hook = token_hook(&outside);
     let tries = async {
         loop {
@@ -583,7 +587,7 @@ async fn a_client_with_less_patience_than_the_webhook_needs_gets_in() {
 
 #[tokio::test]
 async fn a_webhook_that_is_late_is_not_asked_again() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let endpoint = outside.endpoint("silent").retrying_after(Duration::ZERO);
     let failure = endpoint.post(&json!({}), Duration::from_millis(300)).await.unwrap_err();
     assert!(failure.to_string().contains("deadline exceeded"), "{failure}");
@@ -593,9 +597,9 @@ async fn a_webhook_that_is_late_is_not_asked_again() {
 
 #[tokio::test]
 async fn after_which_answers_a_review_and_a_delivery_go_on() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let endpoint = outside.endpoint("access").retrying_after(Duration::ZERO);
-    let (plain, own, patience) = (("a", "b"), format!("{}/tokens", outside.url), Duration::from_secs(60));
+    let (plain, own, time_limit) = (("a", "b"), format!("{}/tokens", outside.url), Duration::from_secs(60));
     // The initial error response and its count; then, for a review and for a delivery, whether it succeeds
     // and after how many requests.
     for (code, header, times, review, delivery) in [
@@ -614,17 +618,17 @@ async fn after_which_answers_a_review_and_a_delivery_go_on() {
             Response::builder().status(code).header(header.0, header.1).body(Full::from("[]")).unwrap();
         let prepare = || outside.said.lock().unwrap().first = vec![answer.clone(); times].into();
         prepare();
-        let is_well = endpoint.post(&json!({}), patience).await.is_ok();
+        let is_well = endpoint.post(&json!({}), time_limit).await.is_ok();
         assert_eq!((is_well, outside.asked().len()), review, "{code} {header:?}");
         prepare();
-        let is_well = endpoint.deliver(Bytes::new(), patience).await.is_ok();
+        let is_well = endpoint.deliver(Bytes::new(), time_limit).await.is_ok();
         assert_eq!((is_well, outside.asked().len()), delivery, "{code} {header:?}");
     }
 }
 
 #[tokio::test]
 async fn rights_that_a_webhook_knows() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     let hook = |policy: &str, condition: &str, path: &str| {
         let mut settings = WebhookSettings::of_flags("", "v1", Duration::from_secs(60), Duration::ZERO);
         settings.failure_policy = policy.into();
@@ -632,7 +636,7 @@ async fn rights_that_a_webhook_knows() {
             "" => Vec::new(),
             source => vec![webhook::Condition::compile(source).unwrap()],
         };
-        Asked::Webhook(Arc::new(webhook::Webhook::new(
+        AuthorizerEntry::Webhook(Arc::new(webhook::Webhook::new(
             "w".into(),
             outside.endpoint(path),
             settings,
@@ -735,7 +739,7 @@ async fn rights_that_a_webhook_knows() {
 
 #[tokio::test]
 async fn a_webhook_is_told_its_timeout() {
-    let outside = Outside::new().await;
+    let outside = MockServer::new().await;
     for (milliseconds, expect) in [(30_000, "timeout=30s"), (29_500, "timeout=29.5s")] {
         let endpoint = outside.endpoint("query?own=1");
         let told = endpoint.deliver(Bytes::new(), Duration::from_millis(milliseconds)).await;

@@ -5,11 +5,11 @@ use apimachinery::schema::TypeId;
 use tree::Value;
 
 use super::{codec, scan};
-use crate::conversion::retired;
+use crate::conversion::retired_versions;
 
-/// Decodes a message of an old version, with the type from [`retired::type_of`].
+/// Decodes a message of an old version, with the type from [`retired_versions::type_of`].
 pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
-    let Some(moved) = retired::moved(api_version, kind) else { return codec::decode(ty, raw) };
+    let Some(moved) = retired_versions::moved(api_version, kind) else { return codec::decode(ty, raw) };
     let (mut message, mut rest) = (Vec::with_capacity(raw.len()), raw);
     while let Some((field, inside)) = scan::place(rest, |tag| tag == 2) {
         let kept = if moved.is_lifted { field.start } else { field.end - inside.len() };
@@ -42,7 +42,7 @@ mod tests {
     use base64::{Engine, engine::general_purpose::STANDARD};
     use tree::{Value, json};
 
-    use crate::conversion::retired::{CLASSES, ROLES, SLICES};
+    use crate::conversion::retired_versions::{CLASSES, ROLES, SLICES};
     use crate::storage::decode;
     use crate::store_format::codec;
 

@@ -20,7 +20,7 @@ use crate::proxy::{
 use crate::{connection, registry, request, response};
 
 /// Links are not rewritten in pages larger than this.
-const LARGEST_PAGE: usize = 16 << 20;
+const MAX_PAGE_BYTES: usize = 16 << 20;
 
 /// Splits the path into the prefix up to `/proxy` and the backend's path, which is decoded and has no dot
 /// segments. A `path` query parameter is ignored.
@@ -28,7 +28,7 @@ pub(super) fn path<'a>(call: &Call<'a>) -> (&'a str, String) {
     // `/api/v1/namespaces/x/pods/y/proxy`, `/api/v1/nodes/y/proxy`.
     let (whole, segments) = (&*call.info.path, if call.resource.namespaced { 7 } else { 5 });
     let rest = target::rest(whole, segments);
-    (&whole[..whole.len() - rest.len()], request::cleaned(rest))
+    (&whole[..whole.len() - rest.len()], request::clean_path(rest))
 }
 
 pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -61,7 +61,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     }
     let answer = backend.forward(&route, request).await?;
     let backend = route.authority();
-    mend(answer, rewrite::Page { prefix, backend: &backend, host: &host }).await
+    rewrite_response(answer, rewrite::Page { prefix, backend: &backend, host: &host }).await
 }
 
 fn redirect(location: &str) -> Result<Response<Body>, Status> {
@@ -72,7 +72,10 @@ fn redirect(location: &str) -> Result<Response<Body>, Status> {
 }
 
 /// Rewrites links and redirects in the response so that they go through the proxy.
-async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Response<Body>, Status> {
+async fn rewrite_response(
+    mut answer: Response<Body>,
+    page: rewrite::Page<'_>,
+) -> Result<Response<Body>, Status> {
     if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
         return Ok(answer);
     }
@@ -100,7 +103,7 @@ async fn mend(mut answer: Response<Body>, page: rewrite::Page<'_>) -> Result<Res
             frame.map_err(|e| Status::service_unavailable(format!("error trying to reach service: {e}")))?;
         let Ok(data) = frame.into_data() else { continue };
         content.extend_from_slice(&data);
-        if content.len() > LARGEST_PAGE {
+        if content.len() > MAX_PAGE_BYTES {
             return Ok(Response::from_parts(parts, joined(content, rest)));
         }
     }
@@ -124,7 +127,7 @@ fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<
     if content.is_empty() {
         return None;
     }
-    let limit = LARGEST_PAGE as u64 + 1;
+    let limit = MAX_PAGE_BYTES as u64 + 1;
     let mut text = String::new();
     match encoding {
         "gzip" => flate2::read::MultiGzDecoder::new(content).take(limit).read_to_string(&mut text),
@@ -132,9 +135,9 @@ fn rewritten(content: &[u8], encoding: &str, page: rewrite::Page<'_>) -> Option<
         _ => { content }.read_to_string(&mut text),
     }
     .ok()
-    .filter(|length| *length <= LARGEST_PAGE)?;
+    .filter(|length| *length <= MAX_PAGE_BYTES)?;
     // Every link grows by the prefix, which a client can make long.
-    if text.matches('=').count().saturating_mul(page.prefix.len()) > 2 * LARGEST_PAGE {
+    if text.matches('=').count().saturating_mul(page.prefix.len()) > 2 * MAX_PAGE_BYTES {
         return None;
     }
     let html = page.html(&text);
@@ -168,13 +171,13 @@ mod tests {
             .header(header::CONTENT_TYPE, "text/html")
             .header(header::CONTENT_ENCODING, encoding);
         let page = rewrite::Page { prefix: "/proxy", backend: "b", host: "h" };
-        let answer = mend(answer.body(content).unwrap(), page).await.unwrap();
+        let answer = rewrite_response(answer.body(content).unwrap(), page).await.unwrap();
         response::read(answer.into_body(), usize::MAX).await.unwrap()
     }
 
     #[tokio::test]
     async fn nothing_of_a_page_is_lost() {
-        let long = vec![b'x'; LARGEST_PAGE + 2];
+        let long = vec![b'x'; MAX_PAGE_BYTES + 2];
         let got = passed(joined(long.clone(), body("end")), "").await;
         assert!(got.len() == long.len() + 3 && got.ends_with(b"xend"));
 

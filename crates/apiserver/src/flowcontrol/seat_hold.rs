@@ -18,51 +18,51 @@ use http_body_util::BodyExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Admitted;
+use super::Permit;
 use crate::body::{Body, BoxError};
 
 /// After this time the client is the bottleneck, not the server, so a watch releases its seats.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_HOLD: Duration = Duration::from_secs(10);
 /// The size from which a response or chunk counts as large. The usual chunks of a list are smaller.
-const LONG: usize = 256 << 10;
+const LARGE_BYTES: usize = 256 << 10;
 /// Large data is sent in copies of this size. hyper keeps a buffer for as long as the client stalls, and a
 /// slice would keep the whole allocation alive.
 const COPY: usize = 64 << 10;
 
 /// Marks a response whose body is still being produced.
 #[derive(Clone)]
-struct Busy(CancellationToken);
+struct BusyMarker(CancellationToken);
 
 /// Marks the response as busy until the returned guard is dropped.
 pub fn busy(response: &mut Response<Body>) -> DropGuard {
     let done = CancellationToken::new();
-    response.extensions_mut().insert(Busy(done.clone()));
+    response.extensions_mut().insert(BusyMarker(done.clone()));
     done.drop_guard()
 }
 
-impl Admitted {
+impl Permit {
     /// Releases the seats once the response is not busy. The body of a client that stops reading is never
     /// polled, so a timer aborts it at `deadline`. A response without a deadline continues without seats
-    /// after [`LONGEST`].
-    pub fn leave_after(self, response: &mut Response<Body>, deadline: Option<Instant>) {
-        let busy = response.extensions_mut().remove::<Busy>();
+    /// after [`MAX_HOLD`].
+    pub fn release_after(self, response: &mut Response<Body>, deadline: Option<Instant>) {
+        let busy = response.extensions_mut().remove::<BusyMarker>();
         let Some(deadline) = deadline else {
-            if let Some(Busy(done)) = busy {
+            if let Some(BusyMarker(done)) = busy {
                 tokio::spawn(async move {
-                    let _ = timeout(LONGEST, done.cancelled()).await;
+                    let _ = timeout(MAX_HOLD, done.cancelled()).await;
                     drop(self);
                 });
             }
             return;
         };
-        if busy.is_none() && response.body().size_hint().lower() < LONG as u64 {
+        if busy.is_none() && response.body().size_hint().lower() < LARGE_BYTES as u64 {
             return;
         }
         let (body, done) = (std::mem::take(response.body_mut()), CancellationToken::new());
-        let unsent = Unsent { long: Bytes::new(), body, _done: done.clone().drop_guard() };
+        let unsent = UnsentBody { long: Bytes::new(), body, _done: done.clone().drop_guard() };
         let unsent = Arc::new(Mutex::new(Some(unsent)));
         let left = Arc::downgrade(&unsent);
-        *response.body_mut() = Breakable(unsent).boxed_unsync();
+        *response.body_mut() = AbortableBody(unsent).boxed_unsync();
         tokio::spawn(async move {
             if timeout_at(deadline, done.cancelled()).await.is_err()
                 && let Some(unsent) = left.upgrade()
@@ -75,16 +75,16 @@ impl Admitted {
 }
 
 /// A body that the timer can abort.
-struct Breakable(Arc<Mutex<Option<Unsent>>>);
+struct AbortableBody(Arc<Mutex<Option<UnsentBody>>>);
 
-struct Unsent {
+struct UnsentBody {
     /// The rest of a large chunk, which precedes the rest of the body.
     long: Bytes,
     body: Body,
     _done: DropGuard,
 }
 
-impl http_body::Body for Breakable {
+impl http_body::Body for AbortableBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -93,12 +93,12 @@ impl http_body::Body for Breakable {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let mut unsent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Unsent { long, body, .. }) = &mut *unsent else {
+        let Some(UnsentBody { long, body, .. }) = &mut *unsent else {
             return Poll::Ready(Some(Err("the request timed out".into())));
         };
         if long.is_empty() {
             match ready!(Pin::new(body).poll_frame(cx)) {
-                Some(Ok(frame)) if frame.data_ref().is_some_and(|data| data.len() >= LONG) => {
+                Some(Ok(frame)) if frame.data_ref().is_some_and(|data| data.len() >= LARGE_BYTES) => {
                     *long = frame.into_data().unwrap_or_default();
                 }
                 other => return Poll::Ready(other),
@@ -116,7 +116,7 @@ impl http_body::Body for Breakable {
 
     fn size_hint(&self) -> SizeHint {
         let unsent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let exact = |unsent: &Unsent| Some(unsent.body.size_hint().exact()? + unsent.long.len() as u64);
+        let exact = |unsent: &UnsentBody| Some(unsent.body.size_hint().exact()? + unsent.long.len() as u64);
         unsent.as_ref().and_then(exact).map(SizeHint::with_exact).unwrap_or_default()
     }
 }

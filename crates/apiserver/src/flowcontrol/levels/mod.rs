@@ -4,7 +4,7 @@
 //! levels leave idle. Other requests wait in the level's [`Queues`].
 
 mod metrics;
-mod waiting;
+mod request_dump;
 
 use std::{
     collections::BTreeMap,
@@ -18,11 +18,11 @@ use tokio::{
 };
 
 use super::{
-    classify::{Level, Limited},
+    classify::{Level, LevelLimits},
     dump::heads,
     queues::{Queues, Turn, Waiter},
 };
-use crate::metrics::{Wait, Waiting};
+use crate::metrics::{Wait, WaitTimer};
 use crate::request::{RequestInfo, UserInfo};
 
 /// Why a request was refused; upstream's `reason` label.
@@ -49,13 +49,13 @@ pub struct Levels(Arc<Mutex<State>>);
 
 struct State {
     seats: u32,
-    levels: BTreeMap<Arc<str>, Room>,
+    levels: BTreeMap<Arc<str>, LevelState>,
 }
 
 /// The runtime state of one priority level.
 #[derive(Default)]
-struct Room {
-    limited: Option<Limited>,
+struct LevelState {
+    limited: Option<LevelLimits>,
     /// Whether its configuration exists. If not, the level is removed once it is empty.
     current: bool,
     nominal: u32,
@@ -67,7 +67,7 @@ struct Room {
     requests: u32,
     waiting: usize,
     queues: Queues,
-    schemas: BTreeMap<Arc<str>, Seated>,
+    schemas: BTreeMap<Arc<str>, SchemaCounts>,
     rejected: BTreeMap<(Arc<str>, Refusal), u64>,
     /// Wait times of queued requests, by schema and by whether they were dispatched.
     waits: BTreeMap<(Arc<str>, bool), metrics::Waits>,
@@ -77,7 +77,7 @@ struct Room {
 
 /// Counts of the dispatched requests of one flow schema.
 #[derive(Clone, Copy, Default)]
-struct Seated {
+struct SchemaCounts {
     dispatched: u64,
     /// The requests still executing, and their seats.
     requests: u32,
@@ -139,7 +139,7 @@ impl Levels {
     }
 
     /// Acquires seats in a level, queuing if necessary.
-    pub async fn enter(&self, claim: Claim<'_>, patience: Duration) -> Result<Seat, Refusal> {
+    pub async fn enter(&self, claim: Claim<'_>, time_limit: Duration) -> Result<Seat, Refusal> {
         let (level, schema) = (claim.level, claim.schema);
         let (turn, width) = {
             let mut state = self.lock();
@@ -156,9 +156,9 @@ impl Levels {
         let Some(mut turn) = turn else { return Ok(seat(None)) };
         // If the client disconnects while queued, it leaves a stale waiter, or seats that were just granted.
         // `abandoned` cleans up both.
-        let mut abandoned = Abandoned { levels: self, level, schema, width, turn: &mut turn, late: false };
-        let (began, _waiting) = (Instant::now(), Waiting::begin(Wait::Queue));
-        let waited = timeout(patience, &mut *abandoned.turn).await;
+        let mut abandoned = WaitGuard { levels: self, level, schema, width, turn: &mut turn, late: false };
+        let (began, _waiting) = (Instant::now(), WaitTimer::begin(Wait::Queue));
+        let waited = timeout(time_limit, &mut *abandoned.turn).await;
         if let Some(room) = self.lock().levels.get_mut(level) {
             room.has_waited(schema, matches!(waited, Ok(Ok(_))), began.elapsed());
         }
@@ -194,7 +194,7 @@ impl Levels {
                     "TimedoutRequests",
                     "CancelledRequests",
                 ];
-                let row = |(name, room): (&Arc<str>, &Room)| {
+                let row = |(name, room): (&Arc<str>, &LevelState)| {
                     let refused = |late: bool| -> u64 {
                         let counts =
                             room.rejected.iter().filter(|((_, why), _)| (*why == Refusal::TimeOut) == late);
@@ -245,7 +245,7 @@ impl Levels {
 }
 
 /// Cleans up after a queued request that is dropped or times out.
-struct Abandoned<'a> {
+struct WaitGuard<'a> {
     levels: &'a Levels,
     level: &'a Arc<str>,
     schema: &'a str,
@@ -255,7 +255,7 @@ struct Abandoned<'a> {
     late: bool,
 }
 
-impl Drop for Abandoned<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
         self.turn.close();
@@ -269,7 +269,7 @@ impl Drop for Abandoned<'_> {
                 room.leave(self.schema, self.width);
                 room.queues.end(turn, Duration::ZERO);
             } else {
-                room.queues.forget_the_gone();
+                room.queues.remove_cancelled();
                 room.waiting = room.queues.waiting();
             }
         });
@@ -278,7 +278,7 @@ impl Drop for Abandoned<'_> {
     }
 }
 
-impl Room {
+impl LevelState {
     fn stays(&self) -> bool {
         self.current || self.executing > 0 || self.waiting > 0
     }
@@ -361,7 +361,7 @@ impl State {
         let (level, schema) = (claim.level, claim.schema);
         let width = match claim.width {
             0 | 1 => 1,
-            wide => wide.min(self.levels.get(level).map_or(1, Room::widest)),
+            wide => wide.min(self.levels.get(level).map_or(1, LevelState::widest)),
         };
         let free = self.has_room(level, width);
         let room = self.levels.entry(level.clone()).or_default();
@@ -378,7 +378,7 @@ impl State {
         // Check before building the details, so that a rejection is cheap.
         let line = room.queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
         let (turn, receiver) = oneshot::channel();
-        let (since, details) = (Instant::now(), waiting::details(claim.user, claim.info));
+        let (since, details) = (Instant::now(), request_dump::details(claim.user, claim.info));
         line.push_back(Waiter {
             schema: schema.clone(),
             flow: claim.flow,
@@ -395,7 +395,7 @@ impl State {
     }
 
     /// Removes a request from a level. A deleted level is removed with its last request.
-    fn vacate(&mut self, level: &str, take_out: impl FnOnce(&mut Room)) {
+    fn vacate(&mut self, level: &str, take_out: impl FnOnce(&mut LevelState)) {
         let Some(room) = self.levels.get_mut(level) else { return };
         take_out(room);
         if !room.stays() {
@@ -412,10 +412,10 @@ impl State {
     /// Gives free seats to queued requests, each time in the level that has borrowed least.
     fn dispatch(&mut self) {
         loop {
-            let is_served = |(name, room): &(&Arc<str>, &Room)| {
+            let is_served = |(name, room): &(&Arc<str>, &LevelState)| {
                 room.waiting > 0 && room.queues.next_width().is_some_and(|width| self.has_room(name, width))
             };
-            let borrowed = |room: &Room| (room.executing + 1).saturating_sub(room.nominal);
+            let borrowed = |room: &LevelState| (room.executing + 1).saturating_sub(room.nominal);
             let next = self.levels.iter().filter(is_served).min_by_key(|(_, room)| borrowed(room));
             let next = next.map(|(name, _)| name.clone());
             let Some(room) = next.and_then(|name| self.levels.get_mut(&name)) else { return };
@@ -436,10 +436,10 @@ mod tests {
     use super::super::classify::Queuing;
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(15);
+    const TIMEOUT: Duration = Duration::from_secs(15);
 
     fn level(name: &str, shares: u32, lendable_percent: u32, queue: Option<Queuing>) -> Arc<Level> {
-        let limited = Limited { shares, lendable_percent, borrowing_percent: None, queue };
+        let limited = LevelLimits { shares, lendable_percent, borrowing_percent: None, queue };
         Arc::new(Level { name: name.into(), uid: None, limited: Some(limited) })
     }
 
@@ -460,9 +460,9 @@ mod tests {
         let levels = Levels::new(1);
         let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
         levels.set([&only].into_iter());
-        let enter = || crate::metrics::with_waits(levels.enter(claim(&only.name, &only.name), PATIENCE));
+        let enter = || crate::metrics::with_waits(levels.enter(claim(&only.name, &only.name), TIMEOUT));
         let (_seat, first) = enter().await;
-        assert_eq!((first, enter().await.1), (Duration::ZERO, PATIENCE));
+        assert_eq!((first, enter().await.1), (Duration::ZERO, TIMEOUT));
     }
 
     #[tokio::test]
@@ -471,7 +471,7 @@ mod tests {
         let only = level("only", 1, 0, None);
         levels.set([&only].into_iter());
         let name = &only.name;
-        let seat = levels.enter(claim(name, name), PATIENCE).await.ok().unwrap();
+        let seat = levels.enter(claim(name, name), TIMEOUT).await.ok().unwrap();
         levels.set([].into_iter());
         assert_eq!(counts(&levels, "only"), (1, 0));
         drop(seat);
@@ -485,11 +485,11 @@ mod tests {
         levels.set([&seatless].into_iter());
         let name = &seatless.name;
         let delete = async {
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(TIMEOUT / 2).await;
             levels.set([].into_iter());
             assert_eq!(counts(&levels, "seatless"), (0, 1));
         };
-        let (seat, ()) = tokio::join!(levels.enter(claim(name, name), PATIENCE), delete);
+        let (seat, ()) = tokio::join!(levels.enter(claim(name, name), TIMEOUT), delete);
         assert_eq!(seat.err(), Some(Refusal::TimeOut));
         assert!(levels.lock().levels.is_empty());
     }
@@ -500,7 +500,7 @@ mod tests {
         let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
         levels.set([&only].into_iter());
         let keep = async |seconds| {
-            let _seat = levels.enter(claim(&only.name, &only.name), PATIENCE).await.ok().unwrap();
+            let _seat = levels.enter(claim(&only.name, &only.name), TIMEOUT).await.ok().unwrap();
             tokio::time::sleep(Duration::from_secs(seconds)).await;
         };
         // The first does not wait.
@@ -513,7 +513,7 @@ mod tests {
         let levels = Levels::new(1);
         let seatless = level("seatless", 0, 0, None);
         levels.set([&seatless].into_iter());
-        let enter = || levels.enter(claim(&seatless.name, &seatless.name), PATIENCE);
+        let enter = || levels.enter(claim(&seatless.name, &seatless.name), TIMEOUT);
         let seat = enter().await.ok().unwrap();
         assert_eq!(enter().await.err(), Some(Refusal::ConcurrencyLimit));
         drop(seat);
@@ -524,7 +524,7 @@ mod tests {
     fn parts_of_a_level_are_rounded() {
         let levels = Levels::new(3);
         for (borrowing_percent, most) in [(Some(50), 5), (Some(10), 3), (None, 6)] {
-            let limited = Limited { shares: 1, lendable_percent: 33, borrowing_percent, queue: None };
+            let limited = LevelLimits { shares: 1, lendable_percent: 33, borrowing_percent, queue: None };
             let only = Arc::new(Level { name: "only".into(), uid: None, limited: Some(limited) });
             levels.set([&only].into_iter());
             let state = levels.lock();
@@ -569,9 +569,7 @@ mod tests {
         let enter = |name: &str, flow: &str| {
             let (levels, level, schema, flow) =
                 (levels.clone(), Arc::from(name), schema.clone(), flow.to_owned());
-            tokio::spawn(
-                async move { levels.enter(Claim { flow, ..claim(&level, &schema) }, PATIENCE).await },
-            )
+            tokio::spawn(async move { levels.enter(Claim { flow, ..claim(&level, &schema) }, TIMEOUT).await })
         };
         // Two of its own, one borrowed.
         let mut seats = Vec::new();
@@ -634,9 +632,7 @@ mod tests {
         let (name, schema): (Arc<str>, Arc<str>) = ("l".into(), "s".into());
         let enter = |width| {
             let (levels, name, schema) = (levels.clone(), name.clone(), schema.clone());
-            tokio::spawn(
-                async move { levels.enter(Claim { width, ..claim(&name, &schema) }, PATIENCE).await },
-            )
+            tokio::spawn(async move { levels.enter(Claim { width, ..claim(&name, &schema) }, TIMEOUT).await })
         };
         // 15% of 40 caps a request at 6 seats. So the seventh request waits, and so does the one behind it.
         let mut seats = Vec::new();
@@ -671,20 +667,20 @@ mod tests {
         let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 9 }));
         levels.set([&only].into_iter());
         let enter =
-            |width, patience| levels.enter(Claim { width, ..claim(&only.name, &only.name) }, patience);
+            |width, time_limit| levels.enter(Claim { width, ..claim(&only.name, &only.name) }, time_limit);
         let mut seats = Vec::new();
         for _ in 0..6 {
-            seats.push(enter(6, PATIENCE).await.ok().unwrap());
+            seats.push(enter(6, TIMEOUT).await.ok().unwrap());
         }
-        let (wide, narrow) = tokio::join!(enter(6, PATIENCE / 2), enter(1, PATIENCE));
+        let (wide, narrow) = tokio::join!(enter(6, TIMEOUT / 2), enter(1, TIMEOUT));
         assert_eq!((wide.err(), narrow.as_ref().err()), (Some(Refusal::TimeOut), None));
     }
 
     #[test]
-    fn nobody_goes_by_the_old_rules_while_the_new_are_made() {
+    fn no_request_uses_the_old_rules_during_an_update() {
         let disk = Arc::new(etcd::disk::SimDisk::seeded(1));
         let (store, _writer) = etcd::Store::open(etcd::Config::default(), disk).unwrap();
-        let control = super::super::FlowControl::new(true, (1, 1), PATIENCE);
+        let control = super::super::FlowControl::new(true, (1, 1), TIMEOUT);
         let key = ("prioritylevelconfigurations".to_owned(), "new".to_owned());
         control.objects.lock().unwrap().insert(key, tree::json!({"metadata": {"name": "new"}}));
         control.changed.store(true, std::sync::atomic::Ordering::Release);

@@ -1,4 +1,4 @@
-//! HTTP handling of webhook responses: size limits and redirects.
+//! Reads the body of a webhook response, within a size limit.
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, Version, header};
@@ -8,14 +8,14 @@ use crate::body::Body;
 use crate::connection;
 
 /// Reads the whole body, up to `largest` bytes.
-pub(super) async fn whole(answer: Response<Body>, largest: usize) -> Result<Response<Bytes>, String> {
+pub(super) async fn read_response(answer: Response<Body>, largest: usize) -> Result<Response<Bytes>, String> {
     let (parts, mut incoming) = answer.into_parts();
     let ends_with_connection = parts.version <= Version::HTTP_11
         && !parts.headers.contains_key(header::CONTENT_LENGTH)
         && !parts.headers.contains_key(header::TRANSFER_ENCODING);
     let mut all = BytesMut::new();
     while let Some(frame) = incoming.frame().await {
-        let frame = match frame.map_err(|error| connection::why(&*error)) {
+        let frame = match frame.map_err(|error| connection::go_error_text(&*error)) {
             Ok(frame) => frame,
             // Python servers close without a TLS `close_notify`. Truncated JSON is rejected when it is
             // parsed.
@@ -38,7 +38,7 @@ mod tests {
     use http_body::Frame;
     use http_body_util::{BodyExt, StreamBody};
 
-    use super::{Bytes, Response, Version, whole};
+    use super::{Bytes, Response, Version, read_response};
     use crate::body::BoxError;
     use crate::remote::moved_to;
 
@@ -77,7 +77,7 @@ mod tests {
             let frames = [Ok(Frame::data(Bytes::from_static(b"{}"))), Err(BoxError::from(Error::from(end)))];
             let body = BodyExt::boxed_unsync(StreamBody::new(futures::stream::iter(frames)));
             let answer = Response::builder().version(version).header(name, value).body(body).unwrap();
-            let got = whole(answer, 10).await.ok().map(Response::into_body);
+            let got = read_response(answer, 10).await.ok().map(Response::into_body);
             assert_eq!(got, is_whole.then_some(Bytes::from_static(b"{}")), "{version:?} {name} {end}");
         }
     }

@@ -12,22 +12,22 @@ use http_body_util::BodyExt as _;
 use crate::body::{Body, BoxError};
 
 /// A longer body is not recorded at all.
-const LARGEST: usize = 64 << 20;
+const MAX_BODY_BYTES: usize = 64 << 20;
 
-type Done = Box<dyn FnOnce(Vec<u8>) + Send>;
+type Callback = Box<dyn FnOnce(Vec<u8>) + Send>;
 
-struct Recorded {
+struct RecordingBody {
     body: Body,
     copy: Option<Vec<u8>>,
-    done: Option<Done>,
+    done: Option<Callback>,
 }
 
 /// The same body. `done` is called once, when it has ended or is dropped, with its bytes if `copies`.
-pub(super) fn recorded(body: Body, copies: bool, done: impl FnOnce(Vec<u8>) + Send + 'static) -> Body {
-    Recorded { body, copy: copies.then(Vec::new), done: Some(Box::new(done)) }.boxed_unsync()
+pub(super) fn record_body(body: Body, copies: bool, done: impl FnOnce(Vec<u8>) + Send + 'static) -> Body {
+    RecordingBody { body, copy: copies.then(Vec::new), done: Some(Box::new(done)) }.boxed_unsync()
 }
 
-impl Recorded {
+impl RecordingBody {
     fn finish(&mut self) {
         if let Some(done) = self.done.take() {
             done(self.copy.take().unwrap_or_default());
@@ -35,7 +35,7 @@ impl Recorded {
     }
 }
 
-impl http_body::Body for Recorded {
+impl http_body::Body for RecordingBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -47,7 +47,7 @@ impl http_body::Body for Recorded {
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
                 if let (Some(data), Some(copy)) = (frame.data_ref(), &mut self.copy) {
-                    if copy.len() + data.len() > LARGEST {
+                    if copy.len() + data.len() > MAX_BODY_BYTES {
                         self.copy = None;
                     } else {
                         copy.extend_from_slice(data);
@@ -73,7 +73,7 @@ impl http_body::Body for Recorded {
     }
 }
 
-impl Drop for Recorded {
+impl Drop for RecordingBody {
     fn drop(&mut self) {
         self.finish();
     }

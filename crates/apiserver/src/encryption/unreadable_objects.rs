@@ -11,7 +11,7 @@ use super::{complaint, providers::resource_at};
 use crate::store_format::expires;
 
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct UnreadableObjects {
     /// Everything up to this revision has been scanned.
     revision: i64,
     /// The unreadable keys, with the reason.
@@ -26,7 +26,7 @@ pub(super) fn is_needed_to_start(key: &[u8]) -> bool {
         .is_some_and(|resource| !expires(resource))
 }
 
-impl Found {
+impl UnreadableObjects {
     pub(super) fn as_of(revision: i64) -> Self {
         Self { revision, unreadable: BTreeMap::new() }
     }
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn a_second_look_is_for_the_unreadable_and_the_new() {
         let (event, secret) = ("/registry/events/default/a", "/registry/secrets/default/a");
-        let mut found = Found::as_of(10);
+        let mut found = UnreadableObjects::as_of(10);
         for key in [event, "/registry/podsecuritypolicy/a", secret] {
             found.add(&key.into(), "lost");
         }

@@ -12,7 +12,7 @@ use tree::Value;
 
 use super::{Authorizer, Mode};
 use crate::storage;
-use crate::synced_revision::Seen;
+use crate::synced_revision::SyncedRevision;
 
 const RBAC: [&str; 4] = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
 const NODE: [(&str, &str, &str); 5] = [
@@ -24,21 +24,21 @@ const NODE: [(&str, &str, &str); 5] = [
 ];
 
 /// The watched resource sets: RBAC objects for all users, and the rest only for kubelet requests.
-pub struct Followed {
+pub struct SyncedSets {
     store: Store,
-    rbac: Set,
-    node: Set,
+    rbac: SyncedResources,
+    node: SyncedResources,
 }
 
-impl Followed {
+impl SyncedSets {
     pub fn new(store: &Store, modes: &[Mode]) -> Self {
         let find = |(group, version, plural)| api::resource(group, version, plural);
         let rbac = RBAC.iter().filter_map(|plural| find((super::rbac::GROUP, "v1", plural)));
         let node = NODE.into_iter().filter_map(find);
         Self {
             store: store.clone(),
-            rbac: Set::new(if modes.contains(&Mode::Rbac) { rbac.collect() } else { Vec::new() }),
-            node: Set::new(if modes.contains(&Mode::Node) { node.collect() } else { Vec::new() }),
+            rbac: SyncedResources::new(if modes.contains(&Mode::Rbac) { rbac.collect() } else { Vec::new() }),
+            node: SyncedResources::new(if modes.contains(&Mode::Node) { node.collect() } else { Vec::new() }),
         }
     }
 
@@ -60,9 +60,9 @@ impl Followed {
 /// A caller that finds the set in sync continues without a lock, while the next one may reload everything.
 /// The cache is therefore never emptied: an object is replaced or reported as deleted, so a request always
 /// finds the objects that still exist.
-pub(crate) struct Set {
+pub(crate) struct SyncedResources {
     resources: Vec<&'static Resource>,
-    seen: Seen,
+    seen: SyncedRevision,
     /// One for each resource.
     sources: Mutex<Vec<Source>>,
 }
@@ -75,10 +75,10 @@ struct Source {
     keys: HashSet<Box<[u8]>>,
 }
 
-impl Set {
+impl SyncedResources {
     pub(crate) fn new(resources: Vec<&'static Resource>) -> Self {
         let sources = Mutex::new(resources.iter().map(|_| Source::default()).collect());
-        Self { resources, seen: Seen::default(), sources }
+        Self { resources, seen: SyncedRevision::default(), sources }
     }
 
     pub(crate) fn catch_up(&self, store: &Store, observe: impl Fn(&Resource, &str, &str, Option<&Value>)) {
@@ -184,7 +184,7 @@ mod tests {
     fn reading_anew_forgets_only_what_is_gone() {
         let resource = api::resource("", "v1", "configmaps").unwrap();
         let (store, writer) = Store::open(etcd::Config::default(), Arc::new(SimDisk::seeded(1))).unwrap();
-        let set = Set::new(vec![resource]);
+        let set = SyncedResources::new(vec![resource]);
         let look = || {
             let told = Mutex::new(Vec::new());
             let note = |_: &Resource, _: &str, name: &str, _: Option<&Value>| {
@@ -225,7 +225,7 @@ mod tests {
         let resource = api::resource("", "v1", "configmaps").unwrap();
         let disk = Arc::new(SimDisk::seeded(1));
         let (store, writer) = Store::open(etcd::Config::default(), disk).unwrap();
-        let (set, seen) = (Set::new(vec![resource]), Mutex::new(BTreeSet::new()));
+        let (set, seen) = (SyncedResources::new(vec![resource]), Mutex::new(BTreeSet::new()));
         let look = || {
             let note = |_: &Resource, _: &str, name: &str, _: Option<&Value>| {
                 seen.lock().unwrap().insert(name.to_owned());

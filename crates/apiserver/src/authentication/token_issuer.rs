@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use apimachinery::time::format_duration;
 
-use super::jwt;
-use super::service_account::{Bound, Claims, EXTENDED_SECONDS, Kubernetes, Request, Seconds, user_name};
-use super::signer::Signer;
+use super::{
+    jwt,
+    service_account::{BoundObject, Claims, EXTENDED_SECONDS, Kubernetes, Request, Seconds, user_name},
+    signer::Signer,
+};
 
 /// Issues tokens.
 pub struct Issuer {
@@ -70,10 +72,10 @@ impl Issuer {
 fn claims(issuer: &str, r: Request<'_>) -> Claims {
     let now = r.now.as_second();
     let (pod, secret, node) = match r.bound {
-        Bound::Nothing => (None, None, None),
-        Bound::Pod(pod, node) => (Some(pod), None, node),
-        Bound::Secret(secret) => (None, Some(secret), None),
-        Bound::Node(node) => (None, None, Some(node)),
+        BoundObject::Nothing => (None, None, None),
+        BoundObject::Pod(pod, node) => (Some(pod), None, node),
+        BoundObject::Secret(secret) => (None, Some(secret), None),
+        BoundObject::Node(node) => (None, None, Some(node)),
     };
     Claims {
         aud: r.audiences,

@@ -29,13 +29,13 @@ pub const SLICES: &str = "discovery.k8s.io/v1beta1";
 pub const CLASSES: &str = "node.k8s.io/v1alpha1";
 pub const ROLES: &str = "rbac.authorization.k8s.io/v1alpha1";
 /// The groups to which the kinds of `extensions/v1beta1` moved, with the same messages.
-const HEIRS: [&str; 2] = ["apps", "networking.k8s.io"];
+const SUCCESSOR_GROUPS: [&str; 2] = ["apps", "networking.k8s.io"];
 
 /// The type that decodes this resource's objects when they are stored in such a version.
 pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: &str) -> Option<TypeId> {
     let (group, version) = api_version.split_once('/')?;
     let is_ours = match api_version {
-        "extensions/v1beta1" => HEIRS.contains(&&*at.group),
+        "extensions/v1beta1" => SUCCESSOR_GROUPS.contains(&&*at.group),
         "networking.k8s.io/v1beta1" => kind == "Ingress",
         _ => group == at.group && LIKE_V1.contains(&api_version),
     };
@@ -44,7 +44,7 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
 }
 
 /// Fields that have other numbers in `v1`. All of them are inside field 2 of the object.
-pub struct Moved {
+pub struct FieldMoves {
     /// `(from, to)`
     pub numbers: &'static [(u8, u8)],
     /// The contents of that field move up into the object.
@@ -52,7 +52,7 @@ pub struct Moved {
 }
 
 /// `None`: the message is as in `v1`.
-pub fn moved(api_version: &str, kind: &str) -> Option<Moved> {
+pub fn moved(api_version: &str, kind: &str) -> Option<FieldMoves> {
     let numbers: &[(u8, u8)] = match (api_version, kind) {
         // An endpoint's hints, whose number `v1` uses for the zone.
         (SLICES, _) => &[(7, 8)],
@@ -62,5 +62,5 @@ pub fn moved(api_version: &str, kind: &str) -> Option<Moved> {
         (CLASSES, _) => &[(1, 2), (2, 3), (3, 4)],
         _ => return None,
     };
-    Some(Moved { numbers, is_lifted: api_version == CLASSES })
+    Some(FieldMoves { numbers, is_lifted: api_version == CLASSES })
 }

@@ -2,8 +2,10 @@
 //!
 //! A write passes thirty plugins, so they share one table and one lock, which is taken once per step.
 
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use exposition::Samples;

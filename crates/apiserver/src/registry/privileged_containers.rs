@@ -1,7 +1,9 @@
 //! Enforces `--allow-privileged=false` on pods and pod templates.
 
-use apimachinery::field::{Error, ErrorList, Path};
-use apimachinery::schema::Resource;
+use apimachinery::{
+    field::{Error, ErrorList, Path},
+    schema::Resource,
+};
 use tree::Value;
 
 use crate::admission::pod_security::template_of;

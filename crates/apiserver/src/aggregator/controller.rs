@@ -14,12 +14,12 @@ use tree::{List, Value, json};
 
 use super::{
     availability::{Verdict, obstacle, with_verdict},
-    documents::{self, Question, ask},
-    forward::behind,
+    documents::{self, DocumentRequest, fetch_document},
+    forward::service_and_slices,
     registration::{self, Step},
 };
 use crate::apiservices::{
-    Remote, Service,
+    RemoteServer, Service,
     service::{Description, MANAGED, OWN_GROUP, Reference},
 };
 use crate::request::UserInfo;
@@ -28,13 +28,14 @@ use crate::state::{ApiServer, loopback};
 /// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Probe interval for an available server.
-const LOOK: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// Refresh interval of its documents.
-const FRESH: Duration = Duration::from_secs(60);
-/// Initial retry delay for a server that is unavailable or returns no discovery. It doubles up to [`LOOK`].
-const SOON: Duration = Duration::from_millis(50);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Initial retry delay for a server that is unavailable or returns no discovery. It doubles up to
+/// [`PROBE_INTERVAL`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The probe timeout, and the number of attempts before a server counts as unavailable.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 5;
 
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
@@ -58,7 +59,7 @@ pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
             settled(write(server, Method::DELETE, &of.name, "", Some(&only)).await)?;
         }
     }
-    loopback::ensure_all(server, wanted, registration::put_right).await
+    loopback::ensure_all(server, wanted, registration::reconcile).await
 }
 
 /// The task that follows APIServices from now on.
@@ -74,7 +75,7 @@ fn watch(server: &ApiServer) -> Option<WatchStream> {
 }
 
 /// Waits for the next event. If the stream is missing or breaks, returns false after a delay.
-pub(super) async fn woken(stream: &mut Option<WatchStream>) -> bool {
+pub(super) async fn wait_for_change(stream: &mut Option<WatchStream>) -> bool {
     let next = match stream {
         Some(stream) => stream.next().await,
         None => None,
@@ -89,13 +90,13 @@ pub(super) async fn woken(stream: &mut Option<WatchStream>) -> bool {
 }
 
 /// The task that monitors a server, stopped on drop.
-struct Watched {
-    remote: Arc<Remote>,
+struct ServiceMonitor {
+    remote: Arc<RemoteServer>,
     _until: DropGuard,
 }
 
 async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
-    let mut watched: BTreeMap<String, Watched> = BTreeMap::new();
+    let mut watched: BTreeMap<String, ServiceMonitor> = BTreeMap::new();
     loop {
         let services = server.aggregator.services(server.storage.store());
         watched.retain(|name, of| {
@@ -110,9 +111,10 @@ async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
             };
             let until = CancellationToken::new();
             tokio::spawn(watch_over(server.clone(), name.clone(), remote.clone(), until.clone()));
-            watched.insert(name.clone(), Watched { remote: remote.clone(), _until: until.drop_guard() });
+            watched
+                .insert(name.clone(), ServiceMonitor { remote: remote.clone(), _until: until.drop_guard() });
         }
-        let kept = keep(&server, &services).await;
+        let kept = sync_api_services(&server, &services).await;
         if let Err(error) = kept {
             if server.shutdown.is_cancelled() {
                 return;
@@ -125,7 +127,7 @@ async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
             biased;
             () = server.shutdown.cancelled() => return,
             () = server.aggregator.changed.notified() => {}
-            good = woken(&mut stream) => {
+            good = wait_for_change(&mut stream) => {
                 if !good {
                     stream = watch(&server);
                 }
@@ -135,7 +137,7 @@ async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
 }
 
 /// Applies [`registration::plan`], and marks local APIServices as available.
-async fn keep(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), Status> {
+async fn sync_api_services(server: &Arc<ApiServer>, services: &[Arc<Service>]) -> Result<(), Status> {
     let wanted = server.aggregator.custom().clone();
     let existing = services.iter().map(|service| &service.description);
     let steps = wanted.map(|wanted| registration::plan(existing, &wanted)).unwrap_or_default();
@@ -210,37 +212,42 @@ async fn judge(server: &Arc<ApiServer>, name: &str, verdict: &Verdict) -> Result
 }
 
 /// Monitors one extension server until `until` is cancelled.
-async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, until: CancellationToken) {
+async fn watch_over(
+    server: Arc<ApiServer>,
+    name: String,
+    remote: Arc<RemoteServer>,
+    until: CancellationToken,
+) {
     let until = until.cancelled();
     let watching = async {
         let mut streams = changes(&server, &remote.reference);
-        let mut delay = SOON;
+        let mut delay = INITIAL_BACKOFF;
         let mut read: Option<Instant> = None;
         // While this lasts, every discovery client sees an error.
         let unread = || !remote.documents().fresh;
         loop {
             let Some(service) = server.aggregator.service(server.storage.store(), &name) else { return };
-            let seen = behind(&server, &remote.reference, true);
+            let seen = service_and_slices(&server, &remote.reference, true);
             let verdict = verdict(&server, &service, &remote, &seen).await;
             if !verdict.available {
                 // The server may come back as another release.
                 read = None;
             }
-            let stale = read.is_none_or(|read| read.elapsed() >= FRESH);
+            let stale = read.is_none_or(|read| read.elapsed() >= REFRESH_INTERVAL);
             if verdict.available && (stale || unread()) {
                 // Fetch before marking the server as available.
                 documents::refresh(&server, &service).await;
             }
             let written = judge(&server, &name, &verdict).await;
             if verdict.available && stale && written.is_ok() {
-                documents::refresh_older(&server, &service).await;
+                documents::refresh_openapi_v2(&server, &service).await;
                 read = Some(Instant::now());
             }
-            let mut pause = LOOK;
+            let mut pause = PROBE_INTERVAL;
             match (&written, verdict.available) {
-                (Ok(()), true) if !unread() => delay = SOON,
-                (Ok(()), false) if verdict.reason != "FailedDiscoveryCheck" => delay = SOON,
-                _ => (pause, delay) = (delay, (delay * 2).min(LOOK)),
+                (Ok(()), true) if !unread() => delay = INITIAL_BACKOFF,
+                (Ok(()), false) if verdict.reason != "FailedDiscoveryCheck" => delay = INITIAL_BACKOFF,
+                _ => (pause, delay) = (delay, (delay * 2).min(PROBE_INTERVAL)),
             }
             if let Err(error) = written.as_ref().map_err(|status| &status.message) {
                 tracing::debug!(apiservice = %name, %error, "failed to update the availability of an APIService");
@@ -248,7 +255,7 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
             let end = Instant::now() + pause;
             // Wait for the interval, or for a change of the Service or its endpoints.
             loop {
-                let next = select_all(streams.iter_mut().map(|stream| woken(stream).boxed()));
+                let next = select_all(streams.iter_mut().map(|stream| wait_for_change(stream).boxed()));
                 let good = tokio::select! {
                     biased;
                     () = tokio::time::sleep_until(end) => break,
@@ -257,8 +264,8 @@ async fn watch_over(server: Arc<ApiServer>, name: String, remote: Arc<Remote>, u
                 if !good {
                     streams = changes(&server, &remote.reference);
                 }
-                if behind(&server, &remote.reference, true) != seen {
-                    delay = SOON;
+                if service_and_slices(&server, &remote.reference, true) != seen {
+                    delay = INITIAL_BACKOFF;
                     break;
                 }
             }
@@ -290,7 +297,7 @@ fn changes(server: &ApiServer, reference: &Reference) -> [Option<WatchStream>; 2
 async fn verdict(
     server: &Arc<ApiServer>,
     service: &Service,
-    remote: &Arc<Remote>,
+    remote: &Arc<RemoteServer>,
     (behind, slices): &(Option<Value>, List),
 ) -> Verdict {
     if let Some(verdict) = obstacle(&remote.reference, behind.as_ref(), slices) {
@@ -313,12 +320,12 @@ async fn verdict(
     Verdict::failed(why)
 }
 
-async fn probe(server: &ApiServer, remote: &Arc<Remote>, path: &str) -> Result<(), String> {
+async fn probe(server: &ApiServer, remote: &Arc<RemoteServer>, path: &str) -> Result<(), String> {
     let address = server.aggregator.resolve(server, &remote.reference)?;
     let url = format!("https://{}{path}", address.authority());
     let user = UserInfo::new("system:kube-aggregator", &["system:masters"]);
-    let question = Question { path, ..Question::default() };
-    let answer = ask(server, remote, &user, question, PATIENCE).await;
+    let question = DocumentRequest { path, ..DocumentRequest::default() };
+    let answer = fetch_document(server, remote, &user, question, PROBE_TIMEOUT).await;
     let failure = match answer {
         Ok(got) if (200..300).contains(&got.code) => return Ok(()),
         Ok(got) => format!("bad status from {url}: {}", got.code),

@@ -1,9 +1,7 @@
 //! Distributed claims (OpenID Connect Core 1.0, section 5.6.2): `_claim_names` names the source of the groups
 //! claim, and `_claim_sources` its endpoint. As upstream, aggregated claims are not supported.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -11,46 +9,48 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 use tree::{Map, Value};
 
-use super::Rules;
-use super::keys::{Keys, Token};
-use crate::flights::Flights;
-use crate::remote::{Endpoint, Error, Reach};
+use super::{
+    Rules,
+    keys::{Keys, Token},
+};
+use crate::remote::{ConnectOptions, Endpoint, Error};
+use crate::single_flight::SingleFlight;
 
 /// Timeout for fetching a claim.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of claim issuers whose keys are cached.
-const MOST_ISSUERS: usize = 64;
+const MAX_ISSUERS: usize = 64;
 
 /// Fetches one claim from the source that a token names.
-pub struct Distributed {
+pub struct DistributedClaim {
     claim: String,
-    reach: Reach,
+    reach: ConnectOptions,
     /// The keys of the claim issuers seen so far.
     issuers: Mutex<BTreeMap<String, Arc<Keys>>>,
-    flights: Flights<Place, Result<Bytes, Error>>,
+    flights: SingleFlight<ClaimSource, Result<Bytes, Error>>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(default)]
-struct Place {
+struct ClaimSource {
     endpoint: String,
     access_token: String,
 }
 
-impl Place {
-    async fn ask(self, reach: Reach) -> Result<Bytes, Error> {
+impl ClaimSource {
+    async fn ask(self, reach: ConnectOptions) -> Result<Bytes, Error> {
         let token = Some(&*self.access_token).filter(|token| !token.is_empty());
-        Endpoint::of(&self.endpoint, &reach)?.get(token, PATIENCE).await
+        Endpoint::of(&self.endpoint, &reach)?.get(token, TIMEOUT).await
     }
 }
 
-impl Distributed {
-    pub fn new(claim: &str, reach: &Reach) -> Self {
+impl DistributedClaim {
+    pub fn new(claim: &str, reach: &ConnectOptions) -> Self {
         Self {
             claim: claim.to_owned(),
             reach: reach.clone(),
             issuers: Mutex::default(),
-            flights: Flights::default(),
+            flights: SingleFlight::default(),
         }
     }
 
@@ -65,7 +65,7 @@ impl Distributed {
         Ok(())
     }
 
-    async fn fetch(&self, place: &Place, rules: &Rules, now: Timestamp) -> Result<Value, String> {
+    async fn fetch(&self, place: &ClaimSource, rules: &Rules, now: Timestamp) -> Result<Value, String> {
         let claim = &self.claim;
         let failed =
             |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
@@ -89,7 +89,7 @@ impl Distributed {
             return Ok(known.clone());
         }
         let failed = |why: &str| format!("verifying untrusted issuer {issuer} failed: {why}");
-        if issuers.len() == MOST_ISSUERS {
+        if issuers.len() == MAX_ISSUERS {
             return Err(failed("too many issuers of distributed claims"));
         }
         let keys = Keys::new(issuer, "", &self.reach).map_err(|why| failed(&why))?;
@@ -100,14 +100,14 @@ impl Distributed {
 }
 
 /// The source of a claim; `None` if the claim is in the token, aggregated or absent.
-fn place(claim: &str, claims: &Map) -> Result<Option<Place>, String> {
+fn place(claim: &str, claims: &Map) -> Result<Option<ClaimSource>, String> {
     let Some(names) = claims.get("_claim_names").filter(|_| !claims.contains_key(claim)) else {
         return Ok(None);
     };
     let names: BTreeMap<String, String> = BTreeMap::deserialize(names)
         .map_err(|e| format!("oidc: error parsing distributed claim names: {e}"))?;
     let sources = claims.get("_claim_sources").ok_or("oidc: no claim sources")?;
-    let mut sources: BTreeMap<String, Place> =
+    let mut sources: BTreeMap<String, ClaimSource> =
         BTreeMap::deserialize(sources).map_err(|e| format!("oidc: could not parse claim sources: {e}"))?;
     let Some(source) = names.get(claim) else { return Ok(None) };
     let place = sources.remove(source).ok_or_else(|| {

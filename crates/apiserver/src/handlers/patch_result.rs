@@ -3,14 +3,14 @@
 use apimachinery::status::Status;
 use tree::Value;
 
-use super::{Call, body::Expected};
-use crate::crd::Custom;
+use super::{Call, body::ExpectedKind};
+use crate::crd::CustomResource;
 use crate::{conversion, meta};
 
 /// Applies defaults to a patched object. For `done`, see [`kinds::defaults::apply_after`].
-pub(super) fn settle(
-    custom: Option<&Custom>,
-    expected: Expected<'_>,
+pub(super) fn apply_defaults(
+    custom: Option<&CustomResource>,
+    expected: ExpectedKind<'_>,
     object: &mut Value,
     done: &Value,
 ) -> Result<(), Status> {
@@ -25,7 +25,7 @@ pub(super) fn settle(
 }
 
 /// Checks that the patched object still has the name and namespace of the request.
-pub(super) fn fits(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
+pub(super) fn check_name(call: &Call<'_>, mut object: Value) -> Result<Value, Status> {
     meta::match_namespace(&mut object, call.namespace())?;
     meta::match_name(&object, &call.info.name)?;
     Ok(object)

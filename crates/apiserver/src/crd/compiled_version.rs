@@ -12,7 +12,7 @@ use tree::Value;
 use super::{columns::Columns, scale::Paths};
 
 /// A compiled CRD version.
-pub struct Compiled {
+pub struct CompiledVersion {
     /// The object's schema, without its metadata.
     pub structural: Structural,
     pub rules: Rules,
@@ -22,15 +22,15 @@ pub struct Compiled {
     pub scale: Option<Paths>,
 }
 
-impl fmt::Debug for Compiled {
+impl fmt::Debug for CompiledVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Compiled").finish_non_exhaustive()
     }
 }
 
-impl Compiled {
+impl CompiledVersion {
     /// Compiles one entry of `spec.versions`.
-    pub(super) fn new(version: &Value, compiler: &mut Compiler) -> Compiled {
+    pub(super) fn new(version: &Value, compiler: &mut Compiler) -> CompiledVersion {
         let schema = version["schema"].get("openAPIV3Schema");
         // A non-structural schema, which old CRDs may have, cannot be relied on.
         let mut structural = schema
@@ -42,7 +42,7 @@ impl Compiled {
             let path = field["jsonPath"].as_str()?;
             Some((path.trim_start_matches('.').into(), JsonPath::parse(path).ok()?))
         });
-        Compiled {
+        CompiledVersion {
             rules: Rules::compile(&structural),
             structural,
             columns: Columns::new(&version["additionalPrinterColumns"]),

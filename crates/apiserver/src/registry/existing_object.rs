@@ -3,7 +3,7 @@
 //! missing defaults.
 //!
 //! **Invariant:** an object in the write cache has its defaults, so a write can skip this step for it. Only
-//! this module can mark an object so ([`Defaulted`]), and the server's own writes start here too
+//! this module may mark an object so ([`DefaultedObject`]), and the server's own writes start here too
 //! ([`Scope::amend`]).
 
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use tree::Value;
 use super::{generic::Change, hooks};
 use crate::options::WriteOptions;
 use crate::state::scope::Scope;
-use crate::storage::{self, WriteCache, write_cache::Defaulted};
+use crate::storage::{self, WriteCache, write_cache::DefaultedObject};
 use crate::{conversion, crd};
 
 /// A stored object, in the resource's version.
-pub(super) struct Old {
+pub(super) struct ExistingObject {
     /// With defaults. The write is compared with this, so added defaults are not a change, do not bump the
     /// generation, and get no owner.
     pub(super) object: Value,
@@ -29,13 +29,13 @@ pub(super) struct Old {
 }
 
 impl Scope<'_> {
-    pub(super) async fn old(&self, kv: &Arc<KeyValue>) -> Result<Old, Status> {
+    pub(super) async fn old(&self, kv: &Arc<KeyValue>) -> Result<ExistingObject, Status> {
         let kv = self.server.in_version(self.resource, kv.clone()).await?;
         let (stored, written_lately) = self.server.storage.recall(self.resource, &kv)?;
         // A cached object got its defaults when it was written, and a custom object when it was decoded.
         let has_defaults = written_lately || crd::of(self.resource).is_some();
         let object = if has_defaults { stored.clone() } else { self.with_defaults(&stored) };
-        Ok(Old { object, stored })
+        Ok(ExistingObject { object, stored })
     }
 
     fn with_defaults(&self, stored: &Value) -> Value {
@@ -56,13 +56,13 @@ impl Scope<'_> {
         replaced: Option<&Arc<KeyValue>>,
         found: WriteCache,
     ) {
-        if cfg!(debug_assertions) && storage::keeps_written(self.resource) {
+        if cfg!(debug_assertions) && storage::uses_write_cache(self.resource) {
             assert_eq!(self.with_defaults(&object), object, "a written object lacks a default");
         }
         self.server.storage.note_written(
             self.resource,
             kv,
-            Defaulted::new_unchecked(object),
+            DefaultedObject::new_unchecked(object),
             replaced,
             found,
         );
@@ -76,7 +76,7 @@ impl Scope<'_> {
         dry_run: bool,
         change: Change<'_>,
     ) -> Result<Option<i64>, Status> {
-        let Old { object: old, stored } = self.old(kv).await?;
+        let ExistingObject { object: old, stored } = self.old(kv).await?;
         let mut new = change(Some(&old))?;
         // Upstream writes a status through its loopback client, but a binding bypasses managed fields.
         if self.subresource == "status" {

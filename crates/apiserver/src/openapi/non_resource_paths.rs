@@ -9,10 +9,10 @@ use super::{
     reference,
     schemas::VERSION,
 };
-use crate::runtime_config::Served;
+use crate::runtime_config::ServedResources;
 
 /// One document: its path, operation and response type.
-pub struct Other {
+pub struct PathDocument {
     pub path: String,
     pub item: Value,
     pub answer: Option<&'static str>,
@@ -56,7 +56,7 @@ const ROWS: [Row; 5] = [
 ];
 
 /// Every such document by its name, sorted.
-pub fn all(served: &Served) -> Vec<(String, Other)> {
+pub fn all(served: &ServedResources) -> Vec<(String, PathDocument)> {
     let rows = ROWS.iter().map(|(name, tag, id, about, media, answer)| {
         let schema = answer.map_or_else(|| json!({"type": "string"}), reference);
         let content = match media {
@@ -64,7 +64,7 @@ pub fn all(served: &Served) -> Vec<(String, Other)> {
             None => content(&MEDIA_TYPES, &schema),
         };
         let item = plain(tag, id, about, content);
-        ((*name).to_owned(), Other { path: format!("/{name}/"), item, answer: *answer })
+        ((*name).to_owned(), PathDocument { path: format!("/{name}/"), item, answer: *answer })
     });
     let mut groups: Vec<&str> = served.iter().map(|r| &*r.group).filter(|group| !group.is_empty()).collect();
     groups.sort_unstable();
@@ -74,9 +74,9 @@ pub fn all(served: &Served) -> Vec<(String, Other)> {
         let id = format!("get{camel}APIGroup");
         let content = content(&MEDIA_TYPES, &reference(GROUP));
         let item = plain(&lower(&camel), &id, "get information of a group", content);
-        (format!("apis/{group}"), Other { path: format!("/apis/{group}/"), item, answer: Some(GROUP) })
+        (format!("apis/{group}"), PathDocument { path: format!("/apis/{group}/"), item, answer: Some(GROUP) })
     });
-    let mut out: Vec<(String, Other)> = rows.chain(groups).collect();
+    let mut out: Vec<(String, PathDocument)> = rows.chain(groups).collect();
     out.sort_by(|a, b| a.0.cmp(&b.0));
     out
 }

@@ -3,34 +3,37 @@
 //! Requests share one token review or kubelet query. The call continues after its callers give up. Otherwise
 //! a client whose timeout is shorter than the call would never get a cached result.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
 
-use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared, WeakShared};
-use tokio::sync::OnceCell;
-use tokio::task::JoinSet;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Shared, WeakShared},
+};
+use tokio::{sync::OnceCell, task::JoinSet};
 
 /// Limit on calls that continue without a caller, since unauthenticated clients can trigger arbitrary calls.
 /// A call beyond the limit is not rejected, which would let them lock others out: it runs while a caller
 /// waits.
-const DETACHED: usize = 64;
+const MAX_DETACHED: usize = 64;
 
 /// The in-flight calls, by key. Dropping this cancels those that have no caller.
-pub(crate) struct Flights<K, V> {
-    open: Open<K, V>,
+pub(crate) struct SingleFlight<K, V> {
+    open: FlightMap<K, V>,
     detached: Mutex<JoinSet<()>>,
 }
 
-type Open<K, V> = Arc<Mutex<BTreeMap<K, WeakShared<BoxFuture<'static, V>>>>>;
+type FlightMap<K, V> = Arc<Mutex<BTreeMap<K, WeakShared<BoxFuture<'static, V>>>>>;
 
-impl<K, V> Default for Flights<K, V> {
+impl<K, V> Default for SingleFlight<K, V> {
     fn default() -> Self {
         Self { open: Arc::default(), detached: Mutex::new(JoinSet::new()) }
     }
 }
 
-impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<K, V> {
+impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> SingleFlight<K, V> {
     /// Joins the in-flight call with this key, or starts `ask`. That future must cache its own result, must
     /// have a deadline, and must not hold the owner of `self`.
     pub(crate) fn share(
@@ -42,7 +45,7 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<
         if let Some(flight) = open.get(&key).and_then(WeakShared::upgrade) {
             return flight;
         }
-        let listed = Listed { open: self.open.clone(), key: key.clone() };
+        let listed = FlightGuard { open: self.open.clone(), key: key.clone() };
         let flight = async move {
             let _listed = listed;
             ask.await
@@ -52,7 +55,7 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<
         drop(open);
         let mut detached = self.detached.lock().unwrap_or_else(PoisonError::into_inner);
         while detached.try_join_next().is_some() {}
-        if detached.len() < DETACHED {
+        if detached.len() < MAX_DETACHED {
             detached.spawn(flight.clone().map(drop));
         }
         flight
@@ -60,44 +63,44 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Flights<
 }
 
 /// Removes a key from the map when its call completes or is cancelled.
-struct Listed<K: Ord, V> {
-    open: Open<K, V>,
+struct FlightGuard<K: Ord, V> {
+    open: FlightMap<K, V>,
     key: K,
 }
 
-impl<K: Ord, V> Drop for Listed<K, V> {
+impl<K: Ord, V> Drop for FlightGuard<K, V> {
     fn drop(&mut self) {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
     }
 }
 
-/// Like [`Flights`], for futures that borrow from the caller. If that caller gives up, the next one restarts
-/// the call.
-pub(crate) struct Errands<K, V>(Mutex<Vec<Weak<Errand<K, V>>>>);
+/// Like [`SingleFlight`], for futures that borrow from the caller. If that caller gives up, the next one
+/// restarts the call.
+pub(crate) struct BorrowingSingleFlight<K, V>(Mutex<Vec<Weak<BorrowingFlight<K, V>>>>);
 
-struct Errand<K, V> {
+struct BorrowingFlight<K, V> {
     key: K,
     answer: OnceCell<V>,
 }
 
-impl<K, V> Default for Errands<K, V> {
+impl<K, V> Default for BorrowingSingleFlight<K, V> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: PartialEq, V: Clone> Errands<K, V> {
+impl<K: PartialEq, V: Clone> BorrowingSingleFlight<K, V> {
     /// Joins the in-flight call with this key, or runs `ask`.
     pub(crate) async fn share(&self, key: K, ask: impl Future<Output = V>) -> V {
         self.join(key).answer.get_or_init(|| ask).await.clone()
     }
 
-    fn join(&self, key: K) -> Arc<Errand<K, V>> {
+    fn join(&self, key: K) -> Arc<BorrowingFlight<K, V>> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|errand| errand.upgrade().is_some_and(|errand| !errand.answer.initialized()));
         let found = open.iter().filter_map(Weak::upgrade).find(|errand| errand.key == key);
         found.unwrap_or_else(|| {
-            let new = Arc::new(Errand { key, answer: OnceCell::new() });
+            let new = Arc::new(BorrowingFlight { key, answer: OnceCell::new() });
             open.push(Arc::downgrade(&new));
             new
         })
@@ -122,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_question_for_all_also_if_they_give_up() {
-        let flights = Flights::<&str, usize>::default();
+        let flights = SingleFlight::<&str, usize>::default();
         let ask = |key, answer| flights.share(key, slow(answer, Arc::default()));
         drop(ask("a", 1));
         sleep(SECOND).await;
@@ -132,17 +135,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn few_go_on_by_themselves_and_none_is_left() {
-        let (flights, held) = (Flights::<usize, usize>::default(), Arc::new(()));
+        let (flights, held) = (SingleFlight::<usize, usize>::default(), Arc::new(()));
         let ask = |key, answer| flights.share(key, slow(answer, held.clone()));
-        let flood = || (0..2 * DETACHED).for_each(|key| drop(ask(key, 0)));
+        let flood = || (0..2 * MAX_DETACHED).for_each(|key| drop(ask(key, 0)));
         let left = || (Arc::strong_count(&held) - 1, flights.open.lock().unwrap().len());
         flood();
-        assert_eq!(left(), (DETACHED, DETACHED));
-        assert_eq!(tokio::join!(ask(DETACHED, 1), ask(DETACHED, 2)), (1, 1), "who waits is answered");
+        assert_eq!(left(), (MAX_DETACHED, MAX_DETACHED));
+        assert_eq!(tokio::join!(ask(MAX_DETACHED, 1), ask(MAX_DETACHED, 2)), (1, 1), "who waits is answered");
         sleep(SECOND).await;
         assert_eq!(left(), (0, 0));
         flood();
-        assert_eq!(left(), (DETACHED, DETACHED), "there is room again");
+        assert_eq!(left(), (MAX_DETACHED, MAX_DETACHED), "there is room again");
         drop(flights);
         sleep(SECOND).await;
         assert_eq!(Arc::strong_count(&held), 1);
@@ -150,7 +153,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_errand_that_is_given_up_passes_to_the_next() {
-        let errands = Errands::<&str, usize>::default();
+        let errands = BorrowingSingleFlight::<&str, usize>::default();
         let ask = |key, answer| errands.share(key, slow(answer, Arc::default()));
         let impatient = async { tokio::time::timeout(SECOND, ask("a", 1)).await.ok() };
         assert_eq!(tokio::join!(impatient, ask("a", 2), ask("a", 3), ask("b", 4)), (None, 2, 2, 4));

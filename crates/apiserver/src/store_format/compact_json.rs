@@ -42,7 +42,8 @@ fn skip_comma(json: &[u8], at: usize) -> Option<usize> {
     (json.get(at) == Some(&b',')).then_some(at + 1)
 }
 
-/// The labels of an object that is stored as JSON, in stored order. Keys and values of labels need no escapes.
+/// The labels of an object that is stored as JSON, in stored order. Keys and values of labels need no
+/// escapes.
 pub(crate) fn labels(json: &[u8]) -> Vec<(&str, &str)> {
     let mut all = Vec::new();
     let place = || find(json, find(json, 1, b"metadata")? + 1, b"labels");

@@ -22,7 +22,7 @@ fn objects() -> Vec<Value> {
 }
 
 /// One object, a client with one encoding, and a JSON watch that its responses are compared with.
-struct Life<'a> {
+struct Lifecycle<'a> {
     world: &'a World,
     resource: &'a Resource,
     encoding: &'a str,
@@ -33,14 +33,22 @@ struct Life<'a> {
     events: Events,
 }
 
-impl<'a> Life<'a> {
-    async fn new(world: &'a World, resource: &'a Resource, encoding: &'a str, name: &str) -> Life<'a> {
+impl<'a> Lifecycle<'a> {
+    async fn new(world: &'a World, resource: &'a Resource, encoding: &'a str, name: &str) -> Lifecycle<'a> {
         let root = if resource.group.is_empty() { "api" } else { "apis" };
         let namespace = if resource.namespaced { "/namespaces/default" } else { "" };
         let collection = format!("/{root}/{}{namespace}/{}", resource.api_version(), resource.plural);
         let selected = format!("{collection}?fieldSelector=metadata.name={name}");
         let events = world.watch(&format!("{selected}&watch=true")).await;
-        Life { world, resource, encoding, path: format!("{collection}/{name}"), collection, selected, events }
+        Lifecycle {
+            world,
+            resource,
+            encoding,
+            path: format!("{collection}/{name}"),
+            collection,
+            selected,
+            events,
+        }
     }
 
     /// Returns the response, which must be a success, in its JSON form.
@@ -165,7 +173,7 @@ async fn check(encoding: &str) {
         let object = objects.iter().find(|it| it["apiVersion"] == *api_version && it["kind"] == kind);
         let object = object.unwrap_or_else(|| panic!("every.jsonl lacks a {kind} of {api_version}"));
         let name = object["metadata"]["name"].as_str().unwrap();
-        Life::new(&world, resource, encoding, name).await.live(object).await;
+        Lifecycle::new(&world, resource, encoding, name).await.live(object).await;
     }
 }
 
