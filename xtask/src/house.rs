@@ -1,4 +1,7 @@
-//! The rules of the house, read off the manifests and the tree.
+//! The house rules: which crate and module may depend on which, limits on files, and refused words.
+
+mod layers;
+mod words;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,8 +10,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::root;
 
-/// What each crate may name, of our own: the code map of ARCHITECTURE.md. `corten`, `testkit` and `xtask` are
-/// free.
+/// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `corten`, `testkit` and `xtask` may
+/// use any.
 const MAY_DEPEND: &[(&str, &str)] = &[
     ("tree", ""),
     ("go-compat", ""),
@@ -46,9 +49,9 @@ const MAY_DEPEND: &[(&str, &str)] = &[
 
 const LONGEST_FILE: usize = 1000;
 
-/// Every breach, in words; empty when the house is in order.
-fn breaches() -> Result<Vec<String>> {
-    let mut found = Vec::new();
+/// One message for each violation.
+fn violations() -> Result<Vec<String>> {
+    let mut found = [layers::violations()?, words::violations()?].concat();
     let rules: BTreeMap<&str, &str> = MAY_DEPEND.iter().copied().collect();
     let own: Vec<String> = crates()?;
     for name in &own {
@@ -101,7 +104,7 @@ fn breaches() -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// The names under `[dependencies]`; what only tests or builds use is free.
+/// The names under `[dependencies]`; dev and build dependencies are not restricted.
 fn dependencies(manifest: &str) -> Vec<String> {
     let mut section = "";
     let mut names = Vec::new();
@@ -156,19 +159,19 @@ fn short(path: &Path) -> String {
 }
 
 /// # Errors
-/// Every breach, one a line.
+/// Every violation, one per line.
 pub fn check() -> Result<()> {
-    let breaches = breaches()?;
-    if breaches.is_empty() {
+    let violations = violations()?;
+    if violations.is_empty() {
         return Ok(());
     }
-    bail!("the house is not in order:\n{}", breaches.join("\n"))
+    bail!("house rules are violated:\n{}", violations.join("\n"))
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_house_is_in_order() {
+    fn the_house_rules_hold() {
         super::check().unwrap();
     }
 
