@@ -138,7 +138,7 @@ fn shown(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Ar
 async fn version_1_needs_its_key_in_a_handshake() {
     let (chain, other) = Authority::new().certificate();
     let acceptor = TlsAcceptor::from(
-        tls::server_config(shown(chain, other.clone_key()), &tls::Agreement::default()).unwrap(),
+        tls::server_config(shown(chain, other.clone_key()), &tls::HandshakeOptions::default()).unwrap(),
     );
     for version in [&TLS12, &TLS13] {
         for (key, good) in [(PrivateKeyDer::from_pem_slice(KEY).unwrap(), true), (other.clone_key(), false)] {
@@ -163,7 +163,7 @@ async fn a_client_that_would_resume_its_session_is_asked_again() {
     let authority = Authority::new();
     let (chain, key) = authority.certificate();
     let acceptor =
-        TlsAcceptor::from(tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap());
+        TlsAcceptor::from(tls::server_config(shown(chain, key), &tls::HandshakeOptions::default()).unwrap());
     let connector = TlsConnector::from(Arc::new(authority.client(&[])));
     for _ in 0..2 {
         let (near, far) = tokio::io::duplex(64 << 10);
@@ -233,7 +233,7 @@ impl rustls::client::ResolvesClientCert for CaNameRecorder {
 #[tokio::test]
 async fn a_handshake_names_the_authorities_that_count_now() {
     let (chain, key) = Authority::new().certificate();
-    let mut acceptor = tls::Acceptor::new(shown(chain, key), &tls::Agreement::default()).unwrap();
+    let mut acceptor = tls::Acceptor::new(shown(chain, key), &tls::HandshakeOptions::default()).unwrap();
     let one = Verifier::new(AUTHORITY).unwrap().subjects();
     let two = [one.clone(), Verifier::new(Authority::new().pem().as_bytes()).unwrap().subjects()].concat();
     for (named, expect) in [(one.clone(), 1), (two, 2), (vec![one[0].clone(); 5000], 0)] {
@@ -260,7 +260,7 @@ async fn the_cipher_is_the_servers_best_unless_the_client_avoids_aes() {
         TLS13_CHACHA20_POLY1305_SHA256 as CHACHA,
     };
     let (chain, key) = Authority::new().certificate();
-    let server = tls::server_config(shown(chain, key), &tls::Agreement::default()).unwrap();
+    let server = tls::server_config(shown(chain, key), &tls::HandshakeOptions::default()).unwrap();
     for (cipher_suites, expect) in
         [(vec![AES_256, AES_128], AES_128), (vec![CHACHA, AES_128], CHACHA), (vec![AES_256], AES_256)]
     {

@@ -26,7 +26,7 @@ async fn listen(server: Arc<ApiServer>, end: CancellationToken) -> (String, toki
     let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.der().clone()], key));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
-    let config = tls::Acceptor::new(Arc::new(resolver), &tls::Agreement::default()).unwrap();
+    let config = tls::Acceptor::new(Arc::new(resolver), &tls::HandshakeOptions::default()).unwrap();
     (url, tokio::spawn(serve(server, listener, config, end)))
 }
 

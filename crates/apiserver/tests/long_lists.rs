@@ -68,7 +68,7 @@ async fn of_very_many_faults_the_first_are_told() {
         let status = refused(&w.post(path, object).await, 422);
         let causes = status["details"]["causes"].as_array().unwrap();
         assert_eq!(causes[0]["field"], first);
-        assert_eq!(causes.last().unwrap()["message"], "Too many: further faults are not told", "{first}");
+        assert_eq!(causes.last().unwrap()["message"], "Too many: further errors are omitted", "{first}");
     }
 }
 
@@ -117,7 +117,7 @@ async fn an_apply_that_does_not_fit_its_type_says_that_it_has_more_faults() {
         (format!("{MAPS}/m?fieldManager=a"), [("content-type", "application/apply-patch+yaml")]);
     let status = refused(&w.send("PATCH", &path, &headers, map.to_string().into()).await, 500);
     let message = status["message"].as_str().unwrap();
-    assert!(message.contains(".data.k0: ") && message.ends_with("\n  further faults are not told"));
+    assert!(message.contains(".data.k0: ") && message.ends_with("\n  further errors are omitted"));
     assert!(message.lines().count() < MANY);
 }
 

@@ -25,7 +25,7 @@ async fn mirror_with(w: &World, limits: server::Config) -> (etcd::Store, Mirror)
     let world = server::World {
         seconds: Arc::new(|| 0),
         random: Arc::new(|bytes: &mut [u8]| bytes.fill(1)),
-        aside: Arc::new(|work: Work| work()),
+        spawn_blocking: Arc::new(|work: Work| work()),
     };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).unwrap();
     let served = Server::new(w.store.clone(), limits, tokens, world);

@@ -71,7 +71,7 @@ impl Cluster {
         config.peers.advertise = Some(Address { host: "127.0.0.1".into(), port });
         let server = world.another(config);
         let shown = SingleCertAndKey::from(self.authority.sign("second", &["kubernetes.default.svc"]));
-        let acceptor = tls::Acceptor::new(Arc::new(shown), &tls::Agreement::default()).unwrap();
+        let acceptor = tls::Acceptor::new(Arc::new(shown), &tls::HandshakeOptions::default()).unwrap();
         tokio::spawn(serve(server.clone(), listener, acceptor, CancellationToken::new()));
         Box::pin(apiserver::bootstrap::run(&server)).await.unwrap();
         until(world, 200).await;

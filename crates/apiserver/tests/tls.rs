@@ -159,7 +159,7 @@ pub async fn listen(
     let (chain, key) = authority.certificate();
     let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
     let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-    let acceptor = tls::Acceptor::new(resolver, &tls::Agreement::default()).unwrap();
+    let acceptor = tls::Acceptor::new(resolver, &tls::HandshakeOptions::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     (
         listener.local_addr().unwrap(),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use exposition::{classic, process};
+use exposition::{from_open_metrics, process};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::server::conn::http1;
@@ -107,7 +107,7 @@ pub fn leader_handler(
             let mut text = String::new();
             // Writing into a String cannot fail.
             let _ = encode(&mut text, &registry);
-            let mut text = classic(&text) + &more;
+            let mut text = from_open_metrics(&text) + &more;
             process::write(&mut text);
             Some(Reply::metrics(text))
         }

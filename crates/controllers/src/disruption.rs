@@ -58,7 +58,7 @@ pub(crate) async fn mark(
         change["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
     }
     let change = Patch::Strategic(change);
-    match client.patch_unread::<Pod>(namespace(pod), name(pod), &change, "status").await {
+    match client.patch_without_response::<Pod>(namespace(pod), name(pod), &change, "status").await {
         Err(error) if error.is_not_found() => Ok(()),
         answer => answer.doing(|| format!("updating the status of disrupted pod {}", name(pod))),
     }

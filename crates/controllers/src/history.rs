@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use api::core::v1::PodTemplateSpec;
 use api::meta::v1::{DeleteOptions, ObjectMeta};
-use apimachinery::codec::{json, normal};
-use apimachinery::patch::strategic;
+use apimachinery::codec::{json, normal_form};
+use apimachinery::patch::strategic_merge;
 use client::{Client, Kind};
 use kinds::pod_template::safe_encode;
 use serde::Serialize;
@@ -38,7 +38,7 @@ pub(crate) fn data(template: &PodTemplateSpec) -> Value {
 fn patch(mut template: Value, defaults: bool) -> Value {
     if let Some(ty) = api::schema().find(TEMPLATE) {
         // A template that cannot be normalized still compares unequal to any that can.
-        let _ = normal::normalize(api::schema(), ty, &mut template);
+        let _ = normal_form::normalize(api::schema(), ty, &mut template);
         if defaults {
             kinds::defaults::apply(ty, &mut template);
         }
@@ -92,9 +92,9 @@ pub(crate) fn restored<K: Kind + Serialize>(object: &K, revision: &ControllerRev
     let ty = api::object_type(K::GROUP, K::VERSION, K::KIND).ok_or_else(broken)?;
     let mut whole = tree::to_value(object).map_err(|_| broken())?;
     let data = held(revision).unwrap_or_default();
-    let changed = strategic::apply(api::schema(), ty, whole.clone(), data).map_err(|_| broken())?;
+    let changed = strategic_merge::apply(api::schema(), ty, whole.clone(), data).map_err(|_| broken())?;
     whole["spec"]["template"] = changed["spec"]["template"].clone();
-    normal::normalize(api::schema(), ty, &mut whole).map_err(|_| broken())?;
+    normal_form::normalize(api::schema(), ty, &mut whole).map_err(|_| broken())?;
     K::read(&whole.to_string()).map_err(|_| broken())
 }
 

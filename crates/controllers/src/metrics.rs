@@ -193,7 +193,7 @@ impl Metrics {
                 match value {
                     Value::Number(number) => family.series(labels, number),
                     Value::Spread(counts, sum) => {
-                        family.spread(
+                        family.histogram_series(
                             labels,
                             sort.upper_bounds().into_iter().zip(counts.iter().copied()),
                             *sum,

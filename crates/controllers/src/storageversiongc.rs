@@ -117,12 +117,12 @@ fn plan(version: &StorageVersion, gone: &[&str], now: Time) -> Plan {
         return Plan::Delete;
     }
     let before = version.status.clone().unwrap_or_default();
-    Plan::Write(kinds::internal::with_servers(before, left, version.metadata.generation, now))
+    Plan::Write(kinds::apiserverinternal::with_servers(before, left, version.metadata.generation, now))
 }
 
 #[cfg(test)]
 mod tests {
-    use kinds::internal::AGREED;
+    use kinds::apiserverinternal::ALL_ENCODING_VERSIONS_EQUAL;
     use tree::json;
 
     use super::*;
@@ -133,7 +133,7 @@ mod tests {
             let (id, version) = text.split_once('=').unwrap();
             json!({"apiServerID": id, "encodingVersion": version, "decodableVersions": [version]})
         };
-        let agreed = json!({"type": AGREED, "status": if common.is_some() { "True" } else { "False" },
+        let agreed = json!({"type": ALL_ENCODING_VERSIONS_EQUAL, "status": if common.is_some() { "True" } else { "False" },
             "reason": "", "message": "", "lastTransitionTime": "1970-01-01T00:00:01Z"});
         let all: Vec<_> = all.split_whitespace().map(server).collect();
         let version = json!({"metadata": {},

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use apiserver::allocator::Cidr;
 use apiserver::audit::Auditor;
 use apiserver::authentication::signer::Signer;
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
+use apiserver::connection::trust;
 use apiserver::encryption::{self, Encryption};
-use apiserver::registry::core::service::Cidr;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use etcd::Store;
 use pki::identity::CaBundle;
@@ -147,7 +148,7 @@ pub async fn encryption(
     if file.is_none() && etcd.is_none() && !encryption::is_used(store) {
         return Ok(None);
     }
-    let reread = |file: &Path| -> encryption::Reread {
+    let reread = |file: &Path| -> encryption::ConfigReader {
         let file = file.to_owned();
         Box::new(move || read(&file).map_err(|error| format!("{error:#}")))
     };
@@ -164,13 +165,13 @@ pub async fn encryption(
 fn kubelet_tls(kubelets: Kubelets) -> Result<Arc<rustls::ClientConfig>> {
     let builder = match kubelets.authority {
         Some(authority) => {
-            let builder = rustls::ClientConfig::builder_with_provider(tls::provider());
+            let builder = rustls::ClientConfig::builder_with_provider(trust::provider());
             builder
                 .with_safe_default_protocol_versions()?
                 .dangerous()
                 .with_custom_certificate_verifier(authority)
         }
-        None => tls::trusting_anybody(),
+        None => trust::insecure_client_config(),
     };
     Ok(Arc::new(match kubelets.identity {
         Some(identity) => builder.with_client_cert_resolver(identity),
@@ -193,7 +194,7 @@ pub async fn start(
     server: Arc<ApiServer>,
     address: SocketAddr,
     identity: Arc<dyn ResolvesServerCert>,
-    agreement: &tls::Agreement,
+    agreement: &tls::HandshakeOptions,
     auditor: Option<Arc<Auditor>>,
 ) -> Result<ServerHandle> {
     let listener = linux::tcp::bind(address).await.with_context(|| {
@@ -273,12 +274,12 @@ mod tests {
             (World::real(), Flags::parse_from(["", "--etcd-servers=http://127.0.0.1:1"]).etcd);
         assert!(encryption(None, false, None, &store, &world).await.unwrap().is_none());
         let ours = encryption(None, false, Some(&shared), &store, &world).await.unwrap().unwrap();
-        ours.knew_the_rules(ours.era()).unwrap();
+        ours.check_rules_readable(ours.era()).unwrap();
 
         let key = "/registry/validatingwebhookconfigurations/a";
         store.put(etcd::Put::new(key, "k8s:enc:aesgcm:v1:theirs:")).await.unwrap();
         ours.store().get(key.as_bytes()).unwrap();
-        assert_eq!(ours.knew_the_rules(ours.era()).unwrap_err().code, 503);
+        assert_eq!(ours.check_rules_readable(ours.era()).unwrap_err().code, 503);
         store.stop();
         writer.join().unwrap();
     }

@@ -26,6 +26,6 @@ pub fn for_etcd() -> etcd::server::World {
     etcd::server::World {
         seconds: Arc::new(move || u64::try_from(clock.now().as_second()).unwrap_or(0)),
         random: Arc::new(move |bytes| entropy.fill(bytes)),
-        aside: Arc::new(|work| drop(tokio::task::spawn_blocking(work))),
+        spawn_blocking: Arc::new(|work| drop(tokio::task::spawn_blocking(work))),
     }
 }

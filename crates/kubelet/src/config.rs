@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::core::v1::Taint;
-use tls::Agreement;
+use tls::HandshakeOptions;
 
 pub use crate::cm::CgroupDriver;
 pub use crate::cm::swap::SwapBehavior;
@@ -52,7 +52,7 @@ pub struct Config {
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
     /// `tlsMinVersion` and `tlsCipherSuites`.
-    pub tls_agreement: Agreement,
+    pub tls_agreement: HandshakeOptions,
     /// The CA for client certificates. With `None`, no client certificate is accepted.
     pub client_ca_file: Option<PathBuf>,
     /// Whether requests without credentials are authenticated as `system:anonymous`.
@@ -129,7 +129,7 @@ impl Config {
             healthz: Some(([127, 0, 0, 1], 10248).into()),
             tls_cert_file: PathBuf::new(),
             tls_private_key_file: PathBuf::new(),
-            tls_agreement: Agreement::default(),
+            tls_agreement: HandshakeOptions::default(),
             client_ca_file: None,
             anonymous_auth: false,
             authorization: Authorization::Webhook,

@@ -10,7 +10,7 @@ use api::intstr::IntOrString;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use tls::AnyServer;
+use tls::InsecureServerVerifier;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -265,7 +265,8 @@ fn any_certificate() -> Arc<rustls::ClientConfig> {
     CONFIG
         .get_or_init(|| {
             let provider = Arc::new(tls::provider());
-            let verifier = Arc::new(AnyServer { algorithms: provider.signature_verification_algorithms });
+            let verifier =
+                Arc::new(InsecureServerVerifier { algorithms: provider.signature_verification_algorithms });
             let config = rustls::ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
                 .unwrap_or_else(|_| rustls::ClientConfig::builder())

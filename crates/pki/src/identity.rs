@@ -67,7 +67,7 @@ impl CaBundle {
 }
 
 fn verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>> {
-    authorities(pem).map(tls::believing)
+    authorities(pem).map(tls::server_verifier)
 }
 
 /// Parses a CA bundle. An empty or invalid one is an error: it is a mistake, or half written.

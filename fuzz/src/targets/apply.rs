@@ -1,8 +1,8 @@
 //! Fuzzes server-side apply, and the managed fields that other writes record. An input is a line with the
 //! live object (or none), followed by the configuration in YAML or JSON.
 
-use apimachinery::codec::{json, normal, yaml};
-use apimachinery::managed_fields::{Applied, Reset, Writer, decode, equal_but_for_times};
+use apimachinery::codec::{json, normal_form, yaml};
+use apimachinery::managed_fields::{ApplyOutput, Reset, Writer, decode, equal_but_for_times};
 use apimachinery::schema::{Schema, Shape, TypeId};
 use jiff::Timestamp;
 use tree::{Map, Value};
@@ -77,7 +77,7 @@ pub fn run(bytes: &[u8]) {
     // Another writer owns the fields that it changes, and the list can be read back.
     let mut changed = stored.clone();
     changed["metadata"]["labels"]["fuzz"] = "x".into();
-    let Ok(()) = normal::normalize(schema, kind.ty, &mut changed) else { return };
+    let Ok(()) = normal_form::normalize(schema, kind.ty, &mut changed) else { return };
     writer("second", 3).update(Some(&stored), &mut changed);
     let owners = decode(changed["metadata"].get("managedFields")).expect("managed fields that were written");
     // On an object without managed fields, only an apply starts recording them.
@@ -94,14 +94,14 @@ pub fn run(bytes: &[u8]) {
 }
 
 /// The object as it would be stored; `None` if it does not fit its type.
-fn store(ty: TypeId, applied: Applied) -> Option<Value> {
-    let Applied { mut object, managed, .. } = applied;
+fn store(ty: TypeId, applied: ApplyOutput) -> Option<Value> {
+    let ApplyOutput { mut object, managed, .. } = applied;
     let is_owned = managed.is_some();
     if let Some(managed) = managed {
         let metadata = object.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
         metadata.as_object_mut()?.insert("managedFields".into(), managed);
     }
-    normal::normalize(api::schema(), ty, &mut object).ok()?;
+    normal_form::normalize(api::schema(), ty, &mut object).ok()?;
     // Some types have no field for managed fields. None of them is stored.
     (is_owned == object["metadata"].get("managedFields").is_some()).then_some(object)
 }

@@ -91,7 +91,7 @@ impl World {
         let world = etcd::server::World {
             seconds: Arc::new(|| 1_700_000_000),
             random: Arc::new(|bytes| bytes.fill(7)),
-            aside: Arc::new(spawn_thread),
+            spawn_blocking: Arc::new(spawn_thread),
         };
         let tokens = Tokens::parse("simple", Duration::from_secs(300)).expect("simple tokens");
         let config = Config { v2: true, bcrypt_cost: 4, ..Config::default() };
@@ -132,7 +132,7 @@ impl World {
         self.runtime.block_on(async move {
             let (mut client, stream) = tokio::io::duplex(request.len().max(1 << 20));
             let shutdown = CancellationToken::new();
-            let served = tokio::spawn(async move { server.converse(stream, shutdown).await });
+            let served = tokio::spawn(async move { server.serve_connection(stream, shutdown).await });
             client.write_all(request).await.expect("there is room");
             let mut answer = Vec::new();
             for turn in 0..TURNS {

@@ -1,6 +1,6 @@
 //! Fuzzes JSON decoding: untyped, as the type that it names, and strict.
 
-use apimachinery::codec::{json, normal, protobuf};
+use apimachinery::codec::{json, normal_form, protobuf};
 use tree::Value;
 
 use super::{Kind, first_line, same};
@@ -29,7 +29,8 @@ pub fn run(bytes: &[u8]) {
     assert_eq!(again.strict_error(), None, "nothing is unknown in what was written");
     assert!(same(&again.value, &value), "{value} after a JSON round trip is {}", again.value);
     let mut normalized = value.clone();
-    normal::normalize(schema, ty, &mut normalized).expect("what was decoded has the types of its fields");
+    normal_form::normalize(schema, ty, &mut normalized)
+        .expect("what was decoded has the types of its fields");
     assert_eq!(normalized, value, "decoded is normal");
 
     // Strings are never truncated, but a value may be out of protobuf's range.
@@ -46,7 +47,7 @@ pub fn run(bytes: &[u8]) {
 
 /// Checks that a text decodes the same, whichever earlier text it is compared with.
 fn held_against(like: &[u8], text: &[u8]) {
-    let Ok(json::Parsed { value: like, parts, .. }) =
+    let Ok(json::ParsedDocument { value: like, parts, .. }) =
         json::parse_like(like, None, Some(&json::Parts::default()))
     else {
         return;

@@ -1,8 +1,8 @@
 //! Fuzzes JSON, merge and strategic merge patches. An input is a line with an object, followed by the patch.
 //! A list is a JSON patch, and an object is tried as both other types.
 
-use apimachinery::codec::{json, normal};
-use apimachinery::patch::{json::Patch, merge, strategic};
+use apimachinery::codec::{json, normal_form};
+use apimachinery::patch::{json::Patch, merge, strategic_merge};
 use tree::{Value, json};
 
 use super::{Kind, first_line, same};
@@ -28,17 +28,17 @@ pub fn run(bytes: &[u8]) {
         assert_eq!(twice.as_ref(), Ok(&patched), "a merge patch twice");
         settle(&kind, patched);
     }
-    if let Ok(patched) = bounded(|| strategic::apply_bytes(schema, kind.ty, object.clone(), patch)) {
+    if let Ok(patched) = bounded(|| strategic_merge::apply_bytes(schema, kind.ty, object.clone(), patch)) {
         settle(&kind, patched);
     }
-    let untouched = strategic::apply(schema, kind.ty, object.clone(), json!({}));
+    let untouched = strategic_merge::apply(schema, kind.ty, object.clone(), json!({}));
     assert_eq!(untouched.as_ref(), Ok(&object), "an empty patch");
 }
 
 /// Checks that a patched object either fits its type or is rejected.
 fn settle(kind: &Kind<'_>, patched: Value) {
     let schema = api::schema();
-    let Ok(decoded) = normal::conform(schema, kind.ty, patched) else { return };
+    let Ok(decoded) = normal_form::conform(schema, kind.ty, patched) else { return };
     let text = json::to_vec(schema, kind.ty, &decoded.value);
     let read = json::decode(schema, kind.ty, &text).expect("JSON that was written is read");
     assert!(same(&read.value, &decoded.value), "{} after a JSON round trip is {}", decoded.value, read.value);

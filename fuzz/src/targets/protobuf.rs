@@ -1,7 +1,7 @@
 //! Fuzzes protobuf objects in upstream's envelope, the format of bodies and stored values.
 
 use apimachinery::codec::protobuf::envelope;
-use apimachinery::codec::{json, normal, protobuf};
+use apimachinery::codec::{json, normal_form, protobuf};
 use apiserver::storage::splice;
 
 use super::{Kind, same};
@@ -30,7 +30,7 @@ pub fn run(bytes: &[u8]) {
 
     let message = protobuf::encode(schema, ty, &value).expect("what was decoded is encoded");
     let (head, mut after) = (protobuf::Head::default(), Vec::new());
-    let earlier = protobuf::Transcoded { message: opened.raw, json: &text, parts: &layout.parts };
+    let earlier = protobuf::TranscodedMessage { message: opened.raw, json: &text, parts: &layout.parts };
     protobuf::to_json_after(schema, ty, &message, &head, Some(earlier), &mut after).expect("just encoded");
     text.clear();
     protobuf::to_json(schema, ty, &message, &head, &mut text).expect("just encoded");
@@ -43,7 +43,8 @@ pub fn run(bytes: &[u8]) {
     let again = protobuf::decode(schema, ty, &message).expect("protobuf that was written is read");
     assert!(same(&again, &value), "{value} after a protobuf round trip is {again}");
     let mut normalized = value.clone();
-    normal::normalize(schema, ty, &mut normalized).expect("what was decoded has the types of its fields");
+    normal_form::normalize(schema, ty, &mut normalized)
+        .expect("what was decoded has the types of its fields");
     assert_eq!(normalized, value, "decoded is normal");
     let read = json::decode(schema, ty, &text).expect("JSON that was written is read");
     assert_eq!(read.strict_error(), None);

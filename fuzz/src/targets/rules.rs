@@ -2,10 +2,10 @@
 //! object, in JSON on one line or in protobuf, and another version of it on a second line.
 
 use apimachinery::codec::protobuf::envelope;
-use apimachinery::codec::{json, normal, protobuf};
+use apimachinery::codec::{json, normal_form, protobuf};
 use apimachinery::field::ErrorList;
 use apimachinery::schema::Resource;
-use apiserver::registry::conversion;
+use apiserver::conversion;
 use jiff::Timestamp;
 use kinds::pod_security::{Level, Standard, Version};
 use kinds::quota::Object;
@@ -69,7 +69,7 @@ fn prepared(kind: &OwnedKind, mut value: Value) -> Option<Value> {
 /// same state.
 fn assert_normal(kind: &OwnedKind, value: &Value, after: &str) {
     let mut normal = value.clone();
-    normal::normalize(api::schema(), kind.ty, &mut normal)
+    normal_form::normalize(api::schema(), kind.ty, &mut normal)
         .expect("what is filled in has the type of its field");
     assert_eq!(&normal, value, "normal form after the rules for {after}");
 }

@@ -5,9 +5,6 @@
 //! otherwise cause a second build of them for every test of the binary. The tests use the binary in their
 //! target directory, which `cargo build -p corten` or testing the whole workspace builds.
 
-#[path = "../../../crates/corten/src/certificates/issue.rs"]
-mod issue;
-
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -15,9 +12,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use issue::{Authority, Subject};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
+use pki::issue::{self, CertificateAuthority, Subject};
 
 /// The timeout of every wait. It only stops hanging tests, and measures nothing.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,7 +25,7 @@ const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub struct Server {
     dir: tempfile::TempDir,
     port: u16,
-    authority: Authority,
+    authority: CertificateAuthority,
     child: Option<Child>,
 }
 
@@ -37,7 +34,7 @@ impl Server {
     pub async fn start() -> Result<Server> {
         let now = jiff::Timestamp::now();
         let port = TcpListener::bind((ADDRESS, 0))?.local_addr()?.port();
-        let authority = Authority::new("kubernetes", None, now)?;
+        let authority = CertificateAuthority::new("kubernetes", None, now)?;
         let mut server = Server { dir: tempfile::tempdir()?, port, authority, child: None };
         server.write("ca.crt", &server.authority.pair.certificate)?;
         server.write("sa.key", &issue::service_account_key()?.0)?;

@@ -16,7 +16,8 @@ pub fn violations() -> Result<Vec<String>> {
     let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).context("reading ARCHITECTURE.md")?;
     let mut found = BTreeSet::new();
     for name in CRATES {
-        let layers = layers(&page, name).with_context(|| format!("ARCHITECTURE.md has no layers for {name}"))?;
+        let layers =
+            layers(&page, name).with_context(|| format!("ARCHITECTURE.md has no layers for {name}"))?;
         let source = root().join("crates").join(name).join("src");
         for file in files(&source)? {
             let top = file.strip_prefix(&source)?.iter().next().unwrap_or_default().to_string_lossy();
@@ -28,7 +29,8 @@ pub fn violations() -> Result<Vec<String>> {
                 found.insert(format!("ARCHITECTURE.md gives {name}'s module {module} no layer"));
                 continue;
             };
-            let text = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+            let text =
+                std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
             for used in used_modules(&text).into_iter().filter(|used| used != module) {
                 if layers.get(used.as_str()).is_some_and(|layer| layer <= own) {
                     found.insert(format!("{} uses {used}, which is not in a lower layer", short(&file)));
@@ -51,7 +53,8 @@ fn layers<'a>(page: &'a str, name: &str) -> Option<BTreeMap<&'a str, usize>> {
 fn used_modules(text: &str) -> BTreeSet<String> {
     let code = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(code, _)| code);
     let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    let first = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let first =
+        |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     let mut used = BTreeSet::new();
     for path in code.split("crate::").skip(1) {
         let Some(group) = path.strip_prefix('{') else {

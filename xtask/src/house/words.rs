@@ -18,13 +18,8 @@ const REFUSED: &[(&[&str], &str)] = &[
 ];
 
 /// Data that is not our prose: recorded from upstream, generated, or this list.
-const EXEMPT: &[&str] = &[
-    ":!xtask/src/house/words.rs",
-    ":!THIRD-PARTY.md",
-    ":!fuzz/corpus",
-    ":!crates/api/tables",
-    ":!*.jsonl",
-];
+const EXEMPT: &[&str] =
+    &[":!xtask/src/house/words.rs", ":!THIRD-PARTY.md", ":!fuzz/corpus", ":!crates/api/tables", ":!*.jsonl"];
 
 /// One message for each use of a refused word in the repository's text files.
 pub fn violations() -> Result<Vec<String>> {
@@ -53,7 +48,9 @@ fn refused_words(text: &str) -> Vec<(usize, &'static str, &'static str)> {
     for (index, line) in text.lines().enumerate() {
         for word in line.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()) {
             let phrase = format!("{previous} {word}");
-            if let Some((form, better)) = refused.get_key_value(word).or(refused.get_key_value(phrase.as_str())) {
+            if let Some((form, better)) =
+                refused.get_key_value(word).or(refused.get_key_value(phrase.as_str()))
+            {
                 found.push((index + 1, *form, *better));
             }
             previous = word;
@@ -67,7 +64,8 @@ mod tests {
     #[test]
     fn whole_words_are_refused_in_any_case_and_across_lines() {
         let text = "// Somebody recommended it, indeed.\n/// IPVS is not\n/// built.\nfn is_believed() {}\n";
-        let found = Vec::from_iter(super::refused_words(text).into_iter().map(|(line, word, _)| (line, word)));
+        let found =
+            Vec::from_iter(super::refused_words(text).into_iter().map(|(line, word, _)| (line, word)));
         assert_eq!(found, [(1, "somebody"), (3, "not built"), (4, "believed")]);
     }
 }

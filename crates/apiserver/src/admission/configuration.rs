@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use kinds::quota::Limited;
+use kinds::quota::LimitedResource;
 use serde::Deserialize;
 use tree::Value;
 
@@ -20,7 +20,7 @@ use crate::webhook::credentials::Credentials;
 pub struct Configuration {
     pub pod_security: pod_security::Configuration,
     /// Resources that may only be consumed if a quota covers them.
-    pub limited_resources: Vec<Limited>,
+    pub limited_resources: Vec<LimitedResource>,
     pub node_selectors: pod_node_selector::Configuration,
     pub tolerations: pod_toleration_restriction::Configuration,
     pub event_limits: Arc<[event_rate_limit::Limit]>,

@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use apimachinery::gvk::{GroupVersionKind, GroupVersionResource};
-use cel::authz::{self, Asker, Attributes, Check};
+use cel::authz::{self, Attributes, Check, CheckPrincipal};
 use cel::{Allowance, Lookup, Map, Program, Text, Value as Cel};
 use kinds::admissionregistration::expression as language;
-pub use kinds::admissionregistration::expression::{Declared, MATCH_CONDITIONS_BUDGET, POLICY_BUDGET};
-use kinds::admissionregistration::expression::{Typed, Variables, Wanted};
+pub use kinds::admissionregistration::expression::{
+    MATCH_CONDITIONS_BUDGET, OptionalDeclarations, POLICY_BUDGET,
+};
+use kinds::admissionregistration::expression::{ObjectTypes, ResultType, Variables};
 use tree::{Map as JsonMap, Value, json};
 
 use super::{AdmissionAttributes, Operation};
@@ -30,11 +32,11 @@ pub struct Expression {
 
 impl Expression {
     /// Compiles an expression without variables of its own.
-    pub fn compile(source: &str, declared: Declared, wanted: Wanted) -> Self {
-        Self::within(source, &language::environment(declared, None, Typed::default()), wanted).0
+    pub fn compile(source: &str, declared: OptionalDeclarations, wanted: ResultType) -> Self {
+        Self::within(source, &language::environment(declared, None, ObjectTypes::default()), wanted).0
     }
 
-    fn within(source: &str, environment: &cel::Environment, wanted: Wanted) -> (Self, Option<cel::Type>) {
+    fn within(source: &str, environment: &cel::Environment, wanted: ResultType) -> (Self, Option<cel::Type>) {
         let (program, kind) = match language::compile(source, environment, wanted) {
             Ok((program, kind)) => (Ok(program), Some(kind)),
             Err(why) => (Err(why), None),
@@ -66,8 +68,8 @@ impl Composition {
             let text = |field: &str| variable[field].as_str().unwrap_or_default();
             let (expression, kind) = Expression::within(
                 text("expression"),
-                &this.environment(Declared { params, authorizer: true, mutation: false }),
-                Wanted::Anything,
+                &this.environment(OptionalDeclarations { params, authorizer: true, mutation: false }),
+                ResultType::Anything,
             );
             this.types.add(text("name"), kind.as_ref());
             this.places.insert(text("name").to_owned(), this.variables.len());
@@ -76,14 +78,14 @@ impl Composition {
         this
     }
 
-    fn environment(&self, declared: Declared) -> cel::Environment {
-        language::environment(declared, Some(&self.types), Typed::default())
+    fn environment(&self, declared: OptionalDeclarations) -> cel::Environment {
+        language::environment(declared, Some(&self.types), ObjectTypes::default())
     }
 
     /// Compiles an expression that may refer to the variables. `declared` controls `mutation` and
     /// `authorizer`.
-    pub fn expression(&self, source: &str, declared: Declared, wanted: Wanted) -> Expression {
-        let declared = Declared { params: self.params, ..declared };
+    pub fn expression(&self, source: &str, declared: OptionalDeclarations, wanted: ResultType) -> Expression {
+        let declared = OptionalDeclarations { params: self.params, ..declared };
         Expression::within(source, &self.environment(declared), wanted).0
     }
 }
@@ -198,8 +200,8 @@ impl authz::Authorizer for ExpressionAuthorizer<'_> {
     fn decide(&self, check: &Check) -> Option<authz::Decision> {
         let account;
         let user = match &check.asker {
-            Asker::Requester => self.user,
-            Asker::ServiceAccount { namespace, name } => {
+            CheckPrincipal::Requester => self.user,
+            CheckPrincipal::ServiceAccount { namespace, name } => {
                 let group = format!("system:serviceaccounts:{namespace}");
                 account = UserInfo::new(
                     format!("system:serviceaccount:{namespace}:{name}"),
@@ -405,14 +407,14 @@ pub struct MatchConditions {
 impl MatchConditions {
     /// Compiles a webhook's conditions.
     pub fn of_webhook(conditions: &[Value]) -> Self {
-        let declared = Declared { authorizer: true, ..Declared::default() };
-        Self::read(conditions, |source| Expression::compile(source, declared, Wanted::Bool))
+        let declared = OptionalDeclarations { authorizer: true, ..OptionalDeclarations::default() };
+        Self::read(conditions, |source| Expression::compile(source, declared, ResultType::Bool))
     }
 
     /// Compiles a policy's conditions, with its variables.
     pub fn of_policy(conditions: &[Value], composition: &Composition) -> Self {
-        let declared = Declared { authorizer: true, ..Declared::default() };
-        Self::read(conditions, |source| composition.expression(source, declared, Wanted::Bool))
+        let declared = OptionalDeclarations { authorizer: true, ..OptionalDeclarations::default() };
+        Self::read(conditions, |source| composition.expression(source, declared, ResultType::Bool))
     }
 
     fn read(conditions: &[Value], compile: impl Fn(&str) -> Expression) -> Self {

@@ -20,7 +20,7 @@ use std::{
 use apimachinery::{schema::Resource, status::Status};
 use etcd::KeyValue;
 use futures::future::BoxFuture;
-use kinds::quota::{self, Limited, Object, Quota, Refusal, Request, Write};
+use kinds::quota::{self, LimitedResource, Object, Quota, Refusal, Request, Write};
 use tokio_util::sync::CancellationToken;
 use tree::Value;
 
@@ -95,7 +95,7 @@ impl Ledger {
         scope: &Scope<'a>,
         a: &AdmissionAttributes<'_>,
         object: &Value,
-        limited: &[Limited],
+        limited: &[LimitedResource],
     ) -> Result<Option<QueueEntry<'a>>, Status> {
         let write = match a.operation {
             Operation::Create => Write::Create,

@@ -99,7 +99,7 @@ fn settled(scope: &Scope<'_>, mut object: Value, kind: &GroupVersionKind) -> Res
     }
     let ty = api::object_type(&kind.group, &kind.version, &kind.kind)
         .ok_or_else(|| Status::internal(format_args!("unable to convert to {kind}: unknown kind")))?;
-    let decoded = codec::normal::conform(api::schema(), ty, object).map_err(Status::internal)?;
+    let decoded = codec::normal_form::conform(api::schema(), ty, object).map_err(Status::internal)?;
     let mut object = decoded.value;
     conversion::agree(&kind.group, &kind.kind, &mut object);
     kinds::defaults::apply(ty, &mut object);

@@ -162,7 +162,7 @@ fn end(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<Timestamp> {
 fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
     let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(ca_pem).collect();
     let authorities = authorities.map_err(|e| Error(e.to_string()))?;
-    let verifier = tls::admitting(authorities.clone(), Vec::new()).map_err(Error)?;
+    let verifier = tls::client_verifier(authorities.clone(), Vec::new()).map_err(Error)?;
     let pem = String::from_utf8_lossy(ca_pem).into_owned();
     Ok(Trust { pem, authorities, verifier, known: RwLock::default() })
 }

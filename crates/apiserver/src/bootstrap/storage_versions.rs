@@ -66,7 +66,8 @@ fn plan(object: &Value, own: &ServerStorageVersion, now: Timestamp) -> Result<Op
     }
     let generation = object["metadata"]["generation"].as_i64();
     let mut new = object.clone();
-    new["status"] = tree::to_value(kinds::internal::with_servers(before, servers, generation, Time(now)))?;
+    new["status"] =
+        tree::to_value(kinds::apiserverinternal::with_servers(before, servers, generation, Time(now)))?;
     Ok(Some(new))
 }
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use http::{Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use http_plumbing::client::{Dials, Http1, Pool, RETRIES, Seat, is_turned_away};
+use http_plumbing::client::{Dials, Http1, Pool, RETRIES, StreamSlot, is_refused};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{ClientConfig, sign::CertifiedKey};
@@ -94,7 +94,7 @@ impl ConnectionPools {
 }
 
 enum Sender {
-    Newer(Seat<Body>),
+    Newer(StreamSlot<Body>),
     Older(Http1<Body>),
 }
 
@@ -156,7 +156,7 @@ impl Server {
                 // Then the request is returned unsent.
                 (Err((Some(back), _)), _) if was_open || (is_newer && retries.next().is_some()) => back,
                 (Err(_), Some(copy)) if repeats => copy,
-                (Err((_, why)), Some(copy)) if is_turned_away(&why) && retries.next().is_some() => copy,
+                (Err((_, why)), Some(copy)) if is_refused(&why) && retries.next().is_some() => copy,
                 (Err((_, why)), _) => return Err(why),
             };
         }
@@ -183,7 +183,7 @@ impl Server {
         if !same {
             *open = ConnectionPools { shown, ..ConnectionPools::default() };
         }
-        if let Some(seat) = open.newer_to(to).seat() {
+        if let Some(seat) = open.newer_to(to).reserve() {
             return Some(Sender::Newer(seat));
         }
         open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT);
@@ -291,7 +291,7 @@ impl Server {
         let newer = stream.get_ref().1.alpn_protocol() == Some(H2);
         let stream = TokioIo::new(stream);
         if newer {
-            let opening = Seat::<Body>::open(stream, |builder| {
+            let opening = StreamSlot::<Body>::open(stream, |builder| {
                 builder
                     .timer(TokioTimer::new())
                     .keep_alive_interval(PING_INTERVAL)
@@ -304,7 +304,7 @@ impl Server {
             });
             let opened = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| "http2: client connection lost")?;
             let new = opened.map_err(|e| go_error_text(&e))?;
-            return Ok(Sender::Newer(self.open().newer_to(to).keep(new)));
+            return Ok(Sender::Newer(self.open().newer_to(to).insert(new)));
         }
         let (sender, connection) = http1::handshake(stream).await.map_err(|e| go_error_text(&e))?;
         Ok(Sender::Older(Http1::spawn(sender, async move { ended(connection.await) })))

@@ -10,7 +10,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use tls::{AnyServer, believing, machines_authorities};
+use tls::{InsecureServerVerifier, server_verifier, system_roots};
 
 /// How to verify a server, and which client certificate to present.
 #[derive(Clone, Default)]
@@ -50,7 +50,7 @@ impl Trust<'_> {
         if own.is_empty() && !self.authorities.is_empty() {
             return Err("unable to load root certificates: unable to parse bytes as PEM block".to_owned());
         }
-        Ok(believing(if own.is_empty() { machines_authorities() } else { own }))
+        Ok(server_verifier(if own.is_empty() { system_roots() } else { own }))
     }
 }
 
@@ -130,7 +130,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 /// A verifier that accepts any server certificate, as upstream does for kubelets if no CA is configured.
 pub fn insecure_verifier() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(AnyServer { algorithms: provider().signature_verification_algorithms })
+    Arc::new(InsecureServerVerifier { algorithms: provider().signature_verification_algorithms })
 }
 
 /// A client configuration builder that uses [`insecure_verifier`]. The caller adds the client certificate.

@@ -3,7 +3,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kinds::{
-    certificates::signers::{Asked, KUBELET_CLIENT, LEGACY, SERVING, fault},
+    certificates::signers::{KUBELET_CLIENT, LEGACY, ParsedCsr, SERVING, rejection_reason},
     check::{items, text},
 };
 use tree::{Value, json};
@@ -28,8 +28,8 @@ pub fn to_v1(request: &mut Value) {
 
 /// The kubelet signer whose profile this request matches, if any.
 fn kubelet_signer(spec: &Value) -> Option<&'static str> {
-    let asked = Asked::parse(&STANDARD.decode(text(spec, "request")).ok()?).ok()?;
+    let asked = ParsedCsr::parse(&STANDARD.decode(text(spec, "request")).ok()?).ok()?;
     let usages: Vec<String> =
         items(spec, "usages").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    [KUBELET_CLIENT, SERVING].into_iter().find(|signer| fault(signer, &asked, &usages).is_none())
+    [KUBELET_CLIENT, SERVING].into_iter().find(|signer| rejection_reason(signer, &asked, &usages).is_none())
 }

@@ -106,7 +106,7 @@ fn text(value: &Value, field: &str) -> Box<str> {
 
 fn names(value: &Value) -> Vec<Name> {
     // A status, or an object that upstream stored, may exceed the limit.
-    let all = value.as_array().into_iter().flatten().take(kinds::apiextensions::MOST_LISTED);
+    let all = value.as_array().into_iter().flatten().take(kinds::apiextensions::MAX_VERSIONS_OR_NAMES);
     all.filter_map(Value::as_str).map(Name::from).collect()
 }
 

@@ -6,7 +6,7 @@ use apiextensions::structural::{
     metadata, prune,
 };
 use apimachinery::{
-    codec::{MAX_DEPTH, json, normal, whole},
+    codec::{MAX_DEPTH, json, normal_form, whole_numbers},
     field::Path,
     gvk, managed_fields,
     status::Status,
@@ -32,7 +32,7 @@ impl CustomResource {
     /// See [`CustomResource::coerce`].
     pub fn coerce_with(&self, object: &mut Value, nulls: Nulls) -> Result<Vec<String>, String> {
         let schema = &self.compiled().structural;
-        whole::numbers(object, &Value::Null);
+        whole_numbers::numbers(object, &Value::Null);
         let mut unknown = coerce_metadata(object)?;
         unknown.extend(prune::prune(object, schema));
         defaults::prune_nulls(object, Some(schema), nulls);
@@ -153,7 +153,7 @@ fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, String> {
         Some(metadata) => metadata,
     };
     let (schema, ty) = metadata_type();
-    let decoded = normal::conform(schema, ty, given).map_err(|why| why.to_string())?;
+    let decoded = normal_form::conform(schema, ty, given).map_err(|why| why.to_string())?;
     let mut metadata = decoded.value;
     if metadata["creationTimestamp"].is_null()
         && let Some(metadata) = metadata.as_object_mut()

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use apiextensions::structural::{Additional, Kind, Structural};
+use apiextensions::structural::{AdditionalProperties, Kind, Structural};
 use apimachinery::schema::{Field, List, ListType, Map, Member, Name, Schema, Shape, Type, TypeId};
 
 use super::{Definition, metadata_type};
@@ -66,8 +66,8 @@ impl TypeBuilder {
         }
         let mut ty = Type::new(name, fields.into_iter().map(Member::Field).collect());
         ty.atomic = schema.atomic_map;
-        ty.preserve_unknown =
-            schema.preserve_unknown || matches!(schema.additional, Additional::Any | Additional::Schema(_));
+        ty.preserve_unknown = schema.preserve_unknown
+            || matches!(schema.additional, AdditionalProperties::Any | AdditionalProperties::Schema(_));
         self.schema.set(id, ty);
         id
     }
@@ -105,7 +105,7 @@ impl TypeBuilder {
                 None => Shape::Json,
             },
             Some(Kind::Object) => match &schema.additional {
-                Additional::Schema(value) if schema.properties.is_empty() => {
+                AdditionalProperties::Schema(value) if schema.properties.is_empty() => {
                     Shape::Map(Box::new(Map { value: self.entry(value) }))
                 }
                 _ if schema.properties.is_empty() && !schema.embedded => Shape::Json,

@@ -5,7 +5,7 @@ use apiextensions::{
     expressions::{Rules, is_blocking, unchecked},
     structural::{
         lists, metadata,
-        validate::{self, Old},
+        validate::{self, OldValue},
     },
 };
 use apimachinery::field::{ErrorList, Path};
@@ -45,10 +45,15 @@ impl CustomResource {
         if is_status {
             if let (Some(status), Some(schema)) = (new.get("status"), schema.field("status")) {
                 let path = Path::new("status");
-                errors.extend(validate::validate(status, schema, old.get("status").map(Old::Part), &path));
+                errors.extend(validate::validate(
+                    status,
+                    schema,
+                    old.get("status").map(OldValue::Part),
+                    &path,
+                ));
             }
         } else {
-            errors.extend(validate::validate(new, schema, Some(Old::Object(old)), &Path::NIL));
+            errors.extend(validate::validate(new, schema, Some(OldValue::Object(old)), &Path::NIL));
         }
         if let Some(paths) = &compiled.scale {
             paths.faults(new, !is_status, errors);

@@ -237,7 +237,7 @@ impl Transformer for ValueTransformer {
             Arc::new(KeyValue {
                 key: stored.key.clone(),
                 value,
-                derived: etcd::Derived::default(),
+                derived: etcd::DerivedCache::default(),
                 ..*stored
             })
         };

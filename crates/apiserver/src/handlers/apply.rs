@@ -105,12 +105,12 @@ impl Configuration {
                 return Err(bad(&format!(
                     "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type \
                      map[string]interface {{}}",
-                    codec::normal::kind_of(other)
+                    codec::normal_form::kind_of(other)
                 )));
             }
         }
         if may_have_doubles {
-            codec::whole::numbers(&mut value, live.unwrap_or(&Value::Null));
+            codec::whole_numbers::numbers(&mut value, live.unwrap_or(&Value::Null));
         }
         Ok(Self { value, duplicate, parts })
     }

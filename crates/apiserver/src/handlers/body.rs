@@ -1,7 +1,7 @@
 //! Decodes the object in a request body. Messages follow upstream's `handlers/rest.go`.
 
 use apimachinery::{
-    codec::{self, Decoded},
+    codec::{self, DecodedObject},
     field::{self, quote},
     gvk,
     schema::{Resource, TypeId},
@@ -148,7 +148,7 @@ fn decode_custom(
             &[error],
         ));
     }
-    let mut decoded = Decoded { strict, ..Decoded::default() };
+    let mut decoded = DecodedObject { strict, ..DecodedObject::default() };
     decoded.strict.extend(custom.coerce(&mut value).map_err(|why| refuse(&why))?);
     decoded.value = value;
     let mut value = self::strict(decoded, validation, warnings, |why| refuse(&why))?;
@@ -217,16 +217,16 @@ pub(super) fn decode(
 }
 
 /// Decodes a protobuf envelope. Protobuf has no field names, so it reports no unknown or duplicate fields.
-pub(super) fn from_protobuf(ty: TypeId, bytes: &[u8]) -> Result<Decoded, codec::Error> {
+pub(super) fn from_protobuf(ty: TypeId, bytes: &[u8]) -> Result<DecodedObject, codec::Error> {
     let broken = |e: codec::protobuf::Error| codec::Error::Type(e.to_string());
     let envelope = codec::protobuf::envelope::unwrap(bytes).map_err(broken)?;
     let value = codec::protobuf::decode(api::schema(), ty, envelope.raw).map_err(broken)?;
-    Ok(Decoded { value, ..Decoded::default() })
+    Ok(DecodedObject { value, ..DecodedObject::default() })
 }
 
 /// Applies `fieldValidation` to unknown and duplicate fields.
 pub(super) fn strict(
-    decoded: Decoded,
+    decoded: DecodedObject,
     validation: FieldValidation,
     warnings: &Warnings,
     refuse: impl FnOnce(String) -> Status,

@@ -158,7 +158,7 @@ pub(crate) async fn resource(
     let method = parts.method.clone();
     let trail = parts.extensions.get::<audit::Trail>().cloned();
     // The audit event may need the response body.
-    let unread = trail.is_none() && parts.extensions.get::<client::Unread>().is_some();
+    let unread = trail.is_none() && parts.extensions.get::<client::DiscardResponse>().is_some();
     let warnings = Warnings::default();
     if let Some(Deprecation { warning, removal }) = Deprecation::of(resource) {
         warnings.add(warning);

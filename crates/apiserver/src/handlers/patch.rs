@@ -5,7 +5,7 @@ use apimachinery::{
     codec,
     field::{self, Path},
     managed_fields,
-    patch::{json, merge, strategic},
+    patch::{json, merge, strategic_merge},
     status::Status,
 };
 use bytes::Bytes;
@@ -103,7 +103,7 @@ fn object_patch(bytes: &[u8], prefix: &str) -> Result<(Value, Vec<String>), Stat
         Value::Object(_) | Value::Null => Ok((value, duplicates)),
         other => Err(bad(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
-            codec::normal::kind_of(&other)
+            codec::normal_form::kind_of(&other)
         ))),
     }
 }
@@ -135,7 +135,7 @@ pub(super) fn apply(
     let invalid = |why: String| {
         // Recomputed rather than kept, since errors are rare.
         let shown = if patch_type == PatchType::Strategic {
-            object_patch(bytes, "").map(|(patch, _)| strategic::go_print(&patch))
+            object_patch(bytes, "").map(|(patch, _)| strategic_merge::go_print(&patch))
         } else {
             self::patched(patch_type, bytes, old, expected, lenient).map(|(mut object, _)| {
                 managed_fields::unfold(&mut object);
@@ -149,9 +149,9 @@ pub(super) fn apply(
         Some(custom) => {
             let mut value = patched;
             let strict = custom.coerce(&mut value).map_err(invalid)?;
-            codec::Decoded { value, strict, ..codec::Decoded::default() }
+            codec::DecodedObject { value, strict, ..codec::DecodedObject::default() }
         }
-        None => codec::normal::conform_changed(schema, expected.object, patched, old)
+        None => codec::normal_form::conform_changed(schema, expected.object, patched, old)
             .map_err(|e| invalid(mismatch(patch_type, &e)))?,
     };
     complaints.append(&mut decoded.strict);
@@ -243,8 +243,8 @@ fn patched(
             let mut patch = if patch.is_null() { json!({}) } else { patch };
             // Upstream converts the result to its types without going through JSON, and accepts `2.0` as an
             // integer there.
-            codec::whole::numbers(&mut patch, &Value::Null);
-            strategic::apply(api::schema(), expected.object, old.clone(), patch).map_err(fault)?
+            codec::whole_numbers::numbers(&mut patch, &Value::Null);
+            strategic_merge::apply(api::schema(), expected.object, old.clone(), patch).map_err(fault)?
         }
         PatchType::Apply => return Err(Status::internal("an apply patch is not supported here")),
     };

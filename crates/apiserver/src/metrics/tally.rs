@@ -30,7 +30,7 @@ impl<const N: usize> Tally<N> {
     /// Writes nothing before the first observation.
     pub fn write(&self, bounds: &[f64; N], of: &[(&str, &str)], family: &mut Samples<'_>) {
         if self.counts != [0; N] {
-            family.spread(&labels(of), bounds.iter().copied().zip(self.counts), self.sum);
+            family.histogram_series(&labels(of), bounds.iter().copied().zip(self.counts), self.sum);
         }
     }
 }

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use streaming::{Upgraded, splice, websocket};
+use streaming::{SpdyConnection, splice, websocket};
 
 use crate::body::Body;
 use crate::connection::{self, Address, EgressRoute, trust::Trust, wire::Stream};
@@ -158,7 +158,7 @@ impl Backend {
         &self,
         route: &Route,
         protocols: &[&str],
-    ) -> Result<Upgraded<TokioIo<hyper::upgrade::Upgraded>>, Status> {
+    ) -> Result<SpdyConnection<TokioIo<hyper::upgrade::Upgraded>>, Status> {
         let answer = self.ask_for_spdy(route, protocols).await.map_err(|what| {
             let url = quote(&route.url());
             Status::internal(format_args!("error sending request: Post {url}: {what}"))
@@ -173,7 +173,7 @@ impl Backend {
         let protocol = protocol.map(str::to_owned);
         let io = hyper::upgrade::on(answer).await;
         let io = io.map_err(|e| Status::internal(format_args!("unable to upgrade connection: {e}")))?;
-        Ok(Upgraded { io: TokioIo::new(io), protocol })
+        Ok(SpdyConnection { io: TokioIo::new(io), protocol })
     }
 
     /// Sends one request on a dedicated connection.

@@ -7,7 +7,7 @@ use apiextensions::structural::defaults::Nulls;
 use apimachinery::{
     codec, gvk,
     managed_fields::{
-        Applied, Configured, Reset, Writer, manager_name, scale as owners_of_scale, unreadable,
+        ApplyOutput, ConfigurationFields, Reset, Writer, manager_name, scale as owners_of_scale, unreadable,
     },
     schema::{Resource, TypeId},
     status::Status,
@@ -110,7 +110,7 @@ pub struct ApplyResult {
     /// Whether anything but the managed fields has changed.
     pub changed: bool,
     /// The `earlier` argument for the next apply.
-    pub configured: Option<Configured>,
+    pub configured: Option<ConfigurationFields>,
 }
 
 impl Scope<'_> {
@@ -158,13 +158,14 @@ impl Scope<'_> {
         &self,
         live: Option<&Value>,
         config: &Value,
-        earlier: Option<&Configured>,
+        earlier: Option<&ConfigurationFields>,
         options: &WriteOptions,
     ) -> Result<ApplyResult, Status> {
         let applied = self.with_writer(options, |writer| {
             writer.apply_after(live, config, &self.resource.kind, options.force, earlier)
         });
-        let Applied { object, managed, changed, normal, configured } = applied.map_err(|e| e.to_status())?;
+        let ApplyOutput { object, managed, changed, normal, configured } =
+            applied.map_err(|e| e.to_status())?;
         let mut object = match normal {
             true => object,
             false => self.conform(object, live, config)?,
@@ -190,7 +191,7 @@ impl Scope<'_> {
         let applied = self.with_writer_of(ty, SCALE_VERSION, options, |writer| {
             writer.apply(Some(&live), config, "Scale", options.force)
         });
-        let Applied { object, managed, .. } = applied.map_err(|e| e.to_status())?;
+        let ApplyOutput { object, managed, .. } = applied.map_err(|e| e.to_status())?;
         let mut wanted = conform(ty, object, None, config)?;
         meta::match_namespace(&mut wanted, self.namespace)?;
         meta::match_name(&wanted, self.name)?;
@@ -280,6 +281,7 @@ fn broken_owners(why: impl std::fmt::Display) -> Status {
 }
 
 fn conform(ty: TypeId, object: Value, live: Option<&Value>, config: &Value) -> Result<Value, Status> {
-    let decoded = codec::normal::conform_changed(api::schema(), ty, object, live.unwrap_or(&Value::Null));
+    let decoded =
+        codec::normal_form::conform_changed(api::schema(), ty, object, live.unwrap_or(&Value::Null));
     decoded.map(|decoded| decoded.value).map_err(|why| unreadable(config, why).to_status())
 }

@@ -6,7 +6,7 @@
 use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures::future::BoxFuture;
-use http_plumbing::server::{Begun, Head, ReadAhead, Turns, Wire};
+use http_plumbing::server::{CoalescingStream, ConnectionTask, Head, ReadAhead, StreamExecutor};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -189,7 +189,7 @@ async fn connection(
         .collect();
     let peer = Peer::Tls { address, certificates };
     let conduct = RapidResetGuard::new(shutdown.child_token());
-    let (wire, begun) = (Wire::new(stream), Begun::default());
+    let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
     let noted = conduct.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let is_http2 = request.version() == http::Version::HTTP_2;
@@ -236,7 +236,7 @@ async fn connection(
         .keep_alive_timeout(PING);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
     // Requests in flight still get their responses.
-    let turns = Turns::new(connection, wire, begun);
+    let turns = ConnectionTask::new(connection, wire, begun);
     let ending = async {
         tokio::select! {
             biased;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use exposition::{Samples, classic, process};
+use exposition::{Samples, from_open_metrics, process};
 use http::{Request, Response};
 use prometheus_client::encoding::text::encode;
 
@@ -34,7 +34,7 @@ pub fn handle(
     if encode(&mut text, &server.metrics.registry).is_err() {
         return Some(response::text(500, "encoding metrics failed"));
     }
-    let mut out = classic(&text);
+    let mut out = from_open_metrics(&text);
     for name in WITHOUT_TOTAL {
         out = out.replace(&format!("{name}_total"), name);
     }

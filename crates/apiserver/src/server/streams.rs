@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use http_plumbing::server::Begun;
+use http_plumbing::server::StreamExecutor;
 use hyper::rt::Executor;
 use tokio::time::{Instant, sleep};
 
 /// An executor that counts the streams of one connection, and delegates to another executor.
 #[derive(Clone)]
 pub struct Streams {
-    executor: Begun,
+    executor: StreamExecutor,
     count: Arc<Mutex<Count>>,
 }
 
@@ -48,7 +48,7 @@ impl Drop for StreamGuard {
 }
 
 impl Streams {
-    pub fn new(executor: Begun) -> Self {
+    pub fn new(executor: StreamExecutor) -> Self {
         Self { executor, count: Arc::default() }
     }
 
@@ -82,7 +82,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_is_what_has_had_streams_and_has_none() {
         const TIME_LIMIT: Duration = Duration::from_secs(90);
-        let streams = Streams::new(Begun::default());
+        let streams = Streams::new(StreamExecutor::default());
         let goes_within = |time: Duration| timeout(time, streams.idle_for(TIME_LIMIT));
         assert!(goes_within(TIME_LIMIT * 10).await.is_err(), "it may be one of HTTP/1.1");
         drop(StreamGuard::new(&streams.count));

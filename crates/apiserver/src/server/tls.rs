@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use rustls::{CipherSuite, Error, ServerConfig, server::ResolvesServerCert};
-use tls::AnyClient;
+use tls::AnyClientVerifier;
 
 use crate::connection::trust::provider;
 
-pub use tls::Agreement;
+pub use tls::HandshakeOptions;
 
 /// Size limit for the CA names in a handshake. Above it none are sent, which lets clients present any
 /// certificate.
@@ -17,7 +17,7 @@ const MAX_CA_NAMES_BYTES: usize = 16 << 10;
 /// The TLS configuration for [`super::serve`]. The handshake lists the client CAs, so that a browser or
 /// keystore can choose a certificate. They may change at run time.
 pub struct Acceptor {
-    agreement: Agreement,
+    agreement: HandshakeOptions,
     named: Vec<Vec<u8>>,
     config: Arc<ServerConfig>,
 }
@@ -27,7 +27,10 @@ impl Acceptor {
     ///
     /// # Errors
     /// No usable TLS version or cipher suite remains.
-    pub fn new(certificates: Arc<dyn ResolvesServerCert>, agreement: &Agreement) -> Result<Self, Error> {
+    pub fn new(
+        certificates: Arc<dyn ResolvesServerCert>,
+        agreement: &HandshakeOptions,
+    ) -> Result<Self, Error> {
         let config = config(certificates, agreement, &[])?;
         Ok(Self { agreement: agreement.clone(), named: Vec::new(), config })
     }
@@ -50,7 +53,7 @@ impl Acceptor {
 /// No usable TLS version or cipher suite remains.
 pub fn server_config(
     certificates: Arc<dyn ResolvesServerCert>,
-    agreement: &Agreement,
+    agreement: &HandshakeOptions,
 ) -> Result<Arc<ServerConfig>, Error> {
     config(certificates, agreement, &[])
 }
@@ -67,14 +70,14 @@ pub fn suites() -> Vec<(String, CipherSuite, bool)> {
 
 fn config(
     certificates: Arc<dyn ResolvesServerCert>,
-    agreement: &Agreement,
+    agreement: &HandshakeOptions,
     authorities: &[Vec<u8>],
 ) -> Result<Arc<ServerConfig>, Error> {
     let builder = agreement.server()?;
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let fits = authorities.iter().map(Vec::len).sum::<usize>() <= MAX_CA_NAMES_BYTES;
     let named = authorities.iter().filter(|_| fits).map(|name| name.clone().into()).collect();
-    let verifier = Arc::new(AnyClient { named, algorithms });
+    let verifier = Arc::new(AnyClientVerifier { named, algorithms });
     let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the client's first certificate, even after that expired.

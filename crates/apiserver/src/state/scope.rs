@@ -29,7 +29,7 @@ impl Warnings {
     pub fn add(&self, text: impl Into<String>) {
         let text = text.into();
         let mut all = self.texts();
-        if all.len() < kinds::strategy::MOST_WARNINGS && !all.contains(&text) {
+        if all.len() < kinds::strategy::MAX_WARNINGS && !all.contains(&text) {
             all.push(text);
         }
     }

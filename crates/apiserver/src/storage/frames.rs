@@ -4,7 +4,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use apimachinery::{
-    codec::protobuf::{Head, Layout, Transcoded},
+    codec::protobuf::{Head, Layout, TranscodedMessage},
     schema::Resource,
     status::Status,
 };
@@ -82,7 +82,7 @@ impl Storage {
                 };
                 let replaced = encoding::replaced(kv).map(|(kv, made)| (kv, made.frame.object(), made.parts));
                 let earlier = replaced.as_ref().and_then(|(kv, json, parts)| {
-                    Some(Transcoded { message: stored_message(resource, kv)?, json, parts })
+                    Some(TranscodedMessage { message: stored_message(resource, kv)?, json, parts })
                 });
                 codec::transcode(at.object, &head, raw, earlier, out).map_err(encoding::Error::Decode)
             } else {

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use apimachinery::{schema::Resource, status::Status};
 use bytes::Bytes;
-use etcd::{KeyRange, KeyValue, Range, Selected};
+use etcd::{KeyRange, KeyValue, Range, SelectResponse};
 use tokio::time::timeout;
 
 use super::{Selection, Storage, store_error};
@@ -81,15 +81,16 @@ impl Storage {
             self.counted(Range::new(keys).revision(revision).limit(limit))
         };
         self.times.observe("list", resource, began, found.is_ok());
-        let (Selected { revision, kvs: items, more }, remaining) = found.map_err(|error| match error {
-            etcd::Error::Compacted { .. } if paging => {
-                let mut status = Status::expired(INCONSISTENT);
-                status.metadata.continue_token = continue_token::encode(&start, -1);
-                status
-            }
-            etcd::Error::Compacted { .. } => Status::expired(EXPIRED),
-            error => store_error(&error),
-        })?;
+        let (SelectResponse { revision, kvs: items, more }, remaining) =
+            found.map_err(|error| match error {
+                etcd::Error::Compacted { .. } if paging => {
+                    let mut status = Status::expired(INCONSISTENT);
+                    status.metadata.continue_token = continue_token::encode(&start, -1);
+                    status
+                }
+                etcd::Error::Compacted { .. } => Status::expired(EXPIRED),
+                error => store_error(&error),
+            })?;
         let mut listing = Listing { items, revision, continue_token: String::new(), remaining };
         if more && let Some(last) = listing.items.last() {
             let last =
@@ -100,11 +101,11 @@ impl Storage {
     }
 
     /// A page of a list without selectors, and how many objects follow it, if any do.
-    fn counted(&self, page: Range) -> Result<(Selected, Option<usize>), etcd::Error> {
+    fn counted(&self, page: Range) -> Result<(SelectResponse, Option<usize>), etcd::Error> {
         let found = self.store.range(&page)?;
         let revision = if page.revision > 0 { page.revision } else { found.revision };
         let remaining = found.more.then(|| found.count - found.kvs.len());
-        Ok((Selected { revision, kvs: found.kvs, more: found.more }, remaining))
+        Ok((SelectResponse { revision, kvs: found.kvs, more: found.more }, remaining))
     }
 
     /// Waits until the store has reached the client's resourceVersion.

@@ -368,7 +368,7 @@ pub fn encode_after(
         // For some kinds, the decoded value has fields that are not stored.
         let replaced = replaced.filter(|_| strategy::of(resource).complete.is_none());
         let earlier = replaced.and_then(|(kv, value)| {
-            Some(protobuf::Earlier { value, message: frames::stored_message(resource, kv)? })
+            Some(protobuf::EarlierMessage { value, message: frames::stored_message(resource, kv)? })
         });
         return crate::store_format::codec::encode_after(at.object, &stored, &resource.kind, object, earlier)
             .map_err(broken);

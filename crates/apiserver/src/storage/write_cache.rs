@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use apimachinery::{codec::json, managed_fields::Configured};
+use apimachinery::{codec::json, managed_fields::ConfigurationFields};
 use tree::Value;
 
 /// Reusable results of recent writes. They pass from each revision to the next, and expire with the object
 /// that `Storage::note_written` caches. They stay valid whatever happens to the object, so they save work but
 /// never change a response.
 ///
-/// Only built-in kinds have them (`uses_write_cache`): [`Configured`] is valid for one schema, and a CRD's
+/// Only built-in kinds have them (`uses_write_cache`): [`ConfigurationFields`] is valid for one schema, and a CRD's
 /// schema can change.
 #[derive(Clone, Default)]
 pub struct WriteCache {
@@ -41,7 +41,7 @@ pub struct CachedWarnings {
 #[derive(Default)]
 pub struct LastApply {
     pub text: json::Parts,
-    pub fields: Option<Configured>,
+    pub fields: Option<ConfigurationFields>,
     /// The pod spec after defaulting; null if there was none.
     pub defaulted: Value,
 }

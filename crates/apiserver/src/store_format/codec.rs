@@ -2,8 +2,8 @@
 
 use apimachinery::{
     codec::{
-        json, normal,
-        protobuf::{self, Earlier, Head, Layout, Transcoded},
+        json, normal_form,
+        protobuf::{self, EarlierMessage, Head, Layout, TranscodedMessage},
     },
     schema::TypeId,
 };
@@ -36,7 +36,7 @@ pub fn encode_after(
     api_version: &str,
     kind: &str,
     object: &Value,
-    earlier: Option<Earlier<'_>>,
+    earlier: Option<EarlierMessage<'_>>,
 ) -> Result<Bytes, String> {
     let bytes = protobuf::encode_enveloped(api::schema(), ty, api_version, kind, object, earlier);
     Ok(bytes.map_err(|e| e.to_string())?.into())
@@ -47,7 +47,7 @@ pub fn transcode(
     ty: TypeId,
     head: &Head<'_>,
     raw: &[u8],
-    earlier: Option<Transcoded<'_>>,
+    earlier: Option<TranscodedMessage<'_>>,
     out: &mut Vec<u8>,
 ) -> Result<Layout, String> {
     let (schema, start) = (api::schema(), out.len());
@@ -69,7 +69,7 @@ pub fn write_json(ty: TypeId, object: &Value, out: &mut Vec<u8>) {
 
 /// Restores the normal form of a value that was modified directly.
 pub fn normalize(ty: TypeId, object: &mut Value) -> Result<(), String> {
-    normal::normalize(api::schema(), ty, object).map_err(|e| e.to_string())
+    normal_form::normalize(api::schema(), ty, object).map_err(|e| e.to_string())
 }
 
 /// Sets `kind` and `apiVersion`.

@@ -21,7 +21,7 @@ use std::{
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use client::{Issued, Plugin};
+use client::{ExecCredentials, Plugin};
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use tokio::time::Instant;
@@ -88,9 +88,9 @@ struct Peer {
 
 impl Peer {
     /// The credential that its exec plugin has issued, if it has one.
-    async fn issued(&self) -> Result<Option<Arc<Issued>>, String> {
+    async fn issued(&self) -> Result<Option<Arc<ExecCredentials>>, String> {
         let Some(plugin) = &self.plugin else { return Ok(None) };
-        let issued = plugin.issued().await.map_err(|e| crate::response::with_causes(&e))?;
+        let issued = plugin.credentials().await.map_err(|e| crate::response::with_causes(&e))?;
         match issued.identity() {
             Some(_) => {
                 Err("an exec plugin for admission webhooks may return a token, but not a certificate"
@@ -228,7 +228,7 @@ impl Client {
         };
         let name = if is_url { "" } else { host.as_str() };
         let plugin = credential.and_then(|one| one.access.plugin.as_ref()).map(|plugin| {
-            plugin.towards(json!({
+            plugin.for_cluster(json!({
                 "server": format!("https://{}", key.0),
                 "tls-server-name": name,
                 "certificate-authority-data": STANDARD.encode(&key.1),
@@ -282,7 +282,7 @@ impl Client {
             let path_and_query = moved.as_deref().unwrap_or(path_and_query);
             let answer = match self.ask(target, path_and_query, content.clone(), largest).await {
                 Err(CallError::Before(why))
-                    if http_plumbing::client::is_turned_away(&why) && retries.next().is_some() =>
+                    if http_plumbing::client::is_refused(&why) && retries.next().is_some() =>
                 {
                     continue;
                 }
@@ -343,7 +343,7 @@ impl Client {
             }
         };
         if let Some(issued) = &issued {
-            issued.answered(answer.status());
+            issued.record_status(answer.status());
         }
         response_body::read_response(answer, largest).await.map_err(CallError::Within)
     }

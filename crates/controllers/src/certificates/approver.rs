@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use client::{Client, Key, Store, WorkQueue};
-use kinds::certificates::signers::{Asked, KUBELET_CLIENT, fault};
+use kinds::certificates::signers::{KUBELET_CLIENT, ParsedCsr, rejection_reason};
 
 use super::{QUEUE, WORKERS, has, is_issued};
 use crate::context::{Context, enqueue_unless_deleted, name};
@@ -40,9 +40,10 @@ fn plan(request: &CertificateSigningRequest) -> Result<&'static [ApprovalRule], 
     if settled || request.spec.signer_name != KUBELET_CLIENT {
         return Ok(&[]);
     }
-    let asked = Asked::parse(&request.spec.request.0)
+    let asked = ParsedCsr::parse(&request.spec.request.0)
         .map_err(|error| format!("unable to parse csr {:?}: {error}", name(request)))?;
-    if fault(KUBELET_CLIENT, &asked, request.spec.usages.as_deref().unwrap_or_default()).is_some() {
+    if rejection_reason(KUBELET_CLIENT, &asked, request.spec.usages.as_deref().unwrap_or_default()).is_some()
+    {
         return Ok(&[]);
     }
     let for_itself = request.spec.username.as_deref() == Some(asked.common_name());

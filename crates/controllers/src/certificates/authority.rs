@@ -4,7 +4,7 @@
 use apimachinery::time::format;
 use jiff::Timestamp;
 use kinds::certificates::pem;
-use kinds::certificates::signers::{ATTRIBUTES, Asked};
+use kinds::certificates::signers::{ATTRIBUTES, ParsedCsr};
 use kinds::private_key::{Algorithm, PrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use yasna::models::{ObjectIdentifier, TaggedDerValue};
@@ -111,7 +111,7 @@ impl Authority {
     }
 
     /// Issues the certificate for a CSR, in PEM.
-    pub(super) fn sign(&self, asked: &Asked, terms: &SigningOptions<'_>) -> Result<String, Error> {
+    pub(super) fn sign(&self, asked: &ParsedCsr, terms: &SigningOptions<'_>) -> Result<String, Error> {
         let now = terms.now.as_second();
         let from = now - BACKDATE;
         let ends = if terms.seconds < SHORT_LIFETIME { now + terms.seconds } else { from + terms.seconds };
@@ -160,7 +160,12 @@ impl Authority {
         Ok(pem::encode("CERTIFICATE", &certificate))
     }
 
-    fn extensions(&self, asked: &Asked, usages: &[String], subject: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    fn extensions(
+        &self,
+        asked: &ParsedCsr,
+        usages: &[String],
+        subject: &[u8],
+    ) -> Result<Vec<Vec<u8>>, Error> {
         let known = |usage: &&String| {
             USAGES.iter().any(|(name, _)| name == usage) || PURPOSES.iter().any(|(name, _)| name == usage)
         };
@@ -296,7 +301,8 @@ mod tests {
     }
 
     fn sign(authority: &Authority, usages: &[String], seconds: i64, now: i64) -> Result<Vec<u8>, String> {
-        let jane = Asked::parse(include_bytes!("../../../kinds/src/certificates/testdata/jane.csr")).unwrap();
+        let jane =
+            ParsedCsr::parse(include_bytes!("../../../kinds/src/certificates/testdata/jane.csr")).unwrap();
         let now = Timestamp::from_second(now).unwrap();
         let terms = SigningOptions { usages, seconds, now, serial: [0x9f; 16] };
         let text = authority.sign(&jane, &terms).map_err(|error| error.to_string())?;

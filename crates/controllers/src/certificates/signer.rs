@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::ByteString;
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use client::{Client, Key, Store, WorkQueue};
-use kinds::certificates::signers::{Asked, CLIENT, KUBELET_CLIENT, LEGACY, SERVING, fault};
+use kinds::certificates::signers::{CLIENT, KUBELET_CLIENT, LEGACY, ParsedCsr, SERVING, rejection_reason};
 
 use super::authority::{self, Authority, SigningOptions};
 use super::{QUEUE, WORKERS, conditions, has, is_issued};
@@ -156,7 +156,7 @@ enum Plan {
     Leave,
     /// It can never be signed.
     Fail(String),
-    Sign(Asked),
+    Sign(ParsedCsr),
 }
 
 fn plan(request: &CertificateSigningRequest) -> Result<Plan, String> {
@@ -165,10 +165,10 @@ fn plan(request: &CertificateSigningRequest) -> Result<Plan, String> {
     if is_issued(request) || failed || !has(request, "Approved") || has(request, "Denied") {
         return Ok(Plan::Leave);
     }
-    let asked = Asked::parse(&request.spec.request.0)
+    let asked = ParsedCsr::parse(&request.spec.request.0)
         .map_err(|error| format!("unable to parse csr {:?}: {error}", name(request)))?;
     let usages = request.spec.usages.as_deref().unwrap_or_default();
-    Ok(match fault(&request.spec.signer_name, &asked, usages) {
+    Ok(match rejection_reason(&request.spec.signer_name, &asked, usages) {
         Some(fault) => Plan::Fail(fault),
         None => Plan::Sign(asked),
     })
@@ -220,7 +220,7 @@ impl Controller {
     fn sign(
         &self,
         signer: &Signer,
-        asked: &Asked,
+        asked: &ParsedCsr,
         request: &CertificateSigningRequest,
     ) -> Result<String, String> {
         let mut serial = [0; 16];

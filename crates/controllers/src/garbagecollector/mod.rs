@@ -11,7 +11,7 @@ use std::time::Duration;
 use api::core::v1::ObjectReference;
 use api::meta::v1::{DeleteOptions, ObjectMeta, OwnerReference, Preconditions};
 use client::{
-    ApiResource, Client, Discovered, Event, EventType, Gvr, Kind as _, Patch, Recorder, SharedInformers,
+    ApiResource, Client, DiscoveryResult, Event, EventType, Gvr, Kind as _, Patch, Recorder, SharedInformers,
     WorkQueue,
 };
 use tokio::time::Instant;
@@ -142,7 +142,7 @@ impl Controller {
 
     /// Runs discovery, and watches the resources that support list, watch and delete.
     async fn follow(self: &Arc<Self>, informers: &SharedInformers, context: &Context) {
-        let Discovered { resources, failed } = loop {
+        let DiscoveryResult { resources, failed } = loop {
             match self.client.discover_all().await {
                 Ok(found) => break found,
                 Err(error) => {

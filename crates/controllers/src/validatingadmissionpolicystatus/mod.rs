@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use client::{Client, Key, Patch, Store, WorkQueue, key_of};
-use kinds::admissionregistration::type_checking::{Described, Elsewhere, elsewhere, warnings};
+use kinds::admissionregistration::type_checking::{
+    ExternalGroupVersion, ExternalSchemas, external_group_versions, warnings,
+};
 use tree::{Value, json};
 
 use crate::Result;
@@ -40,7 +42,7 @@ fn is_new(policy: &ValidatingAdmissionPolicy) -> bool {
 }
 
 /// The status to apply to a policy.
-fn plan(policy: &Value, others: &Elsewhere) -> Value {
+fn plan(policy: &Value, others: &ExternalSchemas) -> Value {
     let found = warnings(policy, others);
     let found: tree::List =
         found.iter().map(|one| json!({"fieldRef": one.field_ref, "warning": one.warning})).collect();
@@ -60,8 +62,8 @@ impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(policy) = self.policies.get_key(&key).filter(|policy| is_new(policy)) else { return Ok(()) };
         let Ok(policy) = tree::to_value(&*policy) else { return Ok(()) };
-        let mut others = Elsewhere::new();
-        for (group, version) in elsewhere(&policy) {
+        let mut others = ExternalSchemas::new();
+        for (group, version) in external_group_versions(&policy) {
             // Skip groups that are not served or are unavailable. That is not an error in the policy.
             match self.described(&group, &version).await {
                 Ok(described) => drop(others.insert((group, version), described)),
@@ -80,10 +82,10 @@ impl Controller {
         }
     }
 
-    async fn described(&self, group: &str, version: &str) -> client::Result<Described> {
+    async fn described(&self, group: &str, version: &str) -> client::Result<ExternalGroupVersion> {
         let resources: Value = self.client.get_under(&["apis", group, version], &[]).await?;
         let document = self.client.get_under(&["openapi", "v3", "apis", group, version], &[]).await?;
-        Ok(Described::new(&resources, document))
+        Ok(ExternalGroupVersion::new(&resources, document))
     }
 }
 

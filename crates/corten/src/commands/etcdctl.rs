@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use etcd::ctl;
+use etcd_cli::ctl;
 use tokio::sync::mpsc;
 
 /// The raw arguments, which the client parses as upstream's does.
@@ -28,7 +28,7 @@ fn own(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 pub fn run() -> Result<ExitCode> {
     let arguments = own(std::env::args_os());
     if std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2") {
-        return Ok(etcd::v2::ctl::run(["etcdctl".into()].into_iter().chain(arguments)));
+        return Ok(etcd_cli::ctl_v2::run(["etcdctl".into()].into_iter().chain(arguments)));
     }
     let world = ctl::World {
         variables: std::env::vars_os()

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-pub use etcd::utl::Flags;
+pub use etcd_cli::utl::Flags;
 
 pub fn run(flags: Flags) -> anyhow::Result<ExitCode> {
-    Ok(etcd::utl::run(flags))
+    Ok(etcd_cli::utl::run(flags))
 }

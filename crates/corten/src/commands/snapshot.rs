@@ -93,7 +93,7 @@ fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
             Some(etcd) => etcd,
             None => Client::at(format!("unix://{}", directory.etcd_socket().display()))?,
         };
-        etcd::ctl::save_snapshot(&client, file).await.map_err(anyhow::Error::msg)
+        etcd_cli::ctl::save_snapshot(&client, file).await.map_err(anyhow::Error::msg)
     });
     saved.context("requesting a snapshot from the cluster")
 }

@@ -135,7 +135,7 @@ impl LeaderElectionFlags {
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
         let identity =
-            format!("{}_{}", host.to_string_lossy(), ::apiserver::registry::meta::uid(&*world.entropy));
+            format!("{}_{}", host.to_string_lossy(), ::apiserver::meta::uid(&*world.entropy));
         let name = self.leader_elect_resource_name.as_deref().unwrap_or(name);
         let config = LeaderConfig {
             lease_duration: self.leader_elect_lease_duration,
@@ -143,7 +143,7 @@ impl LeaderElectionFlags {
             retry_period: self.leader_elect_retry_period,
             ..LeaderConfig::new(&self.leader_elect_resource_namespace, name, &identity)
         };
-        if let Some(fault) = config.fault() {
+        if let Some(fault) = config.validation_error() {
             bail!("--leader-elect-*: {fault}");
         }
         // Not tied to `shutdown`: it ends with the elector, so that the last event is still sent.

@@ -121,12 +121,13 @@ mod tests {
     async fn what_a_client_of_tls_1_2_gets() {
         let suite = async |flag: &str| {
             let server = serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap();
-            let client = rustls::ClientConfig::builder_with_provider(tls::provider())
-                .with_protocol_versions(&[&rustls::version::TLS12])
-                .unwrap()
-                .dangerous()
-                .with_custom_certificate_verifier(tls::any_server())
-                .with_no_client_auth();
+            let client =
+                rustls::ClientConfig::builder_with_provider(apiserver::connection::trust::provider())
+                    .with_protocol_versions(&[&rustls::version::TLS12])
+                    .unwrap()
+                    .dangerous()
+                    .with_custom_certificate_verifier(apiserver::connection::trust::insecure_verifier())
+                    .with_no_client_auth();
             let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
             let name = rustls::pki_types::ServerName::try_from("localhost").unwrap();
             let (near, far) = tokio::io::duplex(64 << 10);

@@ -1,7 +1,7 @@
 //! Decodes the components' configuration files, and rejects unsupported fields.
 
 use anyhow::{Context, Result, bail};
-use apiserver::server::features::Gates;
+use apiserver::feature_gates::Gates;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;

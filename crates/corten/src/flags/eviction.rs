@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use kubelet::config::{Eviction, Statements};
+use kubelet::config::{Eviction, SignalValues};
 use serde::{Deserialize, Serialize};
 
 use super::duration;
@@ -36,8 +36,8 @@ pub struct EvictionFlags {
 }
 
 /// Parses a list such as `a<1,b<2`, where `between` is `<`.
-fn statements(text: &str, between: char) -> Result<Statements, String> {
-    let mut out = Statements::new();
+fn statements(text: &str, between: char) -> Result<SignalValues, String> {
+    let mut out = SignalValues::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (signal, value) =
             part.split_once(between).ok_or_else(|| format!("{part:?}: expected SIGNAL{between}VALUE"))?;

@@ -2,7 +2,7 @@
 //! accept the same gates.
 
 use anyhow::{Context, Result};
-use apiserver::server::features::Gates;
+use apiserver::feature_gates::Gates;
 use clap::Args;
 
 use super::unsupported::warn_of_ignored_gates;

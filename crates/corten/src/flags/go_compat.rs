@@ -6,7 +6,7 @@ use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use apiserver::server::features::boolean;
+use apiserver::feature_gates::parse_bool;
 use clap::{Arg, ArgAction, Command};
 
 /// Flags for which an empty value differs from omitting the flag, although clap knows no default for them.
@@ -38,7 +38,7 @@ pub fn with_go_booleans(flag: Arg) -> Arg {
 }
 
 fn truth(text: &str) -> Result<bool, &'static str> {
-    boolean(text).ok_or("expected true or false")
+    parse_bool(text).ok_or("expected true or false")
 }
 
 /// What an empty value does in Go.

@@ -1,7 +1,7 @@
 //! Parses TLS versions and cipher suites by their Go names, as the components' flags use them.
 
 use anyhow::{Result, bail};
-use apiserver::server::tls::Agreement;
+use apiserver::server::tls::HandshakeOptions;
 use rustls::CipherSuite;
 
 use super::warnings::warn;
@@ -39,8 +39,8 @@ pub struct HandshakeFlags {
 
 impl HandshakeFlags {
     /// The permitted TLS versions and cipher suites.
-    pub fn agreement(&self) -> Result<Agreement> {
-        Ok(Agreement {
+    pub fn agreement(&self) -> Result<HandshakeOptions> {
+        Ok(HandshakeOptions {
             only_tls13: only_tls13("--tls-min-version", &self.tls_min_version)?,
             suites: suites("--tls-cipher-suites", &self.tls_cipher_suites)?,
         })

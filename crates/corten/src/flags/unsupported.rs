@@ -5,7 +5,7 @@
 use std::marker::PhantomData;
 
 use apimachinery::time::parse_duration;
-use apiserver::server::features::{Gates, boolean};
+use apiserver::feature_gates::{Gates, parse_bool};
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind};
 
 use super::warnings::warn;
@@ -39,7 +39,7 @@ pub enum ValueType {
 impl ValueType {
     fn check(self, text: &str) -> Result<String, &'static str> {
         match self {
-            Bool if boolean(text).is_none() => Err("expected true or false"),
+            Bool if parse_bool(text).is_none() => Err("expected true or false"),
             Integer if text.parse::<i64>().is_err() => Err("expected an integer"),
             Number if text.parse::<f64>().is_err() => Err("expected a number"),
             Duration if parse_duration(text).is_err() => Err("expected a duration, such as 1m30s"),
@@ -202,7 +202,7 @@ impl<T: Table> clap::FromArgMatches for UnsupportedFlags<T> {
 
 /// `true` and `false` in `values` match every spelling that Go accepts for them.
 fn is_among(values: &[&str], given: &str) -> bool {
-    let truth = boolean(given).map(|truth| if truth { "true" } else { "false" });
+    let truth = parse_bool(given).map(|truth| if truth { "true" } else { "false" });
     values.iter().any(|value| *value == given || Some(*value) == truth)
 }
 

@@ -20,7 +20,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::{ApiResource, Client, Discovered};
+use client::{ApiResource, Client, DiscoveryResult};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -162,7 +162,7 @@ impl Controller {
     async fn scan(&mut self) -> (Entries, Option<Problem>) {
         let mut watch = self.watch.take().map_or_else(|| FolderWatch::open(&self.folder), Ok);
         let folder = self.folder.clone();
-        let (entries, watch) = linux::aside(move || {
+        let (entries, watch) = linux::run_blocking(move || {
             let entries = match &mut watch {
                 Ok(watch) => watch.scan(),
                 Err(_) => folder::scan(&folder, &mut |_| ()),
@@ -218,7 +218,7 @@ impl Controller {
     }
 
     /// Applies Namespaces and CRDs, and returns the API discovery that results.
-    async fn apply_definitions(&mut self, entries: &Entries) -> client::Result<Discovered> {
+    async fn apply_definitions(&mut self, entries: &Entries) -> client::Result<DiscoveryResult> {
         let mut served = self.client.discover_all().await?;
         let mut expected = Vec::new();
         for item in plan::items(entries, &served.resources, &self.record) {
@@ -234,7 +234,7 @@ impl Controller {
             }
         }
         let begin = Instant::now();
-        let serves = |served: &Discovered, [group, version, kind]: &[tree::Value; 3]| {
+        let serves = |served: &DiscoveryResult, [group, version, kind]: &[tree::Value; 3]| {
             let is_it =
                 |r: &ApiResource| *group == *r.gvr.group && *version == *r.gvr.version && *kind == *r.kind;
             served.resources.iter().any(is_it)
@@ -288,7 +288,7 @@ impl Controller {
         failure
     }
 
-    async fn delete(&mut self, served: &Discovered, id: &ObjectId, report: &mut Report) {
+    async fn delete(&mut self, served: &DiscoveryResult, id: &ObjectId, report: &mut Report) {
         let Some(origin) = self.record.get(id) else { return };
         match requests::delete(&self.client, served, id, origin).await {
             Ok(()) => {

@@ -1,7 +1,7 @@
 //! Applies and deletes single objects.
 
 use apimachinery::percent;
-use client::{ApiResource, Client, Discovered, Gvr};
+use client::{ApiResource, Client, DiscoveryResult, Gvr};
 use http::{Request, StatusCode, header};
 use http_body_util::BodyExt as _;
 use tree::Value;
@@ -101,7 +101,7 @@ fn path(gvr: &Gvr, id: &ObjectId) -> Result<String, Failure> {
 /// Deletes an object if it is still the one that was applied.
 pub async fn delete(
     client: &Client,
-    served: &Discovered,
+    served: &DiscoveryResult,
     id: &ObjectId,
     origin: &Origin,
 ) -> Result<(), Failure> {

@@ -118,7 +118,7 @@ fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: 
     match state {
         State::Here(store) => save(store, &path)?,
         State::Elsewhere(etcd) => {
-            let saved = tokio::runtime::Handle::current().block_on(etcd::ctl::save_snapshot(etcd, &path));
+            let saved = tokio::runtime::Handle::current().block_on(etcd_cli::ctl::save_snapshot(etcd, &path));
             saved.map_err(anyhow::Error::msg)?;
         }
     }

@@ -167,7 +167,7 @@ async fn warn(
         if file.exists() {
             continue;
         }
-        match client.create_unread(&event(source, object, message, Time(clock.now()))).await {
+        match client.create_without_response(&event(source, object, message, Time(clock.now()))).await {
             Err(error) if error.is_namespace_terminating() => return Ok(()),
             Err(error) if !error.is_already_exists() => return Err(error),
             // Without the file, the event's name still prevents a second one while the first exists.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kubelet::CgroupTree;
 use kubelet::config::{CgroupDriver, GracefulShutdown};
-use kubelet::pod::cgroups::Tree;
 use linux::cgroup::{Cgroups, Version};
 
 use crate::cluster::directory::Settings;
@@ -32,7 +32,7 @@ fn cgroup_root(settings: &Settings) -> String {
 
 /// `/corten-ID`, or `/corten_ID.slice`.
 fn root_group(settings: &Settings, driver: CgroupDriver) -> String {
-    Tree::new(&cgroup_root(settings), driver).root()
+    CgroupTree::new(&cgroup_root(settings), driver).root()
 }
 
 fn logind_drop_in(settings: &Settings) -> PathBuf {

@@ -90,7 +90,8 @@ fn check_reserved(config: &kubelet::Config) -> Result<()> {
     }
     let memory = i64::try_from(linux::sysinfo::memory()?.total)?;
     let cpus = i64::try_from(linux::sysinfo::cpu_count())?;
-    for (name, capacity) in [("cpu", cpus), ("memory", memory - config.eviction.held(Signal::Memory, memory))]
+    for (name, capacity) in
+        [("cpu", cpus), ("memory", memory - config.eviction.hard_threshold(Signal::Memory, memory))]
     {
         if let Some(text) = config.reserved.get(name)
             && Quantity::parse(text).is_ok_and(|amount| amount.value() > capacity)

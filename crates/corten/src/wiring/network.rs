@@ -67,7 +67,7 @@ fn pending(results: &Results) -> Vec<Part> {
 
 /// Adds the firewall rules for pod traffic, and maintains them in the background.
 pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
-    let passage = firewall::keep(firewall_config(directory, settings.ranges), status(directory)).await;
+    let passage = firewall::reconcile(firewall_config(directory, settings.ranges), status(directory)).await;
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
 }
 

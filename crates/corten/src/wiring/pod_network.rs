@@ -67,13 +67,13 @@ impl PodNetwork {
     async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
-        let tell = |laid: cni::Laid| {
+        let tell = |laid: cni::BridgeState| {
             self.sandboxes.cut_off(laid.cut_off);
             gateway.send_replace(laid.gateways.first().copied());
         };
         let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
-        cni::keep(config, &self.settings.node_name, &nodes, &self.status, tell)
+        cni::reconcile_bridge(config, &self.settings.node_name, &nodes, &self.status, tell)
             .await
             .context("creating the pod bridge")
     }
@@ -87,7 +87,7 @@ impl PodNetwork {
     /// if the Node cannot be read.
     async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<dns::Server> {
         let file = self.dns_memory()?;
-        let server = self.dns(dns::Memory::read(&file)?.addresses.pop()?.ip(), custom).await;
+        let server = self.dns(dns::Checkpoint::read(&file)?.addresses.pop()?.ip(), custom).await;
         // Those pods are gone, and new ones must not get stale records.
         server.inspect_err(|_| drop(std::fs::remove_file(file))).ok()
     }
@@ -126,7 +126,7 @@ impl PodNetwork {
         let path = self.settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into());
         config.resolv_conf = Some(dns::ResolvConf { path, own });
         config.reverse = [ranges.pods, ranges.services].into_iter().filter_map(prefix).collect();
-        config.memory = self.dns_memory();
+        config.checkpoint = self.dns_memory();
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.
@@ -138,10 +138,10 @@ impl PodNetwork {
     /// run other software are routed to the server on the control plane's machine.
     async fn announce(&self, address: SocketAddr) {
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
-        self.services.stand_in(slice.clone());
+        self.services.override_slice(slice.clone());
         if let Some(admin) = &self.admin {
             self.retry(|| dns_objects::publish(admin, &service, &slice)).await;
-            self.services.stand_in_applied().await;
+            self.services.override_applied().await;
         }
         self.status.report(Part::Dns, None);
     }

@@ -158,7 +158,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
     if ca.is_empty() {
         return Err(fail("--ca-file is required for https endpoints".into()));
     }
-    let verifier = tls::believing(certificates(ca)?);
+    let verifier = tls::server_verifier(certificates(ca)?);
     let provider = Arc::new(tls::provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder
@@ -170,7 +170,7 @@ fn connector([ca, cert, key]: [&str; 3]) -> Result<TlsConnector, Failure> {
     } else {
         let key =
             PrivateKeyDer::from_pem_file(key).map_err(|error| fail(format!("reading {key}: {error}")))?;
-        let shown = tls::showing(certificates(cert)?, &key);
+        let shown = tls::cert_resolver(certificates(cert)?, &key);
         builder.with_client_cert_resolver(shown.map_err(|error| fail(format!("using {cert}: {error}")))?)
     };
     Ok(Arc::new(config).into())

@@ -30,6 +30,7 @@ pub(super) enum Command {
     },
     /// Print the KV history hash of a given file
     Hashkv {
+        /// The snapshot file
         #[arg(value_name = "filename")]
         file: PathBuf,
         /// Maximum revision to hash (default: latest revision)
@@ -62,6 +63,7 @@ pub(super) enum Command {
     },
     /// Generate the autocompletion script for the specified shell
     Completion {
+        /// The shell
         #[arg(value_name = "bash|zsh|fish")]
         shell: String,
     },
@@ -73,6 +75,7 @@ pub(super) enum Command {
 pub(super) enum Snapshot {
     /// Get backend snapshot status of a given file
     Status {
+        /// The snapshot file
         #[arg(value_name = "filename")]
         files: Vec<PathBuf>,
     },
@@ -80,8 +83,10 @@ pub(super) enum Snapshot {
     Restore(Restore),
     /// Save a snapshot of a data directory not in use; Corten and upstream etcd can both restore it
     Save {
+        /// A data directory not in use by etcd
         #[arg(long)]
         data_dir: PathBuf,
+        /// The snapshot file to write
         #[arg(value_name = "filename")]
         file: PathBuf,
     },

@@ -41,13 +41,14 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::tls("setting up TLS", error))?;
-        let verifier = if self.skip_verify { unverified() } else { tls::believing(self.authorities()?) };
+        let verifier =
+            if self.skip_verify { unverified() } else { tls::server_verifier(self.authorities()?) };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&read(key)?)
                     .map_err(|error| Error::tls(format!("reading {}", key.display()), error))?;
-                let shown = tls::showing(certificates(cert)?, &key)
+                let shown = tls::cert_resolver(certificates(cert)?, &key)
                     .map_err(|error| Error::tls(format!("using {}", cert.display()), error))?;
                 builder.with_client_cert_resolver(shown)
             }
@@ -74,7 +75,7 @@ impl Tls {
     pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.ca {
             Some(ca) => certificates(ca),
-            None => Ok(tls::machines_authorities()),
+            None => Ok(tls::system_roots()),
         }
     }
 }
@@ -95,5 +96,5 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 /// A verifier that accepts any server certificate, for users who ask for that.
 pub fn unverified() -> Arc<dyn ServerCertVerifier> {
     let algorithms = tls::algorithms();
-    Arc::new(tls::AnyServer { algorithms })
+    Arc::new(tls::InsecureServerVerifier { algorithms })
 }

@@ -355,7 +355,7 @@ impl Log {
             // The file may not exist, and does no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
             // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
-            if linux::disk::no_descriptor(&error) {
+            if linux::disk::is_out_of_descriptors(&error) {
                 tracing::error!(%error, "creating a log segment");
                 return AppendError::NoSpace;
             }

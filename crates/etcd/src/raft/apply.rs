@@ -295,7 +295,7 @@ impl Replica {
             if no_space(&error) {
                 self.log.spares.remove_all(&*self.disk);
                 AppendError::NoSpace
-            } else if linux::disk::no_descriptor(&error) {
+            } else if linux::disk::is_out_of_descriptors(&error) {
                 // Any client can exhaust the file descriptors by connecting, and the condition is temporary.
                 tracing::error!(%error, "{doing}");
                 AppendError::NoSpace

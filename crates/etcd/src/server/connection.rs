@@ -20,7 +20,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::Server;
 use super::grpc::Body;
 use super::pings::PingCoalescer;
-use http_plumbing::server::{Begun, Pool, Turns, Wire};
+use http_plumbing::server::{CoalescingStream, ConnectionTask, Pool, StreamExecutor};
 
 /// The timeout for a TLS handshake, and for the headers of an HTTP/1.1 request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -192,7 +192,7 @@ async fn drive<F: ResponseFuture>(
     peer: Peer,
     shutdown: CancellationToken,
 ) {
-    let (wire, begun) = (Wire::new(PingCoalescer::new(stream)), Begun::default());
+    let (wire, begun) = (CoalescingStream::new(PingCoalescer::new(stream)), StreamExecutor::default());
     let mut builder = auto::Builder::new(begun.clone());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);
     builder
@@ -212,7 +212,7 @@ async fn drive<F: ResponseFuture>(
         async { Ok::<_, std::convert::Infallible>(answer.await) }
     });
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
-    let ended = Turns::new(connection, wire, begun)
+    let ended = ConnectionTask::new(connection, wire, begun)
         .until(shutdown.cancelled(), |connection| connection.graceful_shutdown())
         .await;
     if let Err(error) = ended {

@@ -2,7 +2,7 @@
 
 use api::Read;
 use api::core::v1::Pod;
-use apimachinery::codec::normal::normalize;
+use apimachinery::codec::normal_form::normalize;
 use apimachinery::field::{self, ErrorList, Path};
 use kinds::pod::references::references;
 use tree::{Value, json};

@@ -16,9 +16,9 @@ use crate::config::{Authorization, Config};
 
 /// How long review results are cached: upstream's `cacheTTL` settings.
 const LIFETIMES: Lifetimes = Lifetimes {
-    somebody: Duration::from_secs(120),
+    authenticated: Duration::from_secs(120),
     // Invalid tokens are not cached, so that they cannot evict valid ones.
-    nobody: Duration::ZERO,
+    unauthenticated: Duration::ZERO,
     allowed: Duration::from_secs(300),
     denied: Duration::from_secs(30),
 };

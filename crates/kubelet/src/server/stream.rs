@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use streaming::{Upgraded, remote_command, remote_command::Streams, splice, tunnel, websocket};
+use streaming::{SpdyConnection, remote_command, remote_command::Streams, splice, tunnel, websocket};
 use tokio::net::TcpStream;
 
 use super::{Body, ServerState, full, query, text};
@@ -193,7 +193,7 @@ async fn command(
 }
 
 /// A SPDY connection to the runtime.
-async fn dial_spdy(address: &str) -> Result<Upgraded<TokioIo<hyper::upgrade::Upgraded>>, Status> {
+async fn dial_spdy(address: &str) -> Result<SpdyConnection<TokioIo<hyper::upgrade::Upgraded>>, Status> {
     let mut headers = HeaderMap::new();
     spdy_headers(&mut headers, remote_command::PROTOCOLS);
     let failed =
@@ -208,7 +208,7 @@ async fn dial_spdy(address: &str) -> Result<Upgraded<TokioIo<hyper::upgrade::Upg
     let protocol = protocol.map(str::to_owned);
     let io = hyper::upgrade::on(answer).await;
     let io = io.map_err(|e| Status::internal(format_args!("unable to upgrade connection: {e}")))?;
-    Ok(Upgraded { io: TokioIo::new(io), protocol })
+    Ok(SpdyConnection { io: TokioIo::new(io), protocol })
 }
 
 fn spdy_headers<'a>(headers: &mut HeaderMap, protocols: impl IntoIterator<Item = &'a str>) {

@@ -14,7 +14,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use tls::{Agreement, AnyClient};
+use tls::{AnyClientVerifier, HandshakeOptions};
 
 use crate::config::Config;
 
@@ -30,7 +30,7 @@ pub struct Tls {
     cert: PathBuf,
     key: PathBuf,
     ca: Option<PathBuf>,
-    agreement: Agreement,
+    agreement: HandshakeOptions,
     current: Mutex<(Vec<Option<SystemTime>>, TlsState)>,
 }
 
@@ -98,7 +98,12 @@ fn stamps(cert: &Path, key: &Path, ca: Option<&Path>) -> Vec<Option<SystemTime>>
     [Some(cert), Some(key), ca].into_iter().flatten().map(modified).collect()
 }
 
-fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Result<TlsState, TlsError> {
+fn load(
+    cert: &Path,
+    key: &Path,
+    ca: Option<&Path>,
+    agreement: &HandshakeOptions,
+) -> Result<TlsState, TlsError> {
     let fail = |path: &Path, reason: String| TlsError { path: path.display().to_string(), reason };
     let read = |path: &Path| -> Result<Vec<CertificateDer<'static>>, TlsError> {
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| fail(path, e.to_string()))
@@ -108,14 +113,14 @@ fn load(cert: &Path, key: &Path, ca: Option<&Path>, agreement: &Agreement) -> Re
     let (builder, clients) = match ca {
         None => (builder.with_no_client_auth(), None),
         Some(path) => {
-            let verifier = tls::admitting(read(path)?, Vec::new()).map_err(|e| fail(path, e))?;
+            let verifier = tls::client_verifier(read(path)?, Vec::new()).map_err(|e| fail(path, e))?;
             let named = verifier.root_hint_subjects().to_vec();
-            let any = AnyClient { named, algorithms };
+            let any = AnyClientVerifier { named, algorithms };
             (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
     let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
-    let shown = tls::showing(read(cert)?, &private).map_err(|e| fail(cert, e))?;
+    let shown = tls::cert_resolver(read(cert)?, &private).map_err(|e| fail(cert, e))?;
     let mut config = builder.with_cert_resolver(shown);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the client's original certificate, even long after it expired.
@@ -186,7 +191,7 @@ mod tests {
         let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
         std::fs::write(&cert, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-        let server = load(&cert, &key, None, &Agreement::default()).unwrap().config;
+        let server = load(&cert, &key, None, &HandshakeOptions::default()).unwrap().config;
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());

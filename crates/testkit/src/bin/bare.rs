@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use apiserver::connection::trust;
 use apiserver::server::tls;
 use bytes::Bytes;
 use clap::Parser;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use http_plumbing::server::{Begun, ReadAhead, Turns, Wire};
+use http_plumbing::server::{CoalescingStream, ConnectionTask, ReadAhead, StreamExecutor};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use rustls::ServerConfig;
@@ -77,8 +78,8 @@ async fn main() -> Result<()> {
 fn server_config(pki: &Path) -> Result<Arc<ServerConfig>> {
     let chain = vec![CertificateDer::from_pem_file(pki.join("apiserver.crt"))?];
     let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key"))?;
-    let shown = SingleCertAndKey::from(CertifiedKey::from_der(chain, key, &tls::provider())?);
-    Ok(tls::server_config(Arc::new(shown), &tls::Agreement::default())?)
+    let shown = SingleCertAndKey::from(CertifiedKey::from_der(chain, key, &trust::provider())?);
+    Ok(tls::server_config(Arc::new(shown), &tls::HandshakeOptions::default())?)
 }
 
 fn write(file: &File, mut waiting: mpsc::UnboundedReceiver<Write>) -> std::io::Result<()> {
@@ -104,11 +105,11 @@ async fn serve(
 ) -> Result<()> {
     stream.set_nodelay(true)?;
     let stream = ::tls::accept(&config, ReadAhead::new(stream)).await?;
-    let (wire, begun) = (Wire::new(stream), Begun::default());
+    let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
     let service = service_fn(move |request| respond(request, writes.clone(), answer.clone()));
     let builder = auto::Builder::new(begun.clone());
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
-    Turns::new(connection, wire, begun).await.map_err(anyhow::Error::from_boxed)
+    ConnectionTask::new(connection, wire, begun).await.map_err(anyhow::Error::from_boxed)
 }
 
 async fn respond(

@@ -10,7 +10,7 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Either, Full, StreamBody};
-use http_plumbing::server::{Begun, Turns, Wire};
+use http_plumbing::server::{CoalescingStream, ConnectionTask, StreamExecutor};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
@@ -69,7 +69,7 @@ impl Connection {
         let stream = TcpStream::connect(server).await.context("connecting to the server")?;
         stream.set_nodelay(true)?;
         // Write each request at once, as gRPC for Go does. By default hyper sends the headers first.
-        let (wire, begun) = (Wire::new(stream), Begun::default());
+        let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
         let (sender, carrier) = http2::Builder::new(begun.clone())
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
@@ -78,7 +78,7 @@ impl Connection {
             .context("HTTP/2")?;
         let sender = http_plumbing::client::Sender::spawn(sender, async move {
             // Connection errors surface in its calls.
-            let _ = Turns::new(carrier.map_err(Into::into), wire, begun).await;
+            let _ = ConnectionTask::new(carrier.map_err(Into::into), wire, begun).await;
         });
         Ok(Connection { sender, server: server.to_string().parse()? })
     }

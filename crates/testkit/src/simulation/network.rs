@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use apimachinery::status::{Status, reason};
+use apiserver::body::body;
+use apiserver::request::Peer;
 use apiserver::request::UserInfo;
-use apiserver::server::{ApiServer, Peer, body};
+use apiserver::server::ApiServer;
 use bytes::Bytes;
 use client::{Body, Client, Key, Transport, TransportError, full_body};
 use futures::future::BoxFuture;

@@ -12,7 +12,8 @@ use api::meta::v1::{ObjectMeta, OwnerReference};
 use api::policy::v1::PodDisruptionBudget;
 use apimachinery::codec::protobuf;
 use apimachinery::schema::TypeId;
-use apiserver::storage::{ROOT, scan};
+use apiserver::storage::ROOT;
+use apiserver::store_format::scan;
 use client::{Key, Kind};
 use etcd::{Event, EventKind};
 

@@ -521,7 +521,7 @@ fn converted(
     let mut object = object.clone();
     conversion::convert(&mut object, &to.kind, (&from.group, &from.version), (&to.group, &to.version));
     if let Some((schema, ty)) = target.filter(|it| it.custom().is_none()).and_then(Target::types)
-        && let Err(why) = apimachinery::codec::normal::normalize(schema, ty, &mut object)
+        && let Err(why) = apimachinery::codec::normal_form::normalize(schema, ty, &mut object)
     {
         tracing::warn!(kind = %to.kind, %why, "a converted object does not match its type");
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use apimachinery::status::{Cause, Status};
-use kinds::admissionregistration::expression::Wanted;
+use kinds::admissionregistration::expression::ResultType;
 use tokio::time::Instant;
 use tree::Value;
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::admission::{
     AdmissionAttributes, Operation, View,
-    expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET},
+    expression::{self, Composition, Expression, Input, OptionalDeclarations, POLICY_BUDGET},
     forbidden,
     matching::Match,
     reinvocation::Rounds,
@@ -39,11 +39,15 @@ struct Mutation {
 
 impl Rules {
     pub(super) fn compile(spec: &Value, composition: &Composition) -> Self {
-        let declared = Declared { authorizer: true, mutation: true, ..Declared::default() };
+        let declared =
+            OptionalDeclarations { authorizer: true, mutation: true, ..OptionalDeclarations::default() };
         let mutation = |one: &Value| {
             let applies = text(one, "patchType") == "ApplyConfiguration";
-            let (field, wanted) =
-                if applies { ("applyConfiguration", Wanted::Object) } else { ("jsonPatch", Wanted::Patches) };
+            let (field, wanted) = if applies {
+                ("applyConfiguration", ResultType::Object)
+            } else {
+                ("jsonPatch", ResultType::Patches)
+            };
             let expression = composition.expression(text(&one[field], "expression"), declared, wanted);
             Mutation { expression, applies }
         };

@@ -1,7 +1,7 @@
 //! Applies the result of a mutation's expression to the object (upstream's `plugin/policy/mutating/patch`).
 
 use apimachinery::{
-    codec::normal,
+    codec::normal_form,
     gvk::GroupVersionKind,
     managed_fields,
     patch::json,
@@ -117,7 +117,7 @@ pub(super) fn settle(
         custom.default(&mut value).map_err(|why| Failure::Request(Box::new(why)))?;
         return Ok(value);
     }
-    let decoded = normal::conform(schema, ty, value).map_err(|why| refuse(why.to_string()))?;
+    let decoded = normal_form::conform(schema, ty, value).map_err(|why| refuse(why.to_string()))?;
     if let Some(why) = decoded.strict_error() {
         return Err(refuse(why));
     }

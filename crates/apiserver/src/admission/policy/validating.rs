@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::status::{Cause, Status};
-use kinds::admissionregistration::expression::Wanted;
+use kinds::admissionregistration::expression::ResultType;
 use tokio::time::Instant;
 use tree::Value;
 
-use super::super::expression::{self, Composition, Declared, Expression, Input, POLICY_BUDGET};
+use super::super::expression::{self, Composition, Expression, Input, OptionalDeclarations, POLICY_BUDGET};
 use super::super::{AdmissionAttributes, View, forbidden};
 use super::{Binding, Policy, Request, items, text};
 
@@ -47,19 +47,21 @@ struct Validation {
 
 impl Rules {
     pub(super) fn compile(spec: &Value, composition: &Composition) -> Self {
-        let asking = Declared { authorizer: true, ..Declared::default() };
+        let asking = OptionalDeclarations { authorizer: true, ..OptionalDeclarations::default() };
         let validation = |one: &Value| Validation {
-            expression: composition.expression(text(one, "expression"), asking, Wanted::Bool),
+            expression: composition.expression(text(one, "expression"), asking, ResultType::Bool),
             message_expression: match text(one, "messageExpression") {
                 "" => None,
-                source => Some(composition.expression(source, Declared::default(), Wanted::String)),
+                source => {
+                    Some(composition.expression(source, OptionalDeclarations::default(), ResultType::String))
+                }
             },
             message: text(one, "message").to_owned(),
             reason: text(one, "reason").to_owned(),
         };
         let annotation = |one: &Value| {
             let expression =
-                composition.expression(text(one, "valueExpression"), asking, Wanted::StringOrNull);
+                composition.expression(text(one, "valueExpression"), asking, ResultType::StringOrNull);
             (text(one, "key").to_owned(), expression)
         };
         Self {

@@ -26,7 +26,7 @@ pub struct Expression {
     source: String,
     program: Program,
     /// Kept for the claims that it may select, which the check of `email_verified` needs.
-    compiled: cel::Compiled,
+    compiled: cel::CompiledExpression,
 }
 
 /// An expression that must be true.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use apimachinery::field::Room;
+use apimachinery::field::ErrorBudget;
 
 use super::{Rbac, RoleRef, Rule};
 use crate::authorization::{Attributes, Authorizer};
@@ -23,7 +23,7 @@ fn missing_within_limits(held: &[Rule], wanted: &[Rule]) -> Option<Vec<Rule>> {
     /// Creating an atom costs as much as scanning it this many times.
     const ATOM_COST: usize = 16;
     let weights: Vec<usize> = held.iter().map(Rule::weight).collect();
-    let (mut missing, mut work, mut room) = (Vec::new(), 0, Room::new());
+    let (mut missing, mut work, mut room) = (Vec::new(), 0, ErrorBudget::new());
     for atom in wanted.iter().flat_map(Rule::breakdown) {
         let weight = atom.weight();
         work += (ATOM_COST * weight) as u64;

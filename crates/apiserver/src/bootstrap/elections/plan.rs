@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apimachinery::time;
 use jiff::Timestamp;
 use kinds::check::{int, text};
-use kinds::coordination::{OLDEST, Version};
+use kinds::coordination::{OLDEST_EMULATION_VERSION, Version};
 use tree::{Value, json};
 
 /// Times are in microseconds here.
@@ -87,7 +87,8 @@ fn is_settled(candidates: &[&Value], lease: &Value, now: Timestamp) -> bool {
     let holder = text(&lease["spec"], "holderIdentity");
     !is_free(lease, now)
         && candidates.iter().all(|candidate| age(candidate, "renewTime", now) <= CANDIDATE_TTL / 2)
-        && (strategy(candidates) != Some(OLDEST) || oldest(candidates).is_none_or(|best| best == holder))
+        && (strategy(candidates) != Some(OLDEST_EMULATION_VERSION)
+            || oldest(candidates).is_none_or(|best| best == holder))
 }
 
 fn elect(answered: &[&Value], lease: Option<&Value>, now: Timestamp) -> Option<Plan> {
@@ -99,7 +100,7 @@ fn elect(answered: &[&Value], lease: Option<&Value>, now: Timestamp) -> Option<P
     });
     new["spec"]["strategy"] = strategy.into();
     // Any other strategy is implemented by its own controller.
-    let best = oldest(answered).filter(|_| strategy == OLDEST);
+    let best = oldest(answered).filter(|_| strategy == OLDEST_EMULATION_VERSION);
     if let Some(best) = best.filter(|best| *best != text(&new["spec"], "holderIdentity")) {
         if is_free(&new, now) {
             let spec = new["spec"].as_object_mut()?;
@@ -177,13 +178,13 @@ mod tests {
     /// A candidate of version 1.`minor`, renewed and pinged the given number of seconds ago.
     fn candidate(name: &str, minor: u32, renewed: i64, asked: Option<i64>) -> Value {
         let version = format!("1.{minor}.0");
-        json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"leaseName": "l", "strategy": OLDEST,
+        json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"leaseName": "l", "strategy": OLDEST_EMULATION_VERSION,
             "binaryVersion": version, "emulationVersion": version, "renewTime": ago(renewed), "pingTime": asked.map(ago)}})
     }
 
     fn held(by: &str, renewed: i64) -> Option<Value> {
         Some(
-            json!({"spec": {"holderIdentity": by, "strategy": OLDEST, "leaseDurationSeconds": 15, "renewTime": ago(renewed)}}),
+            json!({"spec": {"holderIdentity": by, "strategy": OLDEST_EMULATION_VERSION, "leaseDurationSeconds": 15, "renewTime": ago(renewed)}}),
         )
     }
 

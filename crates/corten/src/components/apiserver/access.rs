@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use apiserver::authentication::{self, configuration, oidc, token_webhook};
 use apiserver::authorization::abac::Policies;
-use apiserver::authorization::configuration::{Configuration, Planned, WebhookSettings};
-use apiserver::authorization::{Asked, Mode, webhook::Webhook};
-use apiserver::connection::{Way, egress::Egress};
+use apiserver::authorization::configuration::{AuthorizerPlan, Configuration, WebhookSettings};
+use apiserver::authorization::{AuthorizerEntry, Mode, webhook::Webhook};
+use apiserver::connection::{EgressRoute, egress::Egress};
 use apiserver::remote::Endpoint;
 
 use crate::flags::duration;
@@ -143,7 +143,7 @@ impl OidcFlags {
 }
 
 /// The trusted JWT issuers, and the rules for anonymous requests.
-type Authenticators = (Vec<Arc<oidc::Issuer>>, configuration::Anonymous);
+type Authenticators = (Vec<Arc<oidc::Issuer>>, configuration::AnonymousConfig);
 
 impl AccessFlags {
     /// The paths of `--authentication-config` and `--authorization-config`, which are reloaded when they
@@ -221,17 +221,17 @@ impl AccessFlags {
 
     /// As upstream, AlwaysAllow turns anonymous access off even if the flag enables it: any client that
     /// reaches the port would control the cluster.
-    fn anonymous(&self) -> configuration::Anonymous {
+    fn anonymous(&self) -> configuration::AnonymousConfig {
         let asked = self.anonymous_auth.unwrap_or(true);
         let allows_all = self.authorization_mode.iter().any(|mode| mode == "AlwaysAllow");
         if asked && allows_all {
             warn("with --authorization-mode AlwaysAllow, requests without a credential are refused");
         }
-        configuration::Anonymous::everywhere(asked && !allows_all)
+        configuration::AnonymousConfig::everywhere(asked && !allows_all)
     }
 
     /// The authorizers, in order.
-    pub fn authorizers(&self, way: &Way) -> Result<Vec<Asked>> {
+    pub fn authorizers(&self, way: &EgressRoute) -> Result<Vec<AuthorizerEntry>> {
         let webhooks = &self.webhooks;
         let file = &webhooks.authorization_webhook_config_file;
         if let Some(path) = &self.authorization_config {
@@ -270,7 +270,7 @@ impl AccessFlags {
                 let file = file.context("authorization-mode ABAC's authorization policy file not passed")?;
                 let policies = Policies::read(&read(file)?).map_err(anyhow::Error::msg);
                 let wrong = || format!("error reading policy file {}", file.display());
-                Ok(Asked::Policies(Arc::new(policies.with_context(wrong)?)))
+                Ok(AuthorizerEntry::Policies(Arc::new(policies.with_context(wrong)?)))
             }
             ("Webhook", None) => bail!("authorization-mode Webhook's authorization config file not passed"),
             ("Webhook", Some(file)) => {
@@ -292,7 +292,7 @@ impl AccessFlags {
                     Endpoint::from_kubeconfig(file, way).context("--authorization-webhook-config-file")?;
                 // Upstream's name for it, a label in `/metrics`.
                 let webhook = Webhook::new("default".into(), endpoint, settings, Vec::new());
-                Ok(Asked::Webhook(Arc::new(webhook)))
+                Ok(AuthorizerEntry::Webhook(Arc::new(webhook)))
             }
             (mode, _) => {
                 let known = mode.parse::<Mode>();
@@ -318,7 +318,7 @@ fn issuers(
 }
 
 /// Parses the content of `--authorization-config`. It must include the modes in `required`.
-pub fn parse_authorizers(text: &str, required: &[Mode], way: &Way) -> Result<Vec<Asked>> {
+pub fn parse_authorizers(text: &str, required: &[Mode], way: &EgressRoute) -> Result<Vec<AuthorizerEntry>> {
     let is_file = |path: &Path| match std::fs::metadata(path) {
         Err(error) => Err(format!("error loading file: {error}")),
         Ok(about) if !about.is_file() => Err("must be a regular file".into()),
@@ -327,12 +327,12 @@ pub fn parse_authorizers(text: &str, required: &[Mode], way: &Way) -> Result<Vec
     let planned = Configuration::parse(text)?.compile(required, &is_file)?.into_iter();
     planned
         .map(|one| match one {
-            Planned::Mode(mode) => Ok(mode.into()),
-            Planned::Webhook { name, settings, conditions } => {
+            AuthorizerPlan::Mode(mode) => Ok(mode.into()),
+            AuthorizerPlan::Webhook { name, settings, conditions } => {
                 let file = settings.connection_info.kube_config_file.clone().unwrap_or_default();
                 let endpoint = Endpoint::from_kubeconfig(Path::new(&file), way)
                     .with_context(|| format!("authorizer {name}: {file}"))?;
-                Ok(Asked::Webhook(Arc::new(Webhook::new(name, endpoint, *settings, conditions))))
+                Ok(AuthorizerEntry::Webhook(Arc::new(Webhook::new(name, endpoint, *settings, conditions))))
             }
         })
         .collect()
@@ -371,16 +371,16 @@ mod tests {
         {
             return format!("{error:#}");
         }
-        let asked = match flags.authorizers(&Way::Direct) {
+        let asked = match flags.authorizers(&EgressRoute::Direct) {
             Ok(asked) => asked,
             Err(error) => return format!("{error:#}"),
         };
         let asked: Vec<&str> = asked
             .iter()
             .map(|one| match one {
-                Asked::Mode(mode) => mode.name(),
-                Asked::Policies(_) => "ABAC",
-                Asked::Webhook(_) => "Webhook",
+                AuthorizerEntry::Mode(mode) => mode.name(),
+                AuthorizerEntry::Policies(_) => "ABAC",
+                AuthorizerEntry::Webhook(_) => "Webhook",
             })
             .collect();
         format!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::audit::{Auditor, Batches, Mode, Policy, Sink, deliver};
-use apiserver::connection::Way;
+use apiserver::connection::EgressRoute;
 use apiserver::remote::Endpoint;
 use clap::Args;
 
@@ -116,7 +116,7 @@ impl AuditFlags {
         policy.map(Some).with_context(|| format!("--audit-policy-file {}", file.display()))
     }
 
-    fn webhook(&self, way: &Way) -> Result<Option<Endpoint>> {
+    fn webhook(&self, way: &EgressRoute) -> Result<Option<Endpoint>> {
         let Some(path) = &self.audit_webhook_config_file else { return Ok(None) };
         if self.audit_webhook_batch_max_size == 0 {
             bail!("--audit-webhook-batch-max-size must be a positive number");
@@ -126,7 +126,7 @@ impl AuditFlags {
     }
 
     /// Finds the errors that [`AuditFlags::start`] would return, without creating the log.
-    pub fn check(&self, way: &Way) -> Result<()> {
+    pub fn check(&self, way: &EgressRoute) -> Result<()> {
         if self.policy()?.is_none() {
             return Ok(());
         }
@@ -140,7 +140,7 @@ impl AuditFlags {
     }
 
     /// Starts the auditor, if there is a policy and a backend.
-    pub fn start(&self, way: &Way) -> Result<Option<Arc<Auditor>>> {
+    pub fn start(&self, way: &EgressRoute) -> Result<Option<Arc<Auditor>>> {
         let Some(policy) = self.policy()? else { return Ok(None) };
         let mut sinks = Vec::new();
         if let Some(path) = &self.audit_log_path {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use apiserver::audit::Auditor;
 use apiserver::authentication::{self, token_file};
-use apiserver::authorization::{Asked, Mode};
-use apiserver::server::{ApiServer, Config, tls::Agreement};
+use apiserver::authorization::{AuthorizerEntry, Mode};
+use apiserver::server::{ApiServer, Config, tls::HandshakeOptions};
 use etcd::Store;
 use pki::identity::Identity;
 use rustls::server::ResolvesServerCert;
@@ -74,7 +74,7 @@ pub struct Arguments {
 pub struct Server {
     pub server: Arc<ApiServer>,
     pub certificates: Arc<dyn ResolvesServerCert>,
-    pub agreement: Agreement,
+    pub agreement: HandshakeOptions,
     pub auditor: Option<Arc<Auditor>>,
 }
 
@@ -178,7 +178,9 @@ impl Arguments {
         config.egress = egress_of(&self.flags).context("--egress-selector-config-file")?;
         config.flags = self.shown.clone();
         tune(&self.flags, config)?;
-        let has = |mode| config.authorization.iter().any(|one| matches!(one, Asked::Mode(it) if *it == mode));
+        let has = |mode| {
+            config.authorization.iter().any(|one| matches!(one, AuthorizerEntry::Mode(it) if *it == mode))
+        };
         if !(has(Mode::AlwaysAllow) || has(Mode::Node) && has(Mode::Rbac)) {
             bail!(
                 "the authorizers must include Node and RBAC: the kubelet and the controllers depend on them"

@@ -16,12 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use apiserver::allocator::Cidr;
 use apiserver::authentication::request_header;
-use apiserver::authorization::{Asked, Mode};
+use apiserver::authorization::{AuthorizerEntry, Mode};
+use apiserver::browser_headers;
 use apiserver::connection::egress::{self, Egress};
+use apiserver::feature_gates::Gates;
 use apiserver::metrics::{Metrics, Reloads};
-use apiserver::registry::core::service::Cidr;
-use apiserver::server::{ApiServer, Config, Served, features::Gates, headers};
+use apiserver::runtime_config::ServedResources;
+use apiserver::server::{ApiServer, Config};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
@@ -403,7 +406,9 @@ fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<FileR
         move |server, text| {
             let asked = access::parse_authorizers(text, &modes, &server.settings.egress.control_plane)?;
             let added = asked.iter().find_map(|one| match one {
-                Asked::Mode(mode) if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) => {
+                AuthorizerEntry::Mode(mode)
+                    if !modes.contains(mode) && matches!(mode, Mode::Node | Mode::Rbac) =>
+                {
                     Some(mode)
                 }
                 _ => None,
@@ -484,14 +489,15 @@ fn egress_of(flags: &Flags) -> Result<Egress> {
 /// Applies the flags that are not in [`api_server::Options`].
 fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
-    config.served = Served::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
+    config.served =
+        ServedResources::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
     crate::flags::unsupported::warn_of_ignored_gates(&gates);
     config.peers = flags.peers.config(&gates)?;
     config.gates = gates;
     config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;
     config.coordinator.renew_deadline = flags.coordinated_leadership_renew_deadline;
     config.coordinator.retry_period = flags.coordinated_leadership_retry_period;
-    if let Some(fault) = config.coordinator.fault() {
+    if let Some(fault) = config.coordinator.validation_error() {
         bail!("--coordinated-leadership-*: {fault}");
     }
     config.admission = flags.admission.chain()?;
@@ -499,9 +505,11 @@ fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     config.aggregator.forwards_redirects = !flags.aggregator_reject_forwarding_redirect;
     config.authorization = flags.authentication.access.authorizers(&config.egress.control_plane)?;
     config.allow_privileged = flags.allow_privileged;
-    config.headers =
-        headers::Extra::new(&flags.cors_allowed_origins, &flags.strict_transport_security_directives)
-            .map_err(anyhow::Error::msg)?;
+    config.headers = browser_headers::BrowserHeaders::new(
+        &flags.cors_allowed_origins,
+        &flags.strict_transport_security_directives,
+    )
+    .map_err(anyhow::Error::msg)?;
     let who = &flags.authentication;
     who.access.authenticate(
         &mut config.authentication,

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use apiserver::aggregator::peers::{Config, GATE};
+use apiserver::apiservices::peers::{Config, GATE};
 use apiserver::connection::Address;
-use apiserver::server::{ApiServer, features::Gates};
+use apiserver::feature_gates::Gates;
+use apiserver::server::ApiServer;
 use clap::Args;
 use pki::identity::CaBundle;
 

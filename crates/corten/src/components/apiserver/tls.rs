@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use apiserver::server::tls::Agreement;
+use apiserver::server::tls::HandshakeOptions;
 use jiff::Timestamp;
 use pki::file::write_file;
 use pki::identity::Identity;
@@ -61,7 +61,7 @@ impl TlsFlags {
     }
 
     /// The permitted TLS versions and cipher suites.
-    pub fn agreement(&self) -> Result<Agreement> {
+    pub fn agreement(&self) -> Result<HandshakeOptions> {
         self.handshake.agreement()
     }
 
@@ -175,11 +175,11 @@ mod tests {
         host: &str,
         versions: &[&'static rustls::SupportedProtocolVersion],
     ) -> Result<(Vec<u8>, ProtocolVersion, CipherSuite), String> {
-        let client = ClientConfig::builder_with_provider(apiserver::server::tls::provider())
+        let client = ClientConfig::builder_with_provider(apiserver::connection::trust::provider())
             .with_protocol_versions(versions)
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(apiserver::server::tls::any_server())
+            .with_custom_certificate_verifier(apiserver::connection::trust::insecure_verifier())
             .with_no_client_auth();
         let name = ServerName::try_from(host.to_owned()).unwrap();
         let mut client = ClientConnection::new(Arc::new(client), name).unwrap();

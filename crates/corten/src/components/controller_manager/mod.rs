@@ -143,7 +143,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             let counted = client.clone();
             let accounts = ServiceAccounts::new(client.clone(), flags.kubeconfig.access()?, world.clone())?;
             controllers = controllers.with_identities(move |account| {
-                accounts.client(account, &format!("{NAME}/{account}")).counting_as(&counted)
+                accounts.client(account, &format!("{NAME}/{account}")).with_metrics_of(&counted)
             });
         }
         let leads = Arc::new(AtomicBool::new(!flags.leadership.leader_elect));

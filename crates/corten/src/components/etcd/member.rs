@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use etcd::disk::Disk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, introduce};
 use etcd::server::Tls;
-use etcd::{DAMAGED, OpenError};
+use etcd::{OpenError, QUARANTINE_DIR};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -76,7 +76,7 @@ impl Peers {
         shutdown: &CancellationToken,
     ) -> Result<(etcd::Store, Replica, JoinSet<()>)> {
         // A member that was repaired must never bootstrap a cluster, whatever the flags say.
-        let was_repaired = || data.join(DAMAGED).exists();
+        let was_repaired = || data.join(QUARANTINE_DIR).exists();
         let identity = Replica::identity(&*disk);
         if (cluster.join || was_repaired()) && matches!(identity, Ok(None)) {
             (config.cluster_id, config.member.id) = self.ask(cluster).await?;
@@ -97,7 +97,7 @@ impl Peers {
         };
         let anew = |(cluster_id, id): (u64, u64)| {
             repair::quarantine(data)?;
-            let aside = data.join(DAMAGED);
+            let aside = data.join(QUARANTINE_DIR);
             tracing::warn!(
                 "rejoining as member {id:x}; {} can be removed once that is done",
                 aside.display()
@@ -126,7 +126,7 @@ impl Peers {
         };
         let mut wire = Wire::new(store.clone(), replica.mailbox(), self.client);
         if !self.skip_san_verification {
-            wire = wire.checking_origins(crate::world::for_etcd().aside);
+            wire = wire.with_san_verification(crate::world::for_etcd().spawn_blocking);
         }
         let mut tasks = JoinSet::new();
         tasks.spawn(wire.clone().send(outgoing, shutdown.clone()));

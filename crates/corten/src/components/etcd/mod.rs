@@ -150,7 +150,7 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
             tokio::spawn(async move {
                 match for_clients {
                     true => server.serve(listener, tls, shutdown).await,
-                    false => server.serve_pages(listener, tls, shutdown).await,
+                    false => server.serve_health_and_metrics(listener, tls, shutdown).await,
                 }
             })
         })

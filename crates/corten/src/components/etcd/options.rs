@@ -191,7 +191,7 @@ fn raft(given: &EtcdSettings, start: Start) -> Result<etcd::raft::Config> {
         heartbeat: Duration::from_millis(heartbeat),
         election: u32::try_from(election / heartbeat.max(1)).unwrap_or(u32::MAX),
         // Upstream's `ReqTimeout`.
-        patience: Duration::from_secs(5) + 2 * Duration::from_millis(election),
+        request_timeout: Duration::from_secs(5) + 2 * Duration::from_millis(election),
         max_learners: given.number("max-learners")?,
         strict: given.switch("strict-reconfig-check"),
         seed: 0,
@@ -242,7 +242,7 @@ mod tests {
             (&["--initial-cluster=default=http://127.0.0.1:1"], "must be the same"),
             (&["--listen-metrics-urls=http://example.com:1"], "expected IP"),
             (&["--listen-metrics-urls=unix://a:1"], "http or https"),
-            (&["--auto-compaction-mode=daily"], "no mode of compaction"),
+            (&["--auto-compaction-mode=daily"], "unknown compaction mode"),
             (&["--election-timeout=200"], "5 times"),
             (&["--initial-cluster-state=old"], "new or existing"),
         ] {

@@ -101,8 +101,8 @@ pub async fn ask_others(
 
 /// Moves the store's files to the quarantine directory, and then the record of the corruption.
 pub fn quarantine(data: &Path) -> Result<()> {
-    let (note, aside) = (data.join(NOTE), data.join(etcd::DAMAGED));
-    etcd::put_aside(data)
+    let (note, aside) = (data.join(NOTE), data.join(etcd::QUARANTINE_DIR));
+    etcd::quarantine_store(data)
         .and_then(|()| if note.exists() { std::fs::rename(note, aside.join(NOTE)) } else { Ok(()) })
         .with_context(|| format!("moving damaged files to {}", aside.display()))
 }

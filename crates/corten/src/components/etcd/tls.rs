@@ -169,7 +169,7 @@ fn client(texts: &[String], blind: bool, agreement: &Agreement) -> Result<Arc<Cl
             Some(text) => pki::identity::authorities(text).context("reading --peer-trusted-ca-file")?,
             None => etcd::client::Tls::default().authorities()?,
         };
-        builder.dangerous().with_custom_certificate_verifier(tls::believing(trusted))
+        builder.dangerous().with_custom_certificate_verifier(tls::server_verifier(trusted))
     };
     let mut config = builder.with_client_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -193,7 +193,7 @@ fn config(texts: &[String], authorities: bool, agreement: &Agreement) -> Result<
     let builder = if authorities {
         let revoked = revoked.map(|text| revocations(text)).transpose();
         let revoked = revoked.context("reading --client-crl-file or --peer-crl-file")?.unwrap_or_default();
-        let verifier = tls::admitting(certificates(&next())?, revoked).map_err(anyhow::Error::msg);
+        let verifier = tls::client_verifier(certificates(&next())?, revoked).map_err(anyhow::Error::msg);
         builder.with_client_cert_verifier(
             verifier.context("reading --trusted-ca-file and the revoked certificates")?,
         )

@@ -544,7 +544,7 @@ volumeStatsAggPeriod: 0s
             &with(listed, "'r.io/*', 'r.io:5000/a'"),
             Ok(|c| c.image_verification != Verification::default()),
         );
-        check(&with("Sometimes", ""), Err("no such policy"));
+        check(&with("Sometimes", ""), Err("unknown policy"));
         check(&with("AlwaysVerify", "a"), Err("needs the policy"));
         for bad in ["'a:1'", "'a*'", "'/*'", "''"] {
             check(&with(listed, bad), Err("without tag and digest"));
@@ -580,7 +580,8 @@ volumeStatsAggPeriod: 0s
         check(
             "evictionHard: {memory.available: 1Gi}",
             Ok(|c| {
-                c.eviction.held(kubelet::config::Signal::Memory, 0) == 1 << 30 && c.eviction.hard.len() == 1
+                c.eviction.hard_threshold(kubelet::config::Signal::Memory, 0) == 1 << 30
+                    && c.eviction.hard.len() == 1
             }),
         );
         check(

@@ -62,5 +62,5 @@ async fn import_one(directory: &Directory, images: &Images, file: &Path) -> Resu
     let names = images.import(file).await?;
     tracing::info!(file = %file.display(), images = %names.join(" "), "imported");
     let root = directory.kubelet();
-    linux::aside(move || kubelet::note_import(&root, &names)).await.context("recording the import")
+    linux::run_blocking(move || kubelet::note_import(&root, &names)).await.context("recording the import")
 }

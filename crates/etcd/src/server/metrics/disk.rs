@@ -41,7 +41,7 @@ impl Syncs {
         ] {
             let bounds = (0..BUCKETS).map(|at| f64::from(1u32 << at) / 1e3).chain([f64::INFINITY]);
             let sum = self.sum.load(Ordering::Relaxed) as f64 / 1e6;
-            Samples::histogram(page, name, help).spread(
+            Samples::histogram(page, name, help).histogram_series(
                 "",
                 bounds.zip(self.counts.iter().map(Counter::get)),
                 sum,
