@@ -15,20 +15,7 @@
 //!
 //! # Layers
 //!
-//! From top to bottom. A module imports only the modules listed after it, except that `state` holds the
-//! admission chain and so imports `admission`.
-//!
-//! - server: `server`
-//! - endpoints: `discovery`, `zpages`, `health`, `openapi`, `handlers`, `streaming`
-//! - controllers: `bootstrap`, `aggregator`, `metrics_api`
-//! - engine: `registry`, `admission`, `state`
-//! - services: `apiservices`, `flowcontrol`, `webhook`, `proxy`, `upgrade`, `audit`, `authentication`,
-//!   `authorization`
-//! - storage: `storage`, `strategy`, `scale`, `crd`, `encryption`, `allocator`
-//! - plumbing: `metrics`, `remote`, `connection`, `response`, `store_format`, `conversion`, `meta`
-//! - basics: `negotiation`, `admission_attributes`, `options`, `continue_token`, `request`, `runtime_config`,
-//!   `feature_gates`, `browser_headers`, `config_file`, `synced_revision`, `single_flight`, `body`
-//!
+//! ARCHITECTURE.md lists the modules from top to bottom, and a test enforces that imports point down.
 //! Some method calls go upward without an import. The server's own requests re-enter the pipeline through
 //! `ApiServer::call`, and admission calls methods that `registry` implements on `Scope`.
 //!

@@ -1,18 +1,7 @@
 //! `corten`: Kubernetes in one binary. This crate holds flags and wiring. Each command for users has a file under
 //! `commands`, and each standalone component a folder under `components`.
 //!
-//! A module imports only from the layers below it:
-//!
-//! ```text
-//! commands:       commands
-//! diagnostics:    check
-//! assembly:       wiring
-//! components:     components manifests service snapshots unsupported_features
-//! servers:        api_server datastore
-//! state:          certificates cluster
-//! flags:          flags
-//! basics:         environment executor logging text world
-//! ```
+//! ARCHITECTURE.md lists the modules from top to bottom, and a test enforces that imports point down.
 
 mod api_server;
 mod certificates;

@@ -1,6 +1,6 @@
 //! The house rule for modules: in the crates whose layers ARCHITECTURE.md lists, imports point down.
 //!
-//! The page itself is the list, so it cannot go stale. Modules in one row may use those in later rows only.
+//! The page itself is the list, so it cannot go stale. A module may use only those that are listed after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,8 @@ use super::{files, short};
 use crate::run::root;
 
 const CRATES: [&str; 2] = ["apiserver", "corten"];
+/// Imports that point up, as (crate, module, used module). ARCHITECTURE.md gives the reason.
+const EXCEPTIONS: [(&str, &str, &str); 1] = [("apiserver", "state", "admission")];
 
 /// One message for each import that does not point down, and for each module that has no layer.
 pub fn violations() -> Result<Vec<String>> {
@@ -22,7 +24,7 @@ pub fn violations() -> Result<Vec<String>> {
         for file in files(&source)? {
             let top = file.strip_prefix(&source)?.iter().next().unwrap_or_default().to_string_lossy();
             let module = top.trim_end_matches(".rs");
-            if ["lib", "main"].contains(&module) || file.ends_with("tests.rs") {
+            if ["lib", "main"].contains(&module) || file.to_string_lossy().ends_with("tests.rs") {
                 continue;
             }
             let Some(own) = layers.get(module) else {
@@ -32,8 +34,13 @@ pub fn violations() -> Result<Vec<String>> {
             let text =
                 std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
             for used in used_modules(&text).into_iter().filter(|used| used != module) {
-                if layers.get(used.as_str()).is_some_and(|layer| layer <= own) {
-                    found.insert(format!("{} uses {used}, which is not in a lower layer", short(&file)));
+                if layers.get(used.as_str()).is_some_and(|layer| layer < own)
+                    && !EXCEPTIONS.contains(&(name, module, &used))
+                {
+                    found.insert(format!(
+                        "{} uses {used}, which ARCHITECTURE.md lists above it",
+                        short(&file)
+                    ));
                 }
             }
         }
@@ -41,12 +48,10 @@ pub fn violations() -> Result<Vec<String>> {
     Ok(Vec::from_iter(found))
 }
 
-/// Each module's row in the first code block after the heading "### `name`". A row's description follows three spaces.
+/// Each module's position in the first code block after the heading "### `name`". Words with a colon name a layer.
 fn layers<'a>(page: &'a str, name: &str) -> Option<BTreeMap<&'a str, usize>> {
     let block = page.split_once(&format!("### `{name}`\n"))?.1.split("```").nth(1)?;
-    let rows = block.lines().map(|row| row.split_once("   ").map_or(row, |(modules, _)| modules));
-    let modules = |(layer, row): (usize, &'a str)| row.split_whitespace().map(move |module| (module, layer));
-    Some(rows.enumerate().flat_map(modules).collect())
+    Some(block.split_whitespace().filter(|word| !word.ends_with(':')).zip(0..).collect())
 }
 
 /// The first segments of the `crate::` paths in a file, outside its comments and unit tests.
@@ -90,8 +95,8 @@ mod tests {
 
     #[test]
     fn layers_are_read_from_the_page() {
-        let page = "### `x`\n\nText.\n\n```\na  b      the top\nc\n```\n";
-        assert_eq!(Vec::from_iter(layers(page, "x").unwrap()), [("a", 1), ("b", 1), ("c", 2)]);
+        let page = "### `x`\n\nText.\n\n```\ntop:  a b\n      c\n```\n";
+        assert_eq!(Vec::from_iter(layers(page, "x").unwrap()), [("a", 0), ("b", 1), ("c", 2)]);
         assert_eq!(layers(page, "y"), None);
     }
 }

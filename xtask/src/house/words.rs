@@ -21,6 +21,9 @@ const REFUSED: &[(&[&str], &str)] = &[
 const EXEMPT: &[&str] =
     &[":!xtask/src/house/words.rs", ":!THIRD-PARTY.md", ":!fuzz/corpus", ":!crates/api/tables", ":!*.jsonl"];
 
+/// Names that other projects chose. They are removed before words are counted.
+const FOREIGN_NAMES: [&str; 3] = ["running_processor_seconds", "tracing.processor.v1", "stream_processors"];
+
 /// One message for each use of a refused word in the repository's text files.
 pub fn violations() -> Result<Vec<String>> {
     // git finds the few files that can hold one; reading every word of all files would take seconds.
@@ -43,7 +46,7 @@ fn refused_words(text: &str) -> Vec<(usize, &'static str, &'static str)> {
     let refused = HashMap::<_, _>::from_iter(
         REFUSED.iter().flat_map(|(forms, better)| forms.iter().map(move |form| (*form, *better))),
     );
-    let text = text.to_ascii_lowercase();
+    let text = FOREIGN_NAMES.iter().fold(text.to_ascii_lowercase(), |text, name| text.replace(name, ""));
     let (mut found, mut previous) = (Vec::new(), "");
     for (index, line) in text.lines().enumerate() {
         for word in line.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()) {

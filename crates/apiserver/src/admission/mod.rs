@@ -370,6 +370,6 @@ fn has_annotation(object: &Value, key: &str) -> bool {
 }
 
 #[cfg(test)]
-mod order;
+mod order_tests;
 #[cfg(test)]
 mod tests;

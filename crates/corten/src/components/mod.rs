@@ -134,8 +134,7 @@ impl LeaderElectionFlags {
             return Ok(());
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
-        let identity =
-            format!("{}_{}", host.to_string_lossy(), ::apiserver::meta::uid(&*world.entropy));
+        let identity = format!("{}_{}", host.to_string_lossy(), ::apiserver::meta::uid(&*world.entropy));
         let name = self.leader_elect_resource_name.as_deref().unwrap_or(name);
         let config = LeaderConfig {
             lease_duration: self.leader_elect_lease_duration,
