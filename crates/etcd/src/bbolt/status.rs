@@ -101,7 +101,7 @@ pub fn hash_kv(file: Arc<dyn File>, through: i64) -> Result<HashKv, Error> {
             }
         }
     }
-    Ok(HashKv { hash: hash, hash_revision: through, compact_revision: meta.compact_revision })
+    Ok(HashKv { hash, hash_revision: through, compact_revision: meta.compact_revision })
 }
 
 /// The state of the checksum that is appended to a database sent over the network.
