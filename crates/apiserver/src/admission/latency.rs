@@ -80,7 +80,7 @@ impl Stopwatch<'_> {
 
     pub(super) fn lap_at<T>(&mut self, at: usize, answer: Result<T, Status>) -> Result<T, Status> {
         #[cfg(test)]
-        super::order::note(self.chain.plugins[at].name, self.labels.0);
+        super::order_tests::note(self.chain.plugins[at].name, self.labels.0);
         let now = Instant::now();
         self.laps.push((at, now - self.last));
         (self.last, self.labels.2) = (now, answer.is_err());
