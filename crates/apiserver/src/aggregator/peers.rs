@@ -182,7 +182,7 @@ async fn fetch(server: &ApiServer, peers: &Peers, name: &str) -> Result<List, St
     let address = identity::peer(server, name).ok_or("it has no address in the store")?;
     let connections = peers.connections().clone();
     let user = UserInfo::new("system:apiserver", &["system:authenticated"]);
-    let mut shared = not_built_in(server);
+    let mut shared = extension_versions(server);
     let mut groups = Vec::new();
     for path in ["/api", "/apis"] {
         let question =
@@ -203,13 +203,13 @@ async fn fetch(server: &ApiServer, peers: &Peers, name: &str) -> Result<List, St
     }
     // The peer may have seen a CRD before this server did.
     server.storage.store().linearizable().await.map_err(|e| e.to_string())?;
-    shared.extend(not_built_in(server));
+    shared.extend(extension_versions(server));
     Ok(built_in(&groups, &shared))
 }
 
 /// The versions of custom resources and extension servers. Every server reads these from the store, and a
 /// peer's cached discovery would outlive them.
-fn not_built_in(server: &ApiServer) -> BTreeSet<GroupVersion> {
+fn extension_versions(server: &ApiServer) -> BTreeSet<GroupVersion> {
     let services = server.aggregator.services(server.storage.store());
     let remote = services.iter().filter(|service| service.remote.is_some());
     let remote = remote.map(|one| (one.description.group.clone(), one.description.version.clone()));

@@ -200,7 +200,7 @@ mod tests {
             ("--node-taint=a=b", "--node-taint \"a=b\""),
             ("--node-taint=a=b:Never", "NoSchedule, PreferNoSchedule, NoExecute"),
             ("--system-reserved=memory", "--system-reserved: \"memory\": give RESOURCE=AMOUNT"),
-            ("--system-reserved=memory=500Pi", "more memory than this machine has"),
+            ("--system-reserved=memory=500Pi", "reserves more memory than this machine has"),
             ("--system-reserved=gpu=1", "gpu cannot be reserved"),
             ("--resolv-conf=FILES/marked", "without a byte order mark"),
             ("--resolv-conf=FILES/none", "--resolv-conf: reading"),

@@ -46,12 +46,12 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_that_differs_is_told() {
+    fn every_setting_that_differs_is_reported() {
         check(|name| Ok(EXPECTED_SYSCTLS.iter().find(|wanted| wanted.0 == name).unwrap().1.to_owned()))
             .unwrap();
         let said = check(|_| Ok("1".to_owned())).unwrap_err().to_string();
         assert!(
-            said.contains("vm/panic_on_oom is 1") && said.contains("kernel/panic is 1, and 10"),
+            said.contains("vm/panic_on_oom is 1") && said.contains("kernel/panic is 1, expected 10"),
             "{said}"
         );
         assert!(!said.contains("overcommit"), "{said}");
