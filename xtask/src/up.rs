@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::run::{command, output, root, run as execute, step};
 use crate::{packages, sample};
 
-const BINARY: &str = "target/release/corten";
+const BINARY: &str = "target/quick/corten";
 
 pub fn run(args: Vec<String>) -> Result<()> {
     let sample = !args.iter().any(|arg| arg == "--no-sample");
@@ -28,8 +28,8 @@ pub fn run(args: Vec<String>) -> Result<()> {
             &[packages::CLUSTER]
         })
     })?;
-    step("build (release)", || {
-        let mut build = command("cargo", &["build", "--release", "-p", "corten"]);
+    step("build", || {
+        let mut build = command("cargo", &["build", "--profile", "quick", "-p", "corten"]);
         if sample {
             build.args(["-p", "guestbook"]);
         }
@@ -78,7 +78,7 @@ fn data_directory(flags: &[String]) -> PathBuf {
 
 fn import_images(data: &Path) -> Result<()> {
     let directory = tempfile::tempdir().context("creating a temporary directory")?;
-    for file in sample::write_images(&root().join("target/release/guestbook"), directory.path())? {
+    for file in sample::write_images(&root().join("target/quick/guestbook"), directory.path())? {
         execute(command(BINARY, &["image", "import", "--data-dir"]).arg(data).arg(&file))?;
     }
     Ok(())
