@@ -213,7 +213,7 @@ mod tests {
             ("--kube-proxy-arg=nonsense", "kube-proxy has no flag"),
             ("--kube-apiserver-arg=feature-gates=Nonsense=true", "unrecognized feature gate"),
             ("--kube-controller-manager-arg=controllers=*,-nonsense", "not in the list of known controllers"),
-            ("--kube-controller-manager-arg=node-cidr-mask-size=8", "do not fit"),
+            ("--kube-controller-manager-arg=node-cidr-mask-size=8", "does not fit"),
             ("--kube-scheduler-arg=config=FILES/scheduler", "Nonsense"),
         ] {
             let places = line.replace("FILES", files.path().to_str().unwrap());

@@ -265,6 +265,8 @@ fn a_webhook_that_is_down_does_not_block_a_start() {
     eventually("the Service of the DNS is there, and goes", || dns("delete"));
     c.apply(WEBHOOK);
     c.corten(&["down"], &[]).ok();
+    // Heartbeats have whole seconds, so one from the same second would pass for the next run's.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     c.up().ok().has(&["error: node status", "creating the Service kube-system/kube-dns", "running after"]);
     c.kubectl(&["delete", "validatingwebhookconfiguration/down"]).ok();
     eventually("the Service is back", || dns("get"));
