@@ -21,8 +21,15 @@ const MAX_WARNINGS: usize = 10;
 pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -> Result<()> {
     let create_service = async {
         // Looked up first: creating it again would fail on its cluster IP rather than on its name.
-        if find(admin, service).await?.is_none() {
-            admin.create(service).await?;
+        match find(admin, service).await? {
+            None => drop(admin.create(service).await?),
+            // Earlier versions gave it CoreDNS's name.
+            Some(mut present) if name_label(&present) == Some("CoreDNS") && !has_selector(&present) => {
+                let labels = service.metadata.labels.iter().flatten().map(|(k, v)| (k.clone(), v.clone()));
+                present.metadata.labels.get_or_insert_default().extend(labels);
+                admin.update(&present).await?;
+            }
+            Some(_) => {}
         }
         anyhow::Ok(())
     };
@@ -47,11 +54,19 @@ pub async fn withdraw(admin: &Client, address: IpAddr) -> Result<()> {
     let (service, slice) = dns::service_objects(address, SocketAddr::new(address, 0));
     // The slice goes last: it shows that the Service is ours.
     let Some(slice) = find(admin, &slice).await? else { return Ok(()) };
-    let has_selector = |service: &Service| service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
     if let Some(service) = find(admin, &service).await?.filter(|service| !has_selector(service)) {
         delete_unchanged(admin, &service).await.context("deleting the Service kube-system/kube-dns")?;
     }
     delete_unchanged(admin, &slice).await.context("deleting the EndpointSlice of kube-system/kube-dns")
+}
+
+fn has_selector(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.selector.is_some())
+}
+
+/// What `kubectl cluster-info` calls the Service.
+fn name_label(service: &Service) -> Option<&str> {
+    service.metadata.labels.as_ref()?.get("kubernetes.io/name").map(String::as_str)
 }
 
 fn key(metadata: &ObjectMeta) -> (&str, &str) {

@@ -209,7 +209,7 @@ fn discovering(c: &Cluster) {
     c.kubectl(&["api-versions"]).ok().has(&["apps/v1", "batch/v1", "storage.k8s.io/v1"]);
     step("version, cluster-info");
     c.kubectl(&["version"]).ok().has(&["Server Version: v1.36"]);
-    c.kubectl(&["cluster-info"]).ok().has(&["Kubernetes control plane", "is running at"]);
+    c.kubectl(&["cluster-info"]).ok().has(&["Kubernetes control plane", "CortenDNS", "is running at"]);
 }
 
 fn containers(c: &Cluster) {

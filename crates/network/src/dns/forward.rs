@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,6 +19,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long the contents of a resolv.conf are cached.
 const RESOLV_CONF_TTL: Duration = Duration::from_secs(5);
+/// The shortest time between two log lines about failed queries.
+const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 /// The largest datagram that we read, and so the largest EDNS size that we advertise upstream.
 const MAX_UDP: u16 = 4096;
 
@@ -28,6 +31,10 @@ pub struct Resolvers {
     servers: Mutex<Arc<[Server]>>,
     /// With the time at which it must be read again.
     file: Option<(ResolvConf, Mutex<Instant>)>,
+    /// Whether the file names servers, of which none can be used.
+    has_only_unusable: AtomicBool,
+    /// When a failure was last logged.
+    last_warning: Mutex<Option<Instant>>,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -49,7 +56,7 @@ struct Server {
 pub enum ForwardError {
     /// No resolver is configured.
     NoServers,
-    /// All resolvers failed.
+    /// All resolvers failed, or none of those that are configured can be used.
     AllFailed,
 }
 
@@ -69,7 +76,14 @@ impl Resolvers {
     /// The name servers in `file` replace `servers`.
     pub fn new(servers: Vec<SocketAddr>, file: Option<ResolvConf>, entropy: Arc<dyn Entropy>) -> Self {
         let file = file.map(|file| (file, Mutex::new(Instant::now())));
-        let resolvers = Resolvers { servers: Mutex::new(Vec::new().into()), file, entropy };
+        let (has_only_unusable, last_warning) = Default::default();
+        let resolvers = Resolvers {
+            servers: Mutex::new(Vec::new().into()),
+            file,
+            has_only_unusable,
+            last_warning,
+            entropy,
+        };
         resolvers.set(servers);
         resolvers.refresh();
         resolvers
@@ -83,7 +97,11 @@ impl Resolvers {
         let now = Instant::now();
         if now >= *due {
             *due = now + RESOLV_CONF_TTL;
-            self.set(parse_resolv_conf(&std::fs::read_to_string(&file.path).unwrap_or_default(), &file.own));
+            let text = std::fs::read_to_string(&file.path).unwrap_or_default();
+            let servers = parse_resolv_conf(&text, &file.own);
+            let names_any = text.lines().any(|line| line.split_whitespace().next() == Some("nameserver"));
+            self.has_only_unusable.store(names_any && servers.is_empty(), Ordering::Relaxed);
+            self.set(servers);
         }
     }
 
@@ -108,8 +126,15 @@ impl Resolvers {
     pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, ForwardError> {
         let servers = self.servers();
         if servers.is_empty() {
-            return Err(ForwardError::NoServers);
+            let file = self.file.as_ref().filter(|_| self.has_only_unusable.load(Ordering::Relaxed));
+            let (file, _) = file.ok_or(ForwardError::NoServers)?;
+            let cause =
+                "they lead back to the cluster DNS, have a zone such as %eth0, or are not IP addresses";
+            return Err(
+                self.fail(|| format!("no name server in {} can be used: {cause}", file.path.display()))
+            );
         }
+        let mut last_failure = String::new();
         let mut turns: VecDeque<(&Server, bool)> = servers.iter().map(|server| (server, false)).collect();
         while let Some((server, put_off)) = turns.pop_front() {
             if !put_off && !server.may_be_asked() {
@@ -138,12 +163,26 @@ impl Resolvers {
                     answer.metadata.id = query.metadata.id;
                     return Ok(answer);
                 }
-                Ok(Err(error)) => tracing::debug!(server = %server.address, %error, "a resolver failed"),
-                Err(_) => tracing::debug!(server = %server.address, "a resolver timed out"),
+                Ok(Err(error)) => last_failure = format!("{}: {error}", server.address),
+                Err(_) => last_failure = format!("{}: no response", server.address),
             }
+            tracing::debug!("a resolver failed: {last_failure}");
             server.rest();
         }
-        Err(ForwardError::AllFailed)
+        Err(self.fail(|| format!("every name server failed; the last was {last_failure}")))
+    }
+
+    /// Logs the cause, unless one was logged recently.
+    fn fail(&self, cause: impl FnOnce() -> String) -> ForwardError {
+        let mut last = self.last_warning.lock().unwrap_or_else(|e| e.into_inner());
+        if last.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
+            *last = Some(Instant::now());
+            tracing::warn!(
+                "queries for names outside the cluster get SERVFAIL: {}; see --resolv-conf",
+                cause()
+            );
+        }
+        ForwardError::AllFailed
     }
 }
 
@@ -281,6 +320,22 @@ mod tests {
             tokio::time::advance(after).await;
             let first = resolvers.servers().first().map(|server| server.address.to_string());
             assert_eq!(first.as_deref(), expect, "{text} {after:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn servers_that_cannot_be_used_are_a_failure_and_having_none_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let file =
+            ResolvConf { path: directory.path().join("resolv.conf"), own: vec![[10, 96, 0, 10].into()] };
+        for (text, expect) in [
+            ("search lan\n# nameserver 192.0.2.1", ForwardError::NoServers),
+            ("nameserver fe80::1%eth0\nnameserver 10.96.0.10", ForwardError::AllFailed),
+        ] {
+            std::fs::write(&file.path, text).unwrap();
+            let resolvers = Resolvers::new(vec![], Some(file.clone()), Arc::new(Zeros));
+            assert_eq!(resolvers.ask(&Message::query(), false).await.unwrap_err(), expect);
+            assert_eq!(resolvers.last_warning.lock().unwrap().is_some(), expect == ForwardError::AllFailed);
         }
     }
 

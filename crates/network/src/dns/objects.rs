@@ -24,7 +24,7 @@ pub fn service_objects(cluster_ip: IpAddr, server: SocketAddr) -> (Service, Endp
         metadata: ObjectMeta {
             namespace: Some(NAMESPACE.into()),
             name: Some(NAME.into()),
-            labels: Some(labels(&[("kubernetes.io/name", "CoreDNS")])),
+            labels: Some(labels(&[("kubernetes.io/name", "CortenDNS")])),
             ..ObjectMeta::default()
         },
         spec: Some(ServiceSpec {
