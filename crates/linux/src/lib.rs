@@ -1,14 +1,15 @@
 //! Linux kernel interfaces, one module each, and the real clock and entropy source. This is the only crate
 //! with `unsafe`.
 //!
-//! Start with the module that is named for what you need: [`cgroup`], [`conntrack`], [`inotify`],
+//! Start with the module that is named for what you need: [`arp`], [`cgroup`], [`conntrack`], [`inotify`],
 //! [`iptables`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`process`], [`program`], [`resolver`],
-//! [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
+//! [`sockets`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
 //! into system calls, and names the operation in its error. Logic that needs no kernel, such as parsing a
 //! mount table or choosing the files for a limit, is in pure functions.
 //!
 //! This crate knows nothing of Kubernetes: no pods, Services or QoS classes.
 
+pub mod arp;
 mod blocking;
 pub mod cgroup;
 pub mod conntrack;
@@ -22,6 +23,7 @@ pub mod nftables;
 pub mod process;
 pub mod program;
 pub mod resolver;
+pub mod sockets;
 pub mod sysctl;
 pub mod sysinfo;
 pub mod tcp;
