@@ -4,12 +4,14 @@
 //! [`routes`] maintains the routes to pods on other nodes, and [`firewall`] opens the machine's firewall.
 //! Each reports its health to [`status`], as does the `proxy` crate, which implements Services.
 //!
-//! NetworkPolicy, Ingress and tunnels between nodes are not implemented here.
+//! [`policy`] enforces NetworkPolicy, and [`load_balancer`] gives Services their external addresses.
 
 pub mod cni;
 pub mod dns;
 mod file;
 pub mod firewall;
+pub mod load_balancer;
+pub mod policy;
 mod program;
 pub mod routes;
 pub mod status;

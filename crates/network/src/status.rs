@@ -20,6 +20,8 @@ pub enum Part {
     Firewalld,
     OtherTables,
     Dns,
+    NetworkPolicy,
+    LoadBalancer,
 }
 
 impl Part {
@@ -37,6 +39,8 @@ impl Part {
             Part::Firewalld => "firewalld",
             Part::OtherTables => "nftables firewall",
             Part::Dns => "cluster DNS",
+            Part::NetworkPolicy => "NetworkPolicy",
+            Part::LoadBalancer => "load balancer",
         }
     }
 }

@@ -6,5 +6,6 @@ mod host;
 mod loopback;
 mod names;
 mod node;
+mod policy;
 mod services;
 mod world;

@@ -1,0 +1,36 @@
+//! Gives Services of type LoadBalancer their addresses. The Service proxy does the forwarding.
+//!
+//! [`Controller`] runs with the control plane. `plan` chooses each Service's addresses: those of the nodes,
+//! or one of a [`Pool`]. `announcers` chooses the node that answers ARP for a pool address, and the controller
+//! records that in a Lease. [`speak`] runs on every node, and answers for the Leases that the node holds:
+//! `docs/decisions/0021-load-balancer.md`.
+//!
+//! **Invariant:** a Service's status is ours only while it is empty, or has the addresses that our condition
+//! lists. Any other status belongs to another controller, and is left alone.
+
+mod announcers;
+mod controller;
+mod plan;
+mod pool;
+mod speaker;
+
+use api::core::v1::Service;
+use api::meta::v1::Condition;
+
+pub use controller::{Config, Controller, Mode};
+pub use pool::Pool;
+pub use speaker::speak;
+
+/// The `loadBalancerClass` that selects this controller. A Service without a class does too.
+pub const CLASS: &str = "corten.dev/load-balancer";
+/// The type of the condition that records what we have written, or why a Service has no address.
+const CONDITION: &str = "corten.dev/LoadBalancer";
+/// The reason of that condition for an address of the pool.
+const POOL_ADDRESS: &str = "PoolAddress";
+pub const LEASE_NAMESPACE: &str = "kube-system";
+/// The label of our Leases. Its value is the address.
+const LEASE_LABEL: &str = "corten.dev/load-balancer-address";
+
+fn own_condition(service: &Service) -> Option<&Condition> {
+    service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)
+}

@@ -1,0 +1,134 @@
+use tree::{Value, json};
+
+use super::*;
+
+fn node(name: &str, address: &str, ready: &str) -> Arc<Node> {
+    let status = json!({"addresses": [{"type": "InternalIP", "address": address}],
+        "conditions": [{"type": "Ready", "status": ready}]});
+    Arc::new(tree::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap())
+}
+
+/// A Service on port 80/TCP, unless `spec` says otherwise. `second` orders them by age.
+fn service(name: &str, second: u8, mut spec: Value) -> Arc<Service> {
+    spec["type"] = json!("LoadBalancer");
+    if spec["ports"].is_null() {
+        spec["ports"] = json!([{"port": 80}]);
+    }
+    let created = format!("2020-01-01T00:00:{second:02}Z");
+    let metadata = json!({"namespace": "n", "name": name, "uid": name, "creationTimestamp": created});
+    Arc::new(tree::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
+}
+
+fn cluster(services: Vec<Arc<Service>>) -> Snapshot {
+    let nodes =
+        vec![node("a", "192.0.2.1", "True"), node("b", "192.0.2.2", "True"), node("c", "192.0.2.3", "False")];
+    Snapshot { services, nodes, ..Snapshot::default() }
+}
+
+fn pool(text: &str) -> Pool {
+    Pool::parse(&[text.to_owned()], &[]).unwrap()
+}
+
+/// Writes the planned statuses, checks that another plan changes none, and describes each Service.
+fn settle(pool: Option<&Pool>, snapshot: &mut Snapshot) -> Vec<String> {
+    for is_first in [true, false] {
+        for (service, decision) in plan(pool, snapshot) {
+            let status = Some(status(&service, &decision, Time(Default::default())));
+            assert!(is_first || status == service.status, "{status:?}");
+            let stored = snapshot.services.iter_mut().find(|it| it.name() == service.name()).unwrap();
+            Arc::make_mut(stored).status = status;
+        }
+    }
+    let describe = |service: &Arc<Service>| match own_condition(service) {
+        Some(condition) if condition.status == "False" => condition.reason.clone(),
+        _ => Vec::from_iter(addresses(service).map(|address| address.to_string())).join(" "),
+    };
+    snapshot.services.iter().map(describe).collect()
+}
+
+fn set_address(service: &mut Arc<Service>, address: Option<&str>) {
+    let ingress = address.map(|ip| vec![LoadBalancerIngress { ip: Some(ip.into()), ..Default::default() }]);
+    Arc::make_mut(service).status.get_or_insert_default().load_balancer =
+        Some(LoadBalancerStatus { ingress });
+}
+
+#[test]
+fn a_port_of_the_ready_nodes_goes_to_one_service() {
+    let mut snapshot = cluster(vec![
+        service("young", 2, json!({})),
+        service("old", 1, json!({"ports": [{"port": 80, "nodePort": 30080}]})),
+        service("udp", 3, json!({"ports": [{"port": 80, "protocol": "UDP"}, {"port": 81}]})),
+        service("ssh", 3, json!({"ports": [{"port": 22}]})),
+        service("node-port", 3, json!({"ports": [{"port": 30080}]})),
+        service("pinned", 3, json!({"ports": [{"port": 82}], "loadBalancerIP": "192.0.2.2"})),
+        service("elsewhere", 3, json!({"ports": [{"port": 83}], "loadBalancerIP": "192.0.2.9"})),
+    ]);
+    snapshot.host_ports.insert(("TCP".into(), 22));
+    let (both, conflict) = ("192.0.2.1 192.0.2.2", "PortConflict");
+    let expect = [conflict, both, both, conflict, conflict, "192.0.2.2", "InvalidAddress"];
+    assert_eq!(settle(Some(&pool("")), &mut snapshot), expect);
+
+    // Neither an older Service nor a new program takes a port away.
+    snapshot.services.push(service("oldest", 0, json!({})));
+    snapshot.host_ports.insert(("TCP".into(), 80));
+    let found = settle(Some(&pool("")), &mut snapshot);
+    assert_eq!([&found[1], &found[7]], [both, conflict]);
+}
+
+#[test]
+fn a_local_service_lists_the_nodes_of_its_endpoints() {
+    let mut snapshot = cluster(vec![service("web", 0, json!({"externalTrafficPolicy": "Local"}))]);
+    assert_eq!(settle(Some(&pool("")), &mut snapshot), ["192.0.2.1 192.0.2.2"]);
+    let slice = json!({"metadata": {"namespace": "n", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": "b"},
+            {"addresses": ["10.244.0.2"], "nodeName": "a", "conditions": {"ready": false}}]});
+    snapshot.slices.push(Arc::new(tree::from_value(slice).unwrap()));
+    assert_eq!(settle(Some(&pool("")), &mut snapshot), ["192.0.2.2"]);
+    let decisions = plan(Some(&pool("192.0.2.50")), &snapshot);
+    assert_eq!(decisions[0].1, Decision::PoolAddress([192, 0, 2, 50].into(), vec!["b".into()]));
+}
+
+#[test]
+fn pool_addresses_are_unique_and_stay() {
+    let pool = pool("192.0.2.3-192.0.2.5");
+    let mut snapshot = cluster(vec![
+        service("pinned", 1, json!({"loadBalancerIP": "192.0.2.5"})),
+        service("any", 2, json!({})),
+        service("late", 3, json!({})),
+        service("same", 4, json!({"loadBalancerIP": "192.0.2.4"})),
+        service("outside", 5, json!({"loadBalancerIP": "192.0.2.6"})),
+    ]);
+    let expect = ["192.0.2.5", "192.0.2.4", "PoolExhausted", "AddressConflict", "InvalidAddress"];
+    assert_eq!(settle(Some(&pool), &mut snapshot), expect);
+    snapshot.services[0] = service("oldest", 0, json!({}));
+    assert_eq!(settle(Some(&pool), &mut snapshot)[..3], ["192.0.2.5", "192.0.2.4", "PoolExhausted"]);
+}
+
+#[test]
+fn other_controllers_services_are_left_alone() {
+    let pool = pool("192.0.2.50-192.0.2.59");
+    let mut snapshot = cluster(vec![
+        service("class", 0, json!({"loadBalancerClass": "example.com/other"})),
+        service("written", 0, json!({})),
+        service("ours", 0, json!({"loadBalancerClass": CLASS})),
+    ]);
+    set_address(&mut snapshot.services[1], Some("192.0.2.50"));
+    assert_eq!(settle(Some(&pool), &mut snapshot), ["", "192.0.2.50", "192.0.2.51"]);
+
+    set_address(&mut snapshot.services[2], Some("198.51.100.1"));
+    assert!(is_overwritten(&snapshot.services[2]));
+    assert_eq!(settle(Some(&pool), &mut snapshot), ["", "192.0.2.50", "198.51.100.1"]);
+    assert!(snapshot.services.iter().all(|service| own_condition(service).is_none()));
+
+    set_address(&mut snapshot.services[2], None);
+    snapshot.contested.insert("ours".into());
+    assert_eq!(settle(Some(&pool), &mut snapshot)[2], "");
+}
+
+#[test]
+fn switching_it_off_takes_back_only_our_addresses() {
+    let mut snapshot = cluster(vec![service("ours", 0, json!({})), service("written", 0, json!({}))]);
+    set_address(&mut snapshot.services[1], Some("198.51.100.1"));
+    assert_eq!(settle(Some(&pool("")), &mut snapshot), ["192.0.2.1 192.0.2.2", "198.51.100.1"]);
+    assert_eq!(settle(None, &mut snapshot), ["", "198.51.100.1"]);
+}

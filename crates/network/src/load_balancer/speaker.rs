@@ -1,0 +1,140 @@
+//! Answers ARP requests for the pool addresses whose Leases this node holds.
+//!
+//! The addresses are not added to an interface, so the machine's own ports are not reachable through them.
+//! The Service proxy translates their packets before they are routed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::core::v1::Service;
+use apimachinery::clock::Entropy;
+use client::{Client, SharedInformers};
+use linux::arp::{self, Mac, Packet};
+use linux::netlink::{Address, Link, Netlink};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{POOL_ADDRESS, announcers, own_condition};
+use crate::status::{Failure, Part, Status};
+
+/// The pauses between announcements after a takeover. The last one repeats, which also corrects neighbours
+/// that have heard a former holder, and notices changed interfaces.
+const INTERVALS: [Duration; 4] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(30)];
+
+/// The index and MAC address of the interface on which each address is announced.
+type Interfaces = BTreeMap<Ipv4Addr, (u32, Mac)>;
+
+/// Runs until `shutdown`. It watches Leases only from the first Service with a pool address on. The caller
+/// starts the `informers`; `client` must be able to list and watch the Leases.
+pub fn speak(
+    node_name: String,
+    node_address: IpAddr,
+    informers: &SharedInformers,
+    client: &Client,
+    status: Status,
+    entropy: &Arc<dyn Entropy>,
+    shutdown: CancellationToken,
+) -> impl Future<Output = ()> + use<> {
+    let (is_needed, changed) = (CancellationToken::new(), Arc::new(Notify::new()));
+    let (need, notify) = (is_needed.clone(), changed.clone());
+    informers.get::<Service>().add_handler(move |event| {
+        if own_condition(event.object()).is_some_and(|condition| condition.reason == POOL_ADDRESS) {
+            need.cancel();
+        }
+    });
+    let leases = announcers::informer(client, entropy);
+    leases.add_handler(move |_| notify.notify_one());
+    async move {
+        let answer = async {
+            loop {
+                let all = leases.store().list();
+                let own =
+                    all.iter().filter_map(|lease| announcers::holder(lease)).filter(|it| it.1 == node_name);
+                let held = BTreeSet::from_iter(own.map(|(address, _)| address));
+                if held.is_empty() {
+                    status.report(Part::LoadBalancer, None);
+                }
+                tokio::select! {
+                    () = changed.notified() => {}
+                    Err(error) = serve(&held, node_address, &status), if !held.is_empty() => {
+                        let message = format!("addresses of the pool cannot be announced: {}", error.chain());
+                        let remedy = "the nodes need an Ethernet interface on the pool's network; label other nodes \
+                                      node.kubernetes.io/exclude-from-external-load-balancers";
+                        status.report(Part::LoadBalancer, Some(Failure::error(message, remedy)));
+                        sleep(INTERVALS[2]).await;
+                    }
+                }
+            }
+        };
+        let work = async {
+            is_needed.cancelled().await;
+            tokio::join!(leases.run(shutdown.clone()), answer);
+        };
+        shutdown.run_until_cancelled(Box::pin(work)).await;
+    }
+}
+
+/// An address is announced on the interface whose network has it, or else on that of the node's IP. Pure.
+fn interface(
+    address: Ipv4Addr,
+    node_address: IpAddr,
+    addresses: &[Address],
+    links: &[Link],
+) -> Option<(u32, Mac)> {
+    let on_link = addresses.iter().filter(|own| own.prefix.contains(&IpAddr::V4(address)));
+    let of_node = addresses.iter().filter(|own| own.prefix.addr() == node_address);
+    on_link.chain(of_node).find_map(|own| {
+        let link = links.iter().find(|link| link.index == own.index && !link.loopback)?;
+        Some((link.index, Mac::try_from(&link.mac[..]).ok()?))
+    })
+}
+
+/// Returns only with an error.
+async fn serve(held: &BTreeSet<Ipv4Addr>, node_address: IpAddr, status: &Status) -> linux::Result<()> {
+    let (socket, netlink) = (arp::Socket::open()?, Netlink::connect()?);
+    for pause in INTERVALS.into_iter().chain(std::iter::repeat(INTERVALS[3])) {
+        let (addresses, links) = (netlink.addresses().await?, netlink.links().await?);
+        let mut interfaces = Interfaces::new();
+        for &address in held {
+            let (index, mac) = interface(address, node_address, &addresses, &links).ok_or_else(|| {
+                linux::Error::new(
+                    format!("finding the interface for {address}"),
+                    std::io::ErrorKind::NotFound,
+                )
+            })?;
+            // RFC 5227 announces with a request. Some neighbours heed only replies.
+            for (is_request, target) in [(true, [0; 6]), (false, arp::BROADCAST)] {
+                let packet = Packet { is_request, sender: (mac, address), target: (target, address) };
+                socket.send(index, arp::BROADCAST, &packet)?;
+            }
+            interfaces.insert(address, (index, mac));
+        }
+        status.report(Part::LoadBalancer, None);
+        if let Ok(result) = tokio::time::timeout(pause, reply(&socket, &interfaces)).await {
+            return result;
+        }
+    }
+    Ok(())
+}
+
+async fn reply(socket: &arp::Socket, interfaces: &Interfaces) -> linux::Result<()> {
+    loop {
+        let (arrived_on, Packet { is_request, sender, target }) = socket.receive().await?;
+        // A request from the address itself is its next holder's announcement.
+        if is_request
+            && sender.1 != target.1
+            && let Some(&(index, mac)) = interfaces.get(&target.1).filter(|(index, _)| *index == arrived_on)
+        {
+            // If the send queue is full, the neighbour asks again.
+            let _ = socket.send(
+                index,
+                sender.0,
+                &Packet { is_request: false, sender: (mac, target.1), target: sender },
+            );
+        }
+    }
+}

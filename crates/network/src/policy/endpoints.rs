@@ -1,0 +1,169 @@
+//! Finds the owner of each address: a pod, or the built-in DNS or Ingress, which count as pods.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, LazyLock};
+
+use client::{Key, Object as _};
+use linux::netlink::IpNet;
+
+use super::Config;
+use super::objects::{Labels, Namespace, NetworkPolicy, Node, Pod};
+
+const SYSTEM_NAMESPACE: &str = "kube-system";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+pub const DNS_PORT: u16 = 53;
+
+static DNS_LABELS: LazyLock<Labels> = LazyLock::new(|| [("k8s-app".into(), "kube-dns".into())].into());
+static INGRESS_LABELS: LazyLock<Labels> =
+    LazyLock::new(|| [("app.kubernetes.io/name".into(), "corten-ingress".into())].into());
+
+/// Everything that a plan depends on.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    pub policies: Vec<Arc<NetworkPolicy>>,
+    pub pods: Vec<Arc<Pod>>,
+    pub namespaces: Vec<Arc<Namespace>>,
+    pub nodes: Vec<Arc<Node>>,
+    pub claims: BTreeMap<Ipv4Addr, Claim>,
+}
+
+/// The pod whose sandbox the kubelet last saw with an address. It overrides the pods' statuses, which lag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    pub pod: Key,
+    pub uid: Option<String>,
+}
+
+/// The values are the IP protocol numbers. Rules use those, so they need no support for the protocol itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Protocol {
+    Tcp = 6,
+    Udp = 17,
+    Sctp = 132,
+}
+
+impl Protocol {
+    pub fn parse(name: Option<&str>) -> Option<Protocol> {
+        match name {
+            None | Some("TCP") => Some(Protocol::Tcp),
+            Some("UDP") => Some(Protocol::Udp),
+            Some("SCTP") => Some(Protocol::Sctp),
+            Some(_) => None,
+        }
+    }
+
+    pub fn number(self) -> u8 {
+        self as u8
+    }
+}
+
+/// What a policy can select.
+#[derive(Clone, Debug)]
+pub struct Endpoint<'a> {
+    pub address: Ipv4Addr,
+    pub namespace: &'a str,
+    pub labels: Option<&'a Labels>,
+    pub named_ports: Vec<(&'a str, Protocol, u16)>,
+    /// Whether it is on this node.
+    pub is_local: bool,
+}
+
+pub struct Endpoints<'a> {
+    /// By namespace. No two have the same address.
+    pub pods: BTreeMap<&'a str, Vec<Endpoint<'a>>>,
+    /// One for each control-plane node.
+    pub ingresses: Vec<Endpoint<'a>>,
+    /// This node's.
+    pub dns: Option<Endpoint<'a>>,
+    /// This node's address on the bridge.
+    pub gateway: Option<Ipv4Addr>,
+    pub namespace_labels: BTreeMap<&'a str, Option<&'a Labels>>,
+}
+
+impl<'a> Endpoints<'a> {
+    pub fn of(config: &Config, snapshot: &'a Snapshot) -> Endpoints<'a> {
+        let mut pods: BTreeMap<&str, Vec<Endpoint<'_>>> = BTreeMap::new();
+        for (address, (pod, is_local)) in owners(config, snapshot) {
+            let named_ports = pod.ports().filter_map(|port| {
+                let protocol = Protocol::parse(port.protocol.as_deref())?;
+                Some((port.name.as_deref()?, protocol, u16::try_from(port.container_port).ok()?))
+            });
+            let (namespace, labels) = (pod.namespace(), pod.metadata.labels.as_ref());
+            let endpoint =
+                Endpoint { address, namespace, labels, named_ports: named_ports.collect(), is_local };
+            pods.entry(namespace).or_default().push(endpoint);
+        }
+        let built_in = |node: &Node, labels: &'a Labels, named_ports| {
+            let (address, is_local) = (gateway(node)?, node.name() == config.node_name);
+            Some(Endpoint {
+                address,
+                namespace: SYSTEM_NAMESPACE,
+                labels: Some(labels),
+                named_ports,
+                is_local,
+            })
+        };
+        let nodes = || snapshot.nodes.iter().map(Arc::as_ref);
+        let servers = nodes()
+            .filter(|node| node.metadata.labels.as_ref().is_some_and(|it| it.contains_key(CONTROL_PLANE)));
+        let own = nodes().find(|node| node.name() == config.node_name);
+        // The names are those of CoreDNS's container ports.
+        let dns_ports = vec![("dns", Protocol::Udp, DNS_PORT), ("dns-tcp", Protocol::Tcp, DNS_PORT)];
+        Endpoints {
+            pods,
+            ingresses: servers.filter_map(|node| built_in(node, &INGRESS_LABELS, Vec::new())).collect(),
+            dns: own.and_then(|node| built_in(node, &DNS_LABELS, dns_ports)),
+            gateway: own.and_then(gateway),
+            namespace_labels: snapshot
+                .namespaces
+                .iter()
+                .map(|it| (it.name(), it.metadata.labels.as_ref()))
+                .collect(),
+        }
+    }
+
+    pub fn all_pods(&self) -> impl Iterator<Item = &Endpoint<'a>> {
+        self.pods.values().flatten()
+    }
+
+    pub fn local_pods(&self) -> impl Iterator<Item = &Endpoint<'a>> {
+        self.all_pods().filter(|pod| pod.is_local)
+    }
+}
+
+fn gateway(node: &Node) -> Option<Ipv4Addr> {
+    match crate::cni::gateway(&node.spec.pod_cidr.as_deref()?.parse::<IpNet>().ok()?)? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+/// The pod at each address, and whether it is on this node.
+fn owners<'a>(config: &Config, snapshot: &'a Snapshot) -> BTreeMap<Ipv4Addr, (&'a Pod, bool)> {
+    let claims: BTreeMap<(&str, &str), (Ipv4Addr, &Claim)> = snapshot
+        .claims
+        .iter()
+        .map(|(address, claim)| ((&*claim.pod.namespace, &*claim.pod.name), (*address, claim)))
+        .collect();
+    // Of two pods whose statuses have the same address, the one that is more likely to have it now.
+    let rank = |(pod, is_local): (&'a Pod, bool)| {
+        let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (is_local, pod.metadata.deletion_timestamp.is_none(), created)
+    };
+    let mut owners = BTreeMap::new();
+    for pod in snapshot.pods.iter().map(Arc::as_ref).filter(|pod| pod.is_on_pod_network()) {
+        let is_local = pod.spec.node_name.as_ref() == Some(&config.node_name);
+        let claim = claims.get(&(pod.namespace(), pod.name()));
+        let claim = claim.filter(|(_, claim)| claim.uid == pod.metadata.uid || (is_local && pod.is_mirror()));
+        if let Some((address, _)) = claim {
+            owners.insert(*address, (pod, true));
+        } else if let Some(address) = pod.status.pod_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok())
+            && !snapshot.claims.contains_key(&address)
+            && owners.get(&address).is_none_or(|other| rank(*other) < rank((pod, is_local)))
+        {
+            owners.insert(address, (pod, is_local));
+        }
+    }
+    owners
+}

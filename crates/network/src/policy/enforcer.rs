@@ -1,0 +1,218 @@
+//! The loop that keeps the table in line with the cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use apimachinery::clock::Entropy;
+use client::{Backoff, Client, Event, Informer, Kind, ListParams};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::Config;
+use super::endpoints::Snapshot;
+use super::handle::{Handle, Outcome, SharedState, TableSummary};
+use super::kernel::KernelTable;
+use super::objects::{self, Namespace, NetworkPolicy, Node, Pod};
+use super::plan::plan;
+use crate::status::{Failure, Part, Status};
+
+/// After this time, informers that have not synced are reported.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest pause between two passes while there is work.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";
+
+/// Enforces the cluster's policies on one node.
+pub struct Enforcer {
+    shared: Arc<SharedState>,
+    status: Status,
+    entropy: Arc<dyn Entropy>,
+}
+
+/// The informers that run only while there are policies.
+struct PeerInformers {
+    pods: Informer<Pod>,
+    namespaces: Informer<Namespace>,
+    nodes: Informer<Node>,
+    _stop: DropGuard,
+}
+
+impl Enforcer {
+    /// `client` must be able to list and watch NetworkPolicies, and once there is one, Pods, Namespaces and
+    /// Nodes.
+    pub fn build(config: Config, client: Client, status: Status, entropy: Arc<dyn Entropy>) -> Enforcer {
+        let wake = Arc::new(Notify::new());
+        // No update is skipped: `Handle::admit` may wait for its version.
+        let policies = informer::<NetworkPolicy>(&client, &entropy, &wake, |_, _| false);
+        let (claims, requests, outcome) = Default::default();
+        let shared = SharedState { config, client, policies, claims, requests, wake, outcome };
+        Enforcer { shared: Arc::new(shared), status, entropy }
+    }
+
+    pub fn handle(&self) -> Handle {
+        Handle(self.shared.clone())
+    }
+
+    /// Runs until `shutdown`. The rules stay in force afterwards.
+    pub async fn run(self, shutdown: CancellationToken) {
+        let enforce = Box::pin(shutdown.run_until_cancelled(self.enforce()));
+        tokio::join!(self.shared.policies.run(shutdown.clone()), enforce);
+    }
+
+    async fn enforce(&self) {
+        let shared = &*self.shared;
+        let never = CancellationToken::new();
+        self.wait_for_lists("NetworkPolicies", shared.policies.wait_for_sync(&never)).await;
+        let mut kernel = KernelTable::new(&shared.config.table);
+        let (mut peers, mut backoff) = (None, Backoff::reflector());
+        let mut next_check = Instant::now() + shared.config.check_interval;
+        loop {
+            if shared.policies.store().is_empty() {
+                peers = None;
+            } else if peers.is_none() {
+                peers = self.start_peer_informers().await;
+            }
+            let begin = Instant::now();
+            if begin >= next_check {
+                kernel.check().await;
+                next_check = begin + shared.config.check_interval;
+            }
+            // Read before the caches, so that the pass includes whatever preceded these requests.
+            let requests = shared.requests.load(Ordering::SeqCst);
+            let policies = shared.policies.store().list();
+            let result = match &peers {
+                _ if policies.is_empty() => self.remove(&mut kernel).await.map(|()| None),
+                Some(peers) => self.apply(&mut kernel, self.snapshot(policies, peers)).await.map(Some),
+                None => continue,
+            };
+            let has_failed = result.is_err();
+            shared.outcome.send_modify(|outcome| match result {
+                Ok(table) => *outcome = Outcome { requests, error: None, table },
+                Err(error) => (outcome.requests, outcome.error) = (requests, Some(error)),
+            });
+            // In a busy cluster, changes are batched so that passes take at most half of the time.
+            sleep(begin.elapsed().min(MAX_PAUSE)).await;
+            let deadline = if has_failed {
+                Some(Instant::now() + backoff.next(&*self.entropy))
+            } else {
+                backoff.reset();
+                peers.is_some().then_some(next_check)
+            };
+            tokio::select! {
+                () = shared.wake.notified() => {}
+                () = sleep_until(deadline.unwrap_or(begin)), if deadline.is_some() => {}
+            }
+        }
+    }
+
+    /// Waits for `lists`, and reports it if that takes long.
+    async fn wait_for_lists<T>(&self, kinds: &str, lists: impl Future<Output = T>) -> T {
+        let mut lists = std::pin::pin!(lists);
+        if let Ok(result) = timeout(SYNC_TIMEOUT, &mut lists).await {
+            return result;
+        }
+        let failure = Failure::error(
+            format!("{kinds} cannot be listed, so the rules stay as they are, and new pods may have to wait"),
+            "check that the server is running, is not older than this node, and does not disable network-policy",
+        );
+        self.status.report(Part::NetworkPolicy, Some(failure));
+        lists.await
+    }
+
+    /// Returns when the informers have synced, or `None` when the last policy is deleted before that.
+    async fn start_peer_informers(&self) -> Option<PeerInformers> {
+        let (SharedState { client, wake, policies, .. }, entropy) = (&*self.shared, &self.entropy);
+        let pods = informer::<Pod>(client, entropy, wake, |old, new| {
+            (&old.spec, &old.status, &old.metadata.labels, &old.metadata.deletion_timestamp)
+                == (&new.spec, &new.status, &new.metadata.labels, &new.metadata.deletion_timestamp)
+        });
+        let namespaces = informer::<Namespace>(client, entropy, wake, |old, new| {
+            old.metadata.labels == new.metadata.labels
+        });
+        let nodes = informer::<Node>(client, entropy, wake, |old, new| {
+            old.spec == new.spec && old.metadata.labels == new.metadata.labels
+        });
+        let stop = CancellationToken::new();
+        let peers = PeerInformers { pods, namespaces, nodes, _stop: stop.clone().drop_guard() };
+        let lists = async {
+            tokio::select! {
+                _ = async { tokio::join!(start(&peers.pods, &stop), start(&peers.namespaces, &stop), start(&peers.nodes, &stop)) } => true,
+                () = async { while !policies.store().is_empty() { wake.notified().await } } => false,
+            }
+        };
+        let has_synced = self.wait_for_lists("Pods, Namespaces or Nodes", lists).await;
+        has_synced.then_some(peers)
+    }
+
+    fn snapshot(&self, policies: Vec<Arc<NetworkPolicy>>, peers: &PeerInformers) -> Snapshot {
+        Snapshot {
+            policies,
+            claims: self
+                .shared
+                .claims()
+                .iter()
+                .map(|(address, (claim, _))| (*address, claim.clone()))
+                .collect(),
+            pods: peers.pods.store().list(),
+            namespaces: peers.namespaces.store().list(),
+            nodes: peers.nodes.store().list(),
+        }
+    }
+
+    async fn apply(&self, kernel: &mut KernelTable, snapshot: Snapshot) -> Result<TableSummary, String> {
+        let plan = plan(&self.shared.config, &snapshot);
+        let summary = TableSummary { addresses: plan.addresses, counters: plan.table.counters.clone() };
+        if let Err(error) = kernel.apply(plan.table).await {
+            let message = format!("the rules could not be updated: {}", error.chain());
+            let remedy =
+                "install nftables 1.0 or later, on a kernel with nf_tables' inet family and conntrack";
+            self.status.report(Part::NetworkPolicy, Some(Failure::error(&message, remedy)));
+            return Err(message);
+        }
+        let is_bridge_filtered = linux::sysctl::read(BRIDGE_NETFILTER).is_ok_and(|value| value.trim() == "1");
+        let failure = (plan.isolates_pods && !is_bridge_filtered).then(|| {
+            Failure::error(
+                "traffic between the pods of this node is not filtered, because bridge netfilter is off",
+                "sudo modprobe br_netfilter (in a container: on its host)",
+            )
+        });
+        self.status.report(Part::NetworkPolicy, failure);
+        Ok(summary)
+    }
+
+    async fn remove(&self, kernel: &mut KernelTable) -> Result<(), String> {
+        let result = kernel.remove().await.map_err(|error| error.chain());
+        let failure = result.as_ref().err().map(|error| {
+            let remedy = format!("if it exists, run `nft delete table inet {}`", self.shared.config.table);
+            Failure::warning(format!("rules of deleted policies may be left: {error}"), remedy)
+        });
+        self.status.report(Part::NetworkPolicy, failure);
+        result
+    }
+}
+
+/// An informer that notifies `wake` of each change, except for updates that `is_equivalent` accepts.
+fn informer<K: Kind>(
+    client: &Client,
+    entropy: &Arc<dyn Entropy>,
+    wake: &Arc<Notify>,
+    is_equivalent: fn(&K, &K) -> bool,
+) -> Informer<K> {
+    let trim = |object: &mut K| objects::trim(object.metadata_mut());
+    let informer = Informer::compact(client.clone(), K::gvr(), ListParams::default(), trim, entropy.clone());
+    let wake = wake.clone();
+    informer.add_handler(move |event: &Event<K>| match event {
+        Event::Updated { old, new } if is_equivalent(old, new) => {}
+        _ => wake.notify_one(),
+    });
+    informer
+}
+
+/// Runs an informer until `stop`, and waits for its first list.
+async fn start<K: Kind>(informer: &Informer<K>, stop: &CancellationToken) {
+    let (runner, until) = (informer.clone(), stop.clone());
+    tokio::spawn(async move { runner.run(until).await });
+    informer.wait_for_sync(stop).await;
+}

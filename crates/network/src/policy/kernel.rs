@@ -1,0 +1,102 @@
+//! Applies the planned table, checks it, and reads its counters.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use linux::nftables::{self, Family};
+use tree::Value;
+
+use super::table::Table;
+
+/// The table in the kernel.
+pub struct KernelTable {
+    name: String,
+    content: Content,
+    /// The ruleset's generation at the last check.
+    checked: Option<u32>,
+}
+
+enum Content {
+    /// From an earlier run, or changed by another program.
+    Unknown,
+    Absent,
+    Present(Table),
+}
+
+impl KernelTable {
+    pub fn new(name: &str) -> KernelTable {
+        KernelTable { name: name.to_owned(), content: Content::Unknown, checked: None }
+    }
+
+    /// Changes the table atomically. After an error, the rules are as they were.
+    pub async fn apply(&mut self, table: Table) -> linux::Result<()> {
+        if let Content::Present(old) = std::mem::replace(&mut self.content, Content::Unknown) {
+            let changes = table.difference(&old, &self.name);
+            let result = if changes.is_empty() { Ok(()) } else { nftables::apply(&changes).await };
+            match result {
+                Ok(()) => {
+                    self.content = Content::Present(table);
+                    return Ok(());
+                }
+                // Another program has changed it, or the kernel is one of those before 6.2 that cannot delete
+                // a chain together with the last element that refers to it.
+                Err(error) => tracing::debug!("replacing the NetworkPolicy table: {}", error.chain()),
+            }
+        }
+        // There are no counters if there is no table.
+        let counts = denied_packets(&self.name).await.unwrap_or_default();
+        nftables::apply(&table.replacement(&self.name, &counts)).await?;
+        self.content = Content::Present(table);
+        Ok(())
+    }
+
+    pub async fn remove(&mut self) -> linux::Result<()> {
+        if !matches!(self.content, Content::Absent) {
+            cleanup(&self.name).await?;
+            self.content = Content::Absent;
+        }
+        Ok(())
+    }
+
+    /// Makes the next [`KernelTable::apply`] replace the table if another program has changed it.
+    pub async fn check(&mut self) {
+        let generation = nftables::generation().ok();
+        let Content::Present(table) = &self.content else { return };
+        if generation.is_some() && generation == self.checked {
+            return;
+        }
+        match nftables::list_table(Family::Inet, &self.name).await {
+            Ok(Some(found)) if table.matches(&found) => self.checked = generation,
+            Ok(_) => {
+                tracing::warn!("another program changed the NetworkPolicy rules; restoring them");
+                self.content = Content::Unknown;
+            }
+            // If nft fails for good, the replacement reports it.
+            Err(_) => self.content = Content::Unknown,
+        }
+    }
+}
+
+/// Removes the table, if there is one.
+pub async fn cleanup(table: &str) -> linux::Result<()> {
+    match nftables::list_tables().await {
+        Ok(all) if all.contains(&(Family::Inet.name().to_owned(), table.to_owned())) => {
+            nftables::delete_table(Family::Inet, table).await
+        }
+        // Without nft, no table was created.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The values of the table's counters, by name.
+pub async fn denied_packets(table: &str) -> linux::Result<BTreeMap<String, u64>> {
+    let text = crate::program::output("nft", &["-j", "list", "counters", "table", "inet", table], "").await?;
+    let listing: Value = serde_json::from_str(&text)
+        .map_err(|error| linux::Error::new("reading the NetworkPolicy counters", error))?;
+    let counts = listing["nftables"].as_array().into_iter().flatten().filter_map(|object| {
+        let counter = &object["counter"];
+        Some((counter["name"].as_str()?.to_owned(), counter["packets"].as_u64()?))
+    });
+    Ok(counts.collect())
+}

@@ -1,0 +1,66 @@
+//! Enforces NetworkPolicy for the pods on this node's bridge, in one nftables table.
+//!
+//! [`Enforcer`] observes the cluster, `plan` turns a snapshot of it into the table, and `kernel` applies the
+//! difference. The kubelet calls [`Handle::admit`] between creating a sandbox and starting its containers.
+//!
+//! **Invariants.**
+//! - Without a policy in the cluster there is no table, and nothing but policies is watched.
+//! - The table is not touched before every informer has synced, and stays when the process stops.
+//! - While the table exists, an address on the bridge that belongs to no known pod gets no connection.
+
+mod endpoints;
+mod enforcer;
+mod handle;
+mod kernel;
+mod objects;
+mod plan;
+mod rules;
+mod table;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use linux::netlink::IpNet;
+
+pub use enforcer::Enforcer;
+pub use handle::Handle;
+pub use kernel::cleanup;
+
+/// The socket mark of the built-in Ingress's connections to its backends.
+pub const INGRESS_MARK: u32 = 0x1000;
+
+/// The configuration of one node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub node_name: String,
+    /// See [`table_name`].
+    pub table: String,
+    pub bridge: String,
+    /// The CIDR of all pods.
+    pub cluster_cidr: Option<IpNet>,
+    /// The cluster IP of the built-in DNS; `None` if it is disabled.
+    pub dns_address: Option<Ipv4Addr>,
+    /// How often the table is checked for changes by other programs.
+    pub check_interval: Duration,
+    /// How long [`Handle::admit`] waits for the rules.
+    pub admit_timeout: Duration,
+}
+
+impl Config {
+    pub fn new(node_name: &str, names: &crate::cni::Names) -> Config {
+        Config {
+            node_name: node_name.to_owned(),
+            table: table_name(names),
+            bridge: names.bridge.clone(),
+            cluster_cidr: None,
+            dns_address: None,
+            check_interval: Duration::from_secs(30),
+            admit_timeout: Duration::from_secs(10),
+        }
+    }
+}
+
+/// The name of a cluster's table, in the family `inet`.
+pub fn table_name(names: &crate::cni::Names) -> String {
+    format!("{}-policy", names.table)
+}

@@ -1,0 +1,332 @@
+//! Plans a node's table:
+//!
+//! ```text
+//! forward-egress, input ──────────▶ egress  ─▶ @egress-pods  (source) ──────┐
+//! forward-ingress, output-ingress ▶ ingress ─▶ @ingress-pods (destination) ─┤
+//!                                                                           ▼
+//!                          accept, or isolated/… ─▶ each DIRECTION/NAMESPACE/POLICY, then deny/…
+//! ```
+//!
+//! Each direction has base chains of its own, because `accept` ends only one base chain and a packet between
+//! two pods needs both. They run after DNAT and before masquerading, so they see a Service's client and its
+//! endpoint. Packets that stay on the bridge pass the forward hook through `br_netfilter`.
+//!
+//! Pods with the same policies share a chain, and rules with the same selectors share a set, so a further
+//! replica changes only set elements. Policies that select no pod of this node are left out.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use client::{Object as _, key_of};
+use linux::netlink::IpNetExt as _;
+use sha2::{Digest as _, Sha256};
+
+use super::endpoints::{DNS_PORT, Endpoint, Endpoints, Protocol, Snapshot};
+use super::objects::NetworkPolicy;
+use super::rules::{Direction, Range, Rule};
+use super::table::{Chain, Set, Table};
+use super::{Config, INGRESS_MARK};
+
+/// Leaves room for a prefix within nftables' limit of 255 bytes.
+const MAX_NAME: usize = 200;
+
+pub struct Plan {
+    pub table: Table,
+    /// The addresses of this node's pods.
+    pub addresses: Vec<Ipv4Addr>,
+    /// Whether a policy isolates one of them.
+    pub isolates_pods: bool,
+}
+
+/// The whole table, from scratch. Pure.
+pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
+    let endpoints = Endpoints::of(config, snapshot);
+    let mut policies: BTreeMap<&str, Vec<&NetworkPolicy>> = BTreeMap::new();
+    for policy in &snapshot.policies {
+        policies.entry(policy.namespace()).or_default().push(policy);
+    }
+    let mut planner = Planner { config, endpoints: &endpoints, policies, table: Table::default() };
+    planner.hooks();
+    planner.dns();
+    planner.built_in_ingress();
+    let isolates = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
+    let addresses = endpoints.local_pods().map(|pod| pod.address).collect();
+    Plan { table: planner.table, addresses, isolates_pods: isolates.contains(&true) }
+}
+
+struct Planner<'a> {
+    config: &'a Config,
+    endpoints: &'a Endpoints<'a>,
+    /// By namespace.
+    policies: BTreeMap<&'a str, Vec<&'a NetworkPolicy>>,
+    table: Table,
+}
+
+impl<'a> Planner<'a> {
+    fn chain(&mut self, name: &str, rules: Vec<String>) {
+        self.table.chains.insert(name.to_owned(), Chain { hook: None, rules });
+    }
+
+    fn base_chain(&mut self, name: &str, hook: &'static str, rules: Vec<String>) {
+        self.table.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
+    }
+
+    fn set(&mut self, name: &str, data_type: &'static str, keys: impl Iterator<Item = String>) {
+        self.map(name, data_type, keys.map(|key| (key, String::new())).collect());
+    }
+
+    fn map(&mut self, name: &str, data_type: &'static str, elements: BTreeMap<String, String>) {
+        self.table.sets.insert(name.to_owned(), Set { data_type, elements });
+    }
+
+    /// What does not depend on policies. Packets from the node itself, such as probes, meet none of this.
+    fn hooks(&mut self) {
+        let (bridge, endpoints) = (self.config.bridge.clone(), self.endpoints);
+        let from_pod = format!("iifname \"{bridge}\" jump egress");
+        let to_pod = format!("oifname \"{bridge}\" jump ingress");
+        self.base_chain("forward-egress", "filter hook forward priority -6", vec![from_pod.clone()]);
+        self.base_chain("forward-ingress", "filter hook forward priority -5", vec![to_pod]);
+        self.base_chain("input", "filter hook input priority -5", vec![from_pod]);
+        // A conntrack entry outlives its pod. So it is not trusted for a SYN or a datagram, which could
+        // otherwise reach the next pod that gets the address.
+        let known_flows = [
+            "ct state established tcp flags & (syn | ack) != syn accept",
+            "ct direction reply accept",
+            "ct state related accept",
+        ];
+        self.chain("known-flows", known_flows.map(str::to_owned).to_vec());
+        // A pod always reaches itself, also through a Service.
+        let hairpin = endpoints.local_pods().map(|pod| format!("{0} . {0}", pod.address));
+        self.set("hairpin", "ipv4_addr . ipv4_addr", hairpin);
+    }
+
+    /// The chain that dispatches on the pod's address. Returns whether any pod is isolated.
+    fn pods(&mut self, direction: Direction) -> bool {
+        let (name, endpoints) = (direction.name(), self.endpoints);
+        let verdicts: BTreeMap<String, String> = endpoints
+            .local_pods()
+            .map(|pod| (pod.address.to_string(), self.verdict(direction, pod)))
+            .collect();
+        let isolates = verdicts.values().any(|verdict| verdict != "accept");
+        self.map(&format!("{name}-pods"), "ipv4_addr : verdict", verdicts);
+        let own_address = if direction == Direction::Ingress { "daddr" } else { "saddr" };
+        let mut rules = vec![
+            // Pods have only link-local IPv6 addresses, which tell nothing about their owner.
+            "meta nfproto ipv6 drop".to_owned(),
+            "jump known-flows".to_owned(),
+            "ip saddr . ip daddr @hairpin accept".to_owned(),
+            format!("ip {own_address} vmap @{name}-pods"),
+        ];
+        if direction == Direction::Ingress && !isolates {
+            // The bridge floods these to every pod.
+            rules.push("ip daddr { 224.0.0.0-255.255.255.255 } accept".to_owned());
+        }
+        rules.push("drop".to_owned());
+        self.chain(name, rules);
+        isolates
+    }
+
+    /// The DNS listens on the gateway, on an arbitrary port. It is recognized by the Service address that the
+    /// query was sent to, and each pod's verdict is computed here.
+    fn dns(&mut self) {
+        let endpoints = self.endpoints;
+        let (Some(dns), Some(service)) = (&endpoints.dns, self.config.dns_address) else { return };
+        let of_dns = self.isolating(Direction::Ingress, dns);
+        let mut verdicts = BTreeMap::new();
+        for pod in endpoints.local_pods() {
+            let of_pod = self.isolating(Direction::Egress, pod);
+            for protocol in [Protocol::Tcp, Protocol::Udp] {
+                let sides = [(Direction::Egress, &of_pod, dns), (Direction::Ingress, &of_dns, pod)];
+                let denial = sides.into_iter().find(|(direction, policies, peer)| {
+                    let mut rules = policies.iter().flat_map(|policy| policy.rules(*direction));
+                    !policies.is_empty()
+                        && !rules.any(|it| {
+                            it.matches_port(dns, protocol, DNS_PORT) && it.matches_peer(endpoints, peer)
+                        })
+                });
+                let verdict = match denial {
+                    Some((direction, policies, _)) => self.denial(direction, policies),
+                    None => "accept".to_owned(),
+                };
+                verdicts.insert(format!("{} . {}", pod.address, protocol.number()), verdict);
+            }
+        }
+        self.map("dns-clients", "ipv4_addr . inet_proto : verdict", verdicts);
+        let query = format!(
+            "iifname \"{}\" ip daddr {} ct original ip daddr {service}",
+            self.config.bridge, dns.address
+        );
+        if let Some(input) = self.table.chains.get_mut("input") {
+            input.rules.insert(0, format!("{query} ip saddr . meta l4proto vmap @dns-clients"));
+        }
+    }
+
+    /// The Ingress's connections are the only ones from the node that policies apply to.
+    fn built_in_ingress(&mut self) {
+        let (config, endpoints) = (self.config, self.endpoints);
+        let Some(gateway) = endpoints.gateway else { return };
+        let (bridge, mark) = (&config.bridge, format!("meta mark & {INGRESS_MARK:#x}"));
+        let from_ingress = format!("ip saddr {gateway} {mark} != 0");
+        let rules = vec![format!("{from_ingress} oifname \"{bridge}\" jump ingress")];
+        self.base_chain("output-ingress", "filter hook output priority -5", rules);
+        let Some(ingress) = endpoints.ingresses.iter().find(|it| it.is_local) else { return };
+        let verdict = self.verdict(Direction::Egress, ingress);
+        let rules = vec![format!("{from_ingress} jump known-flows"), format!("{from_ingress} {verdict}")];
+        self.base_chain("output-egress", "filter hook output priority -6", rules);
+        // Other nodes know the Ingress by the gateway's address, but the host's connections to cluster IPs
+        // have that source too. They get the node's address instead.
+        if let Some(pods) = config.cluster_cidr.filter(|cidr| cidr.is_ipv4()) {
+            let to_other_nodes =
+                format!("ip daddr {} oifname != \"{bridge}\" oifname != \"lo\"", pods.trunc());
+            let rules =
+                vec![format!("ip saddr {gateway} {mark} == 0 {to_other_nodes} masquerade fully-random")];
+            self.base_chain("nat-postrouting", "nat hook postrouting priority 101", rules);
+        }
+    }
+
+    fn isolating(&self, direction: Direction, endpoint: &Endpoint<'_>) -> Vec<&'a NetworkPolicy> {
+        let policies = self.policies.get(endpoint.namespace).into_iter().flatten().copied();
+        policies.filter(|policy| policy.selects(endpoint.labels) && policy.isolates(direction)).collect()
+    }
+
+    /// The verdict for an endpoint's packets. Adds the chains that it leads to.
+    fn verdict(&mut self, direction: Direction, endpoint: &Endpoint<'_>) -> String {
+        let policies = self.isolating(direction, endpoint);
+        if policies.is_empty() {
+            return "accept".to_owned();
+        }
+        let name = format!("isolated/{}", group_name(direction, &policies));
+        if !self.table.chains.contains_key(&name) {
+            let mut rules: Vec<String> =
+                policies.iter().map(|policy| format!("jump {}", self.policy(direction, policy))).collect();
+            rules.push(self.denial(direction, &policies));
+            self.chain(&name, rules);
+        }
+        format!("goto {name}")
+    }
+
+    /// The verdict that drops a packet. None of the policies has allowed it, so it counts for each.
+    fn denial(&mut self, direction: Direction, policies: &[&NetworkPolicy]) -> String {
+        let mut rules = Vec::new();
+        for policy in policies {
+            let counter = policy_name(direction, policy);
+            rules.push(format!("counter name \"{counter}\""));
+            self.table.counters.insert(counter, (key_of(*policy), direction));
+        }
+        rules.push("drop".to_owned());
+        let name = format!("deny/{}", group_name(direction, policies));
+        self.chain(&name, rules);
+        format!("goto {name}")
+    }
+
+    /// Adds the chain that accepts what a policy allows, and returns its name.
+    fn policy(&mut self, direction: Direction, policy: &NetworkPolicy) -> String {
+        let name = policy_name(direction, policy);
+        if !self.table.chains.contains_key(&name) {
+            let mut rules = Vec::new();
+            for rule in policy.rules(direction) {
+                let ports = self.port_matches(direction, &rule);
+                for peer in self.peer_matches(direction, &rule) {
+                    rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));
+                }
+            }
+            self.chain(&name, rules);
+        }
+        name
+    }
+
+    /// The alternatives for a rule's peers. Each is empty or ends in a space.
+    fn peer_matches(&mut self, direction: Direction, rule: &Rule<'_>) -> Vec<String> {
+        if rule.peers.is_empty() {
+            return vec![String::new()];
+        }
+        let peer_address = if direction == Direction::Ingress { "saddr" } else { "daddr" };
+        let mut matches = Vec::new();
+        let (selectors, ranges) = (Vec::from_iter(rule.selectors()), rule.address_ranges());
+        if !selectors.is_empty() {
+            let scope =
+                selectors.iter().any(|peer| peer.namespace_selector.is_none()).then_some(rule.namespace);
+            let name = format!("peers/{}", digest(&format!("{:?}", (direction, scope, selectors))));
+            if !self.table.sets.contains_key(&name) {
+                let all = self.endpoints;
+                let mut peers: Vec<Ipv4Addr> =
+                    all.pods.iter().flat_map(|(namespace, pods)| rule.select(all, namespace, pods)).collect();
+                // As a destination, the Ingress's address would open every port of its node.
+                if let (Direction::Ingress, Some(first)) = (direction, all.ingresses.first()) {
+                    peers.extend(rule.select(all, first.namespace, &all.ingresses));
+                }
+                self.set(&name, "ipv4_addr", peers.iter().map(Ipv4Addr::to_string));
+            }
+            matches.push(format!("ip {peer_address} @{name} "));
+        }
+        if !ranges.is_empty() {
+            matches.push(format!(
+                "ip {peer_address} {} ",
+                literal(&ranges, |it| Ipv4Addr::from(it).to_string())
+            ));
+        }
+        matches
+    }
+
+    /// The alternatives for a rule's ports. Each is empty or ends in a space.
+    fn port_matches(&mut self, direction: Direction, rule: &Rule<'_>) -> Vec<String> {
+        if rule.ports.is_empty() {
+            return vec![String::new()];
+        }
+        let mut matches = Vec::new();
+        for (protocol, ranges) in rule.port_ranges() {
+            let ports = literal(&ranges, |port| port.to_string());
+            matches.push(format!("meta l4proto {} th dport {ports} ", protocol.number()));
+        }
+        for (port_name, protocol) in rule.port_names() {
+            let name = format!("ports/{}", digest(&format!("{:?}", (direction, port_name, protocol))));
+            if !self.table.sets.contains_key(&name) {
+                let mut keys = Vec::new();
+                for pod in
+                    self.endpoints.all_pods().filter(|pod| pod.is_local || direction == Direction::Egress)
+                {
+                    let ports = pod.named_ports.iter().filter(|it| (it.0, it.1) == (port_name, protocol));
+                    keys.extend(
+                        ports.map(|it| format!("{} . {} . {}", pod.address, protocol.number(), it.2)),
+                    );
+                }
+                self.set(&name, "ipv4_addr . inet_proto . inet_service", keys.into_iter());
+            }
+            matches.push(format!("ip daddr . meta l4proto . th dport @{name} "));
+        }
+        matches
+    }
+}
+
+/// An anonymous set.
+fn literal(ranges: &[Range], text: fn(u32) -> String) -> String {
+    let elements = ranges.iter().map(|&(first, last)| match first == last {
+        true => text(first),
+        false => format!("{}-{}", text(first), text(last)),
+    });
+    format!("{{ {} }}", Vec::from_iter(elements).join(", "))
+}
+
+/// The name of a policy's chain and counter: readable, unless nft could not take it.
+fn policy_name(direction: Direction, policy: &NetworkPolicy) -> String {
+    let key = format!("{}/{}", policy.namespace(), policy.name());
+    let is_plain =
+        key.len() <= MAX_NAME && key.chars().all(|c| c.is_ascii_alphanumeric() || "/-.".contains(c));
+    format!("{}/{}", direction.name(), if is_plain { key } else { digest(&key) })
+}
+
+fn group_name(direction: Direction, policies: &[&NetworkPolicy]) -> String {
+    digest(&Vec::from_iter(policies.iter().map(|policy| policy_name(direction, policy))).join(" "))
+}
+
+/// Cryptographic, because users choose the input, and equal names would share rules.
+fn digest(text: &str) -> String {
+    Sha256::digest(text).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod interpreter;
+#[cfg(test)]
+mod properties;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,242 @@
+//! The meaning of a NetworkPolicy's fields: which pods, addresses and ports they match.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use api::intstr::IntOrString;
+use api::meta::v1::LabelSelector;
+use api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort};
+use client::Object as _;
+
+use super::endpoints::{Endpoint, Endpoints, Protocol};
+use super::objects::{Labels, NetworkPolicy};
+
+/// The first and the last of a run of addresses or ports.
+pub type Range = (u32, u32);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Ingress,
+    Egress,
+}
+
+impl Direction {
+    pub fn name(self) -> &'static str {
+        match self {
+            Direction::Ingress => "ingress",
+            Direction::Egress => "egress",
+        }
+    }
+}
+
+/// An ingress or egress rule. An empty list matches everything.
+pub struct Rule<'a> {
+    /// The policy's.
+    pub namespace: &'a str,
+    pub peers: &'a [NetworkPolicyPeer],
+    pub ports: &'a [NetworkPolicyPort],
+}
+
+impl NetworkPolicy {
+    /// Whether it applies to a pod of its namespace.
+    pub fn selects(&self, labels: Option<&Labels>) -> bool {
+        self.spec.pod_selector.as_ref().is_none_or(|selector| matches(selector, labels))
+    }
+
+    /// Whether the pods that it selects are isolated in a direction.
+    pub fn isolates(&self, direction: Direction) -> bool {
+        match self.spec.policy_types.as_deref().unwrap_or_default() {
+            // The API server's default.
+            [] => direction == Direction::Ingress || !self.rules(direction).is_empty(),
+            types => types.iter().any(|name| name.eq_ignore_ascii_case(direction.name())),
+        }
+    }
+
+    pub fn rules<'a>(&'a self, direction: Direction) -> Vec<Rule<'a>> {
+        let rule = |peers: Option<&'a [NetworkPolicyPeer]>, ports: Option<&'a [NetworkPolicyPort]>| Rule {
+            namespace: self.namespace(),
+            peers: peers.unwrap_or_default(),
+            ports: ports.unwrap_or_default(),
+        };
+        let (ingress, egress) = (self.spec.ingress.iter().flatten(), self.spec.egress.iter().flatten());
+        match direction {
+            Direction::Ingress => ingress.map(|it| rule(it.from.as_deref(), it.ports.as_deref())).collect(),
+            Direction::Egress => egress.map(|it| rule(it.to.as_deref(), it.ports.as_deref())).collect(),
+        }
+    }
+}
+
+impl<'a> Rule<'a> {
+    /// The peers that select pods.
+    pub fn selectors(&self) -> impl Iterator<Item = &'a NetworkPolicyPeer> + use<'a> {
+        self.peers.iter().filter(|peer| peer.pod_selector.is_some() || peer.namespace_selector.is_some())
+    }
+
+    /// Those of `candidates`, which are all in `namespace`, that its selectors match.
+    pub fn select(&self, all: &Endpoints<'_>, namespace: &str, candidates: &[Endpoint<'_>]) -> Vec<Ipv4Addr> {
+        let mut found = Vec::new();
+        for peer in self.selectors() {
+            let is_in_scope = match &peer.namespace_selector {
+                None => namespace == self.namespace,
+                // A namespace that is not known yet must not pass for one without labels.
+                Some(selector) => {
+                    all.namespace_labels.get(namespace).is_some_and(|it| matches(selector, *it))
+                }
+            };
+            if is_in_scope {
+                let selector = peer.pod_selector.as_ref();
+                let pods = candidates.iter().filter(|pod| selector.is_none_or(|it| matches(it, pod.labels)));
+                found.extend(pods.map(|pod| pod.address));
+            }
+        }
+        found
+    }
+
+    /// The IPv4 addresses in its `ipBlock`s.
+    pub fn address_ranges(&self) -> Vec<Range> {
+        let blocks = self.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
+        merge(blocks.flat_map(block_ranges).collect())
+    }
+
+    /// Its ports that are given by number or by protocol alone.
+    pub fn port_ranges(&self) -> BTreeMap<Protocol, Vec<Range>> {
+        let mut ranges: BTreeMap<Protocol, Vec<Range>> = BTreeMap::new();
+        for port in self.ports {
+            let (first, last) = match &port.port {
+                None => (0, i32::from(u16::MAX)),
+                Some(IntOrString::Int(first)) => (*first, port.end_port.unwrap_or(*first)),
+                Some(IntOrString::String(_)) => continue,
+            };
+            if let Some(protocol) = Protocol::parse(port.protocol.as_deref())
+                && let (Ok(first), Ok(last)) = (u16::try_from(first), u16::try_from(last))
+                && first <= last
+            {
+                ranges.entry(protocol).or_default().push((first.into(), last.into()));
+            }
+        }
+        ranges.into_iter().map(|(protocol, ranges)| (protocol, merge(ranges))).collect()
+    }
+
+    /// Its ports that are given by name. The destination pod decides their numbers.
+    pub fn port_names(&self) -> Vec<(&'a str, Protocol)> {
+        let named = self.ports.iter().filter_map(|port| match &port.port {
+            Some(IntOrString::String(name)) => {
+                Some((name.as_str(), Protocol::parse(port.protocol.as_deref())?))
+            }
+            _ => None,
+        });
+        named.collect()
+    }
+
+    pub fn matches_peer(&self, all: &Endpoints<'_>, peer: &Endpoint<'_>) -> bool {
+        self.peers.is_empty()
+            || contains(&self.address_ranges(), peer.address.into())
+            || !self.select(all, peer.namespace, std::slice::from_ref(peer)).is_empty()
+    }
+
+    pub fn matches_port(&self, destination: &Endpoint<'_>, protocol: Protocol, port: u16) -> bool {
+        let is_named = |(name, of): (&str, Protocol)| {
+            of == protocol && destination.named_ports.contains(&(name, protocol, port))
+        };
+        self.ports.is_empty()
+            || self.port_ranges().get(&protocol).is_some_and(|ranges| contains(ranges, port.into()))
+            || self.port_names().into_iter().any(is_named)
+    }
+}
+
+/// `apimachinery`'s selectors refuse the invalid label values that an old policy may still have, and such a
+/// policy must keep isolating its pods.
+fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
+    let label = |key: &String| labels.and_then(|all| all.get(key));
+    selector.match_labels.iter().flatten().all(|(key, value)| label(key) == Some(value))
+        && selector.match_expressions.iter().flatten().all(|expression| {
+            let value = label(&expression.key);
+            let is_listed = expression.values.iter().flatten().any(|listed| Some(listed) == value);
+            match expression.operator.as_str() {
+                "In" => is_listed,
+                "NotIn" => !is_listed,
+                "Exists" => value.is_some(),
+                "DoesNotExist" => value.is_none(),
+                _ => false,
+            }
+        })
+}
+
+fn contains(ranges: &[Range], value: u32) -> bool {
+    ranges.iter().any(|(first, last)| (*first..=*last).contains(&value))
+}
+
+/// Sorts ranges and joins those that touch, because nftables refuses overlaps.
+fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
+    ranges.sort_unstable();
+    let mut merged: Vec<Range> = Vec::new();
+    for (first, last) in ranges {
+        match merged.last_mut() {
+            Some((_, end)) if first <= end.saturating_add(1) => *end = last.max(*end),
+            _ => merged.push((first, last)),
+        }
+    }
+    merged
+}
+
+/// A block without its exceptions. An IPv6 block, or one with an unreadable exception, matches nothing.
+fn block_ranges(block: &IPBlock) -> Vec<Range> {
+    let exceptions: Option<Vec<Range>> = block.except.iter().flatten().map(|cidr| cidr_range(cidr)).collect();
+    let (Some((mut next, last)), Some(exceptions)) = (cidr_range(&block.cidr), exceptions) else {
+        return Vec::new();
+    };
+    let mut ranges = Vec::new();
+    for (from, to) in merge(exceptions) {
+        if from > next {
+            ranges.push((next, last.min(from - 1)));
+        }
+        if to >= last || from > last {
+            return ranges;
+        }
+        next = next.max(to + 1);
+    }
+    ranges.push((next, last));
+    ranges
+}
+
+/// Also reads the forms that only old policies have: host bits, leading zeros and IPv4-mapped addresses.
+fn cidr_range(cidr: &str) -> Option<Range> {
+    let (address, length) = cidr.split_once('/')?;
+    let length: u32 = length.parse().ok()?;
+    let (address, length) = match address.parse::<Ipv6Addr>() {
+        Ok(address) => (address.to_ipv4_mapped()?, length.checked_sub(96)?),
+        Err(_) => {
+            let bytes: Vec<u8> = address.split('.').map(|byte| byte.parse().ok()).collect::<Option<_>>()?;
+            (Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?), length)
+        }
+    };
+    let host_bits = u32::MAX.checked_shr(length).unwrap_or(0);
+    (length <= 32).then(|| (u32::from(address) & !host_bits, u32::from(address) | host_bits))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_lose_their_exceptions() {
+        for (cidr, except, expect) in [
+            ("0.0.0.0/0", "", "0.0.0.0-255.255.255.255"),
+            ("0.0.0.0/0", "0.0.0.0/8 255.0.0.0/8", "1.0.0.0-254.255.255.255"),
+            ("10.0.0.0/24", "10.0.0.4/30 10.0.0.5/32", "10.0.0.0-10.0.0.3 10.0.0.8-10.0.0.255"),
+            ("10.0.0.0/24", "10.0.0.0/25 10.0.0.128/25", ""),
+            ("10.0.0.0/24", "9.0.0.0/8 11.0.0.0/8", "10.0.0.0-10.0.0.255"),
+            ("010.0.0.9/24", "", "10.0.0.0-10.0.0.255"),
+            ("::ffff:10.0.0.1/128", "", "10.0.0.1-10.0.0.1"),
+            ("::/0", "", ""),
+            ("10.0.0.0/33", "", ""),
+            ("10.0.0.0/8", "nonsense", ""),
+        ] {
+            let except = Some(except.split_whitespace().map(str::to_owned).collect());
+            let ranges = block_ranges(&IPBlock { cidr: cidr.into(), except });
+            let text =
+                |(first, last): &Range| format!("{}-{}", Ipv4Addr::from(*first), Ipv4Addr::from(*last));
+            assert_eq!(Vec::from_iter(ranges.iter().map(text)).join(" "), expect, "{cidr}");
+        }
+    }
+}
