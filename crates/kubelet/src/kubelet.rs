@@ -145,6 +145,8 @@ impl Kubelet {
             eviction: Default::default(),
             shutting_down: Default::default(),
             cut_off: Default::default(),
+            network_gate: Default::default(),
+            more_metrics: Default::default(),
             client,
             clock,
             entropy,
@@ -155,6 +157,15 @@ impl Kubelet {
 
     pub fn sandboxes(&self) -> Sandboxes {
         Sandboxes { context: self.context.clone(), pods: self.pods.clone() }
+    }
+
+    /// Lets the pod network hold containers back. Only the first call has an effect.
+    pub fn set_network_gate(&self, gate: crate::NetworkGate) {
+        let _ = self.context.network_gate.set(gate);
+    }
+
+    pub fn metrics_sources(&self) -> crate::MetricsSources {
+        self.context.more_metrics.clone()
     }
 
     /// Where the HTTPS server listens.

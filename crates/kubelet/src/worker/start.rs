@@ -125,6 +125,7 @@ impl Worker {
             ips = seen.ips().to_vec();
             self.show(pod, &seen, false);
         }
+        self.context.wait_for_network(pod, &ips).await?;
         if spec::host_network(pod) {
             ips = self.context.host_ips.clone();
         }

@@ -1,0 +1,45 @@
+//! Calls from the kubelet into a pod network in the same process. Upstream's kubelet needs none, because a
+//! CNI plugin can delay the sandbox itself, and has metrics of its own.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use api::core::v1::Pod;
+use api::meta::v1::ObjectMeta;
+use futures::future::BoxFuture;
+
+use crate::context::Context;
+use crate::pod::spec;
+
+/// Called with a pod and its sandbox's IPs before any of its containers starts or restarts. After an error
+/// none starts, and the pod is synced again later. Pods with `hostNetwork` are exempt.
+pub type NetworkGate =
+    Box<dyn Fn(ObjectMeta, Vec<IpAddr>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+type MetricsSource = Box<dyn Fn() -> BoxFuture<'static, String> + Send>;
+
+/// Other parts of the node that add text to the kubelet's `/metrics`. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct MetricsSources(Arc<Mutex<Vec<MetricsSource>>>);
+
+impl MetricsSources {
+    pub fn add(&self, source: impl Fn() -> BoxFuture<'static, String> + Send + 'static) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
+    }
+
+    pub(crate) async fn read(&self) -> String {
+        let reads =
+            Vec::from_iter(self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|read| read()));
+        futures::future::join_all(reads).await.concat()
+    }
+}
+
+impl Context {
+    /// Waits until the network allows the pod's containers to start.
+    pub async fn wait_for_network(&self, pod: &Pod, ips: &[String]) -> Result<(), String> {
+        let Some(gate) = self.network_gate.get().filter(|_| !spec::host_network(pod)) else { return Ok(()) };
+        let ips = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+        let admitted = gate(pod.metadata.clone(), ips).await;
+        admitted.inspect_err(|reason| self.events.pod(pod, true, "NetworkNotReady", reason))
+    }
+}
