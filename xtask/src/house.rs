@@ -34,6 +34,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("component-base", "api apimachinery client exposition http-plumbing tls"),
     ("cri", "linux"),
     ("network", "api apimachinery client exposition linux tree"),
+    ("ingress", "api apimachinery client exposition go-compat tls tree"),
     ("proxy", "api apimachinery client exposition kinds linux network tree"),
     (
         "apiserver",

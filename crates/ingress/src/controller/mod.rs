@@ -1,0 +1,354 @@
+//! The loop that keeps the routing table, the ports and the statuses in line with the cluster.
+//!
+//! **Invariant:** until an Ingress or a Gateway is ours, there is no port, no thread and no cache of Secrets.
+
+mod classes;
+mod events;
+mod gateway_informers;
+mod observer;
+mod ownership;
+mod ports;
+mod status_writer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use apimachinery::clock::{Clock, Entropy};
+use client::{Client, Key, Kind as _, Recorder, SharedInformers, reference};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tree::{Value, json};
+
+use crate::acme::{self, Acme};
+use crate::data_plane::{self, Routing};
+use crate::model::ListenPort;
+use crate::translate::gateway::{self, objects::Objects};
+use crate::translate::{Changes, Ingress, Planner, Warning};
+use classes::Classes;
+use events::Events;
+use observer::{Dirty, Observer};
+use ownership::Ownership;
+use ports::Ports;
+use status_writer::StatusWriter;
+
+/// The name of the built-in IngressClass and GatewayClass.
+pub const CLASS_NAME: &str = "corten";
+/// The `controller` of our IngressClasses.
+pub const CONTROLLER: &str = "corten.dev/ingress-controller";
+/// Our user agent, and so our name among an object's field managers.
+const AGENT: &str = "corten-ingress";
+
+/// The pause after a pass, during which changes are batched.
+const PAUSE: Duration = Duration::from_millis(10);
+/// How soon a taken port or a failed request is tried again.
+const RETRY: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Enabled,
+    /// Off because the cluster is older than this feature. An event tells each Ingress and Gateway.
+    AwaitingOptIn,
+    Disabled,
+}
+
+pub struct Config {
+    pub mode: Mode,
+    /// The server's address, which statuses name.
+    pub address: IpAddr,
+    /// The address that ports are bound to.
+    pub bind_address: IpAddr,
+    /// The HTTPS port is in `proxy`.
+    pub http_port: u16,
+    /// The hosts that several namespaces may use; `*` stands for all.
+    pub shared_hosts: Vec<String>,
+    pub acme: Option<acme::Config>,
+    pub proxy: data_plane::Config,
+}
+
+pub struct Controller {
+    config: Config,
+    client: Client,
+    clock: Arc<dyn Clock>,
+    routing: Arc<Routing>,
+    observer: Observer,
+    classes: Classes,
+    planner: Planner,
+    /// The last plan, without its table and statuses.
+    gateways: gateway::Plan,
+    ports: Ports,
+    statuses: StatusWriter,
+    events: Events,
+    acme: Option<Acme>,
+    /// The Ingresses whose owner could not be found out.
+    undecided: BTreeSet<Key>,
+}
+
+impl Controller {
+    /// `client` must be able to read Secrets. The caller starts the `informers`, of which Services and
+    /// EndpointSlices are used. Background tasks end on `shutdown`.
+    pub fn build(
+        config: Config,
+        client: &Client,
+        informers: &SharedInformers,
+        entropy: Arc<dyn Entropy>,
+        shutdown: &CancellationToken,
+    ) -> Controller {
+        let (client, clock) = (client.with_user_agent(AGENT), config.proxy.clock.clone());
+        let recorder = Recorder::start(client.clone(), AGENT, "", clock.clone(), shutdown.clone());
+        let routing = Arc::<Routing>::default();
+        let own =
+            [config.http_port, config.proxy.https_port].map(|port| SocketAddr::new(config.address, port));
+        let start_acme = |acme| {
+            Acme::start(acme, client.clone(), routing.clone(), recorder.clone(), clock.clone(), shutdown)
+        };
+        Controller {
+            observer: Observer::start(client.clone(), informers, entropy, config.mode, shutdown),
+            classes: Classes::default(),
+            planner: Planner::new(config.shared_hosts.clone(), own.into()),
+            gateways: gateway::Plan::default(),
+            ports: Ports::new(config.proxy.clone(), config.bind_address, routing.clone()),
+            statuses: StatusWriter::start(client.clone(), shutdown),
+            acme: config.acme.clone().filter(|_| config.mode == Mode::Enabled).map(start_acme),
+            events: Events::new(recorder),
+            undecided: BTreeSet::new(),
+            config,
+            client,
+            clock,
+            routing,
+        }
+    }
+
+    /// For the metrics.
+    pub fn routing(&self) -> Arc<Routing> {
+        self.routing.clone()
+    }
+
+    /// Runs until `shutdown`, and then gives the requests in progress a moment to finish.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let work = async {
+            self.observer.wait_for_sync().await;
+            loop {
+                let needs_retry = self.pass().await;
+                sleep(PAUSE).await;
+                tokio::select! {
+                    () = self.observer.changed() => {}
+                    () = sleep(RETRY), if needs_retry => {}
+                    () = self.events.repeat() => {}
+                }
+            }
+        };
+        shutdown.run_until_cancelled(Box::pin(work)).await;
+        self.ports.stop().await;
+    }
+
+    /// Returns whether another pass is needed even if no object changes.
+    async fn pass(&mut self) -> bool {
+        let mut dirty = self.observer.take_changes();
+        let objects = self.observer.gateway_objects(&dirty, &self.gateways);
+        let has_classes = self.classes.reconcile(&self.client, self.config.mode, &self.observer).await;
+        dirty.ingresses.append(&mut self.undecided);
+        let (mut changes, mut owners) = (Changes::default(), BTreeMap::new());
+        for key in &dirty.ingresses {
+            self.decide(key, &mut changes, &mut owners).await;
+        }
+        if self.config.mode == Mode::AwaitingOptIn {
+            self.ask_gateways_to_opt_in(objects.as_ref());
+        }
+        let objects = objects.filter(|_| self.config.mode == Mode::Enabled);
+        let is_needed = changes.ingresses.values().any(Option::is_some)
+            || objects.as_ref().is_some_and(gateway::has_gateways);
+        if is_needed {
+            self.observer.start_references().await;
+        }
+        let mut affected = self.plan(changes, &dirty, objects.as_ref());
+        affected.append(&mut dirty.ingresses);
+        if self
+            .ports
+            .reconcile(self.wanted_ports(), self.observer.ports_of_services(self.config.address))
+            .await
+        {
+            affected.extend(self.planner.keys().cloned());
+            self.observer.replan_gateways();
+        }
+        for key in affected {
+            self.report(&key, owners.get(&key).copied());
+        }
+        self.report_gateways();
+        !has_classes || !self.undecided.is_empty() || !self.ports.failures().is_empty()
+    }
+
+    /// Finds out whose a changed Ingress is, and whether it must be translated again.
+    async fn decide(&mut self, key: &Key, changes: &mut Changes, owners: &mut BTreeMap<Key, Ownership>) {
+        let ingress = self.observer.ingresses.store().get_key(key);
+        let mut ownership = Ownership::Foreign;
+        if let Some(ingress) = &ingress {
+            match ownership::find(&self.client, ingress, self.observer.classes.store(), &self.config).await {
+                Ok(found) => ownership = found,
+                Err(error) => {
+                    tracing::debug!("reading the Ingress {key}: {}", error.chain());
+                    self.undecided.insert(key.clone());
+                    return;
+                }
+            }
+        }
+        owners.insert(key.clone(), ownership);
+        let served = ingress
+            .filter(|_| self.config.mode == Mode::Enabled && matches!(ownership, Ownership::Ours { .. }));
+        fn inputs(ingress: &Arc<Ingress>) -> impl PartialEq + '_ {
+            (&ingress.metadata.uid, &ingress.metadata.annotations, &ingress.spec)
+        }
+        if served.as_ref().map(inputs) != self.planner.ingress(key).map(inputs) {
+            changes.ingresses.insert(key.clone(), served);
+        }
+    }
+
+    /// Updates the table, and returns the Ingresses whose warnings may have changed.
+    fn plan(&mut self, mut changes: Changes, dirty: &Dirty, objects: Option<&Objects>) -> BTreeSet<Key> {
+        let (mut table, mut sources, mut affected) = (None, Vec::new(), BTreeSet::new());
+        if let Some(objects) = objects {
+            let context = gateway::Context {
+                references: self.observer.references(),
+                address: self.config.address,
+                ingress_ports: [self.config.http_port, self.config.proxy.https_port],
+                shared_hosts: &self.config.shared_hosts,
+                port_failures: self.ports.failures(),
+                now: &self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            };
+            let old = std::mem::replace(&mut self.gateways, gateway::plan(objects, &context));
+            let new = &mut self.gateways;
+            sources.extend(
+                old.sources
+                    .symmetric_difference(&new.sources)
+                    .map(|it| (it.clone(), new.sources.contains(it))),
+            );
+            let hosts = old.named_hosts.keys().chain(new.named_hosts.keys());
+            affected.extend(hosts.flat_map(|host| self.planner.users_by_age(host)));
+            for change in new.statuses.drain(..) {
+                self.statuses.write(change.kind.gvr(), change.key, &change.resource_version, change.status);
+            }
+            changes.gateway_backends = Some(new.backends.clone());
+            table = Some(std::mem::take(&mut new.table));
+        }
+        changes.secrets.clone_from(&dirty.secrets);
+        changes.services = &dirty.services | &dirty.endpoints;
+        let mut plan = self.planner.plan(changes, self.observer.references());
+        plan.update.gateways = table;
+        plan.update.sources.extend(sources);
+        self.routing.apply(plan.update);
+        if let Some(acme) = &self.acme {
+            dirty.secrets.iter().for_each(|secret| acme.secret_changed(secret));
+        }
+        affected.append(&mut plan.affected);
+        affected
+    }
+
+    fn wanted_ports(&self) -> Vec<ListenPort> {
+        let (http, https) = (self.config.http_port, self.config.proxy.https_port);
+        let mut ports = self.gateways.ports.clone();
+        ports.extend(self.planner.needs_http().then_some((http, false)));
+        ports.extend(self.planner.needs_https().then_some((https, true)));
+        let port = |(number, is_tls)| ListenPort {
+            number,
+            is_tls,
+            has_ingresses: number == http || number == https,
+        };
+        ports.into_iter().map(port).collect()
+    }
+
+    /// Writes an Ingress's status and events. `ownership` is `None` if it has not changed.
+    fn report(&mut self, key: &Key, ownership: Option<Ownership>) {
+        let Some(ingress) = self.observer.ingresses.store().get_key(key) else {
+            self.acme.iter().for_each(|acme| acme.set_requests(key, Vec::new()));
+            return self.events.forget_ingress(key);
+        };
+        let is_served = self.planner.ingress(key).is_some();
+        let (mut warnings, failures) = (self.planner.warnings(key), self.ports.failures());
+        let http_failure = failures.get(&self.config.http_port);
+        if is_served {
+            let has_tls = ingress.spec.tls.as_ref().is_some_and(|entries| !entries.is_empty());
+            let https_failure = failures.get(&self.config.proxy.https_port).filter(|_| has_tls);
+            warnings.extend(
+                http_failure.into_iter().chain(https_failure).map(|it| Warning::new("PortUnavailable", it)),
+            );
+            let shared =
+                self.planner.hosts_of(key).filter(|host| self.gateways.named_hosts.contains_key(*host));
+            warnings.extend(shared.map(|host| host_conflict(host)));
+        }
+        match ownership {
+            Some(Ownership::Ours { .. }) if self.config.mode == Mode::AwaitingOptIn => {
+                warnings.extend([opt_in()])
+            }
+            Some(Ownership::MissingClass) if self.config.mode == Mode::Enabled => {
+                warnings.extend([ownership::missing_class(&ingress)])
+            }
+            _ => {}
+        }
+        if let Some(acme) = &self.acme {
+            let is_own =
+                |host: &str| self.planner.serves(key, host) && !self.gateways.named_hosts.contains_key(host);
+            let (requests, problems) = acme::requests(&ingress, is_own);
+            let is_possible = is_served && http_failure.is_none();
+            warnings.extend(problems.into_iter().filter(|_| is_served));
+            acme.set_requests(key, if is_possible { requests } else { Vec::new() });
+        }
+        self.events.set_for_ingress(key, reference(&*ingress), warnings);
+
+        let address = (is_served && http_failure.is_none()).then_some(self.config.address);
+        let is_known = ownership::is_empty_or(&ingress, self.config.address);
+        let may_write = match ownership {
+            Some(Ownership::Ours { has_foreign_status }) => !has_foreign_status,
+            Some(Ownership::Former) => true,
+            Some(_) => false,
+            None => is_served && is_known,
+        };
+        if may_write && !ownership::has_only(&ingress, address) {
+            let entries = address.map_or(Value::Null, |address| json!([{"ip": address.to_string()}]));
+            let version = ingress.metadata.resource_version.as_deref().unwrap_or_default();
+            self.statuses.write(
+                Ingress::gvr(),
+                key.clone(),
+                version,
+                json!({"loadBalancer": {"ingress": entries}}),
+            );
+        }
+    }
+
+    /// Writes the events that concern Gateway API.
+    fn report_gateways(&mut self) {
+        if self.config.mode != Mode::Enabled {
+            return;
+        }
+        let mut warnings = self.gateways.warnings.clone();
+        let shared =
+            self.gateways.named_hosts.iter().filter(|(host, _)| !self.planner.users_by_age(host).is_empty());
+        warnings.extend(shared.map(|(host, user)| (user.clone(), host_conflict(host))));
+        for (service, warning) in self.planner.gateway_warnings() {
+            let service = self.observer.references().services.get_key(service);
+            warnings.extend(service.map(|service| (reference(&*service), warning.clone())));
+        }
+        self.events.set_for_others(warnings);
+    }
+
+    fn ask_gateways_to_opt_in(&mut self, objects: Option<&Objects>) {
+        let Some(objects) = objects else { return };
+        let ours = objects.gateways.iter().filter(|gateway| gateway.spec.gateway_class_name == CLASS_NAME);
+        self.events.set_for_others(
+            ours.map(|it| (gateway::objects::GATEWAY.reference(&it.metadata), opt_in())).collect(),
+        );
+    }
+}
+
+fn host_conflict(host: &str) -> Warning {
+    Warning::new(
+        "HostConflict",
+        format!("both an Ingress and a Gateway have {host}; the older one gets its requests"),
+    )
+}
+
+fn opt_in() -> Warning {
+    let message = "the built-in Ingress and Gateway controller is off, because this cluster was created without it; \
+                   start the server with --enable ingress, or with --disable ingress to silence this";
+    Warning::new("FeatureOff", message)
+}

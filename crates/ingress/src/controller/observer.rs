@@ -1,0 +1,212 @@
+//! Runs the informers, and collects the keys of what has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use api::core::v1::{Secret, Service};
+use api::discovery::v1::EndpointSlice;
+use apimachinery::clock::Entropy;
+use client::{Client, Informer, Key, Kind as _, ListParams, Object, SharedInformers, key_of};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::Mode;
+use super::gateway_informers::GatewayInformers;
+use crate::lock;
+use crate::translate::gateway::{self, objects::Objects};
+use crate::translate::{Ingress, IngressClass, References, service_of, trim_secret};
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+#[derive(Default)]
+pub struct Dirty {
+    pub ingresses: BTreeSet<Key>,
+    pub secrets: BTreeSet<Key>,
+    pub services: BTreeSet<Key>,
+    /// The Services whose EndpointSlices have changed.
+    pub endpoints: BTreeSet<Key>,
+    pub classes: bool,
+    pub gateways: bool,
+}
+
+/// Starts informers that record their changes. Cheap to clone.
+#[derive(Clone)]
+pub struct Watcher {
+    pub client: Client,
+    pub entropy: Arc<dyn Entropy>,
+    dirty: Arc<Mutex<Dirty>>,
+    wake: Arc<Notify>,
+}
+
+impl Watcher {
+    fn follow<K: Object>(&self, informer: &Informer<K>, record: fn(&mut Dirty, &K)) {
+        let (dirty, wake) = (self.dirty.clone(), self.wake.clone());
+        informer.add_handler(move |event| {
+            if let client::Event::Updated { old, .. } = event {
+                record(&mut lock(&dirty), old);
+            }
+            record(&mut lock(&dirty), event.object());
+            wake.notify_one();
+        });
+    }
+
+    /// Runs an informer until `stop`. Its first list counts as a change even if it is empty.
+    pub fn start<K: Object>(
+        &self,
+        informer: Informer<K>,
+        stop: &CancellationToken,
+        record: fn(&mut Dirty, &K),
+    ) -> Informer<K> {
+        self.follow(&informer, record);
+        let (runner, stop, wake) = (informer.clone(), stop.clone(), self.wake.clone());
+        tokio::spawn(async move {
+            let synced = async {
+                runner.wait_for_sync(&stop).await;
+                wake.notify_one();
+            };
+            tokio::join!(runner.run(stop.clone()), synced);
+        });
+        informer
+    }
+}
+
+pub struct Observer {
+    pub ingresses: Informer<Ingress>,
+    pub classes: Informer<IngressClass>,
+    pub gateways: Option<GatewayInformers>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    /// Empty until an Ingress or a Gateway is ours.
+    references: References,
+    has_references: bool,
+    /// Whether the Gateways must be planned, once their informers have synced.
+    needs_gateway_plan: bool,
+    /// By Service, the addresses and TCP ports that it has as a load balancer.
+    balanced_ports: BTreeMap<Key, Vec<(IpAddr, u16)>>,
+    watcher: Watcher,
+    stop: CancellationToken,
+}
+
+impl Observer {
+    pub fn start(
+        client: Client,
+        shared: &SharedInformers,
+        entropy: Arc<dyn Entropy>,
+        mode: Mode,
+        stop: &CancellationToken,
+    ) -> Observer {
+        let trim = |ingress: &mut Ingress| {
+            drop(ingress.metadata.annotations.as_mut().map(|all| all.remove(LAST_APPLIED)))
+        };
+        let all = ListParams::default;
+        let ingresses = Informer::compact(client.clone(), Ingress::gvr(), all(), trim, entropy.clone());
+        let classes = Informer::new(client.clone(), "", all(), entropy.clone());
+        let watcher = Watcher { client, entropy, dirty: Arc::default(), wake: Arc::default() };
+        Observer {
+            ingresses: watcher
+                .start(ingresses, stop, |dirty, ingress| _ = dirty.ingresses.insert(key_of(ingress))),
+            classes: watcher.start(classes, stop, |dirty, _| dirty.classes = true),
+            gateways: (mode != Mode::Disabled).then(|| GatewayInformers::start(watcher.clone(), stop)),
+            services: shared.get(),
+            slices: shared.get(),
+            references: References::default(),
+            has_references: false,
+            needs_gateway_plan: false,
+            balanced_ports: BTreeMap::new(),
+            watcher,
+            stop: stop.clone(),
+        }
+    }
+
+    pub async fn wait_for_sync(&self) {
+        self.ingresses.wait_for_sync(&self.stop).await;
+        self.classes.wait_for_sync(&self.stop).await;
+    }
+
+    pub async fn changed(&self) {
+        self.watcher.wake.notified().await;
+    }
+
+    pub fn take_changes(&mut self) -> Dirty {
+        let mut dirty = std::mem::take(&mut *lock(&self.watcher.dirty));
+        if dirty.classes {
+            dirty.ingresses.extend(self.ingresses.store().keys());
+        }
+        for key in &dirty.services {
+            self.update_balanced_ports(key);
+        }
+        dirty
+    }
+
+    /// Starts following Secrets, Services and EndpointSlices, and waits for them.
+    pub async fn start_references(&mut self) {
+        if std::mem::replace(&mut self.has_references, true) {
+            return;
+        }
+        let (Watcher { client, entropy, .. }, stop) = (&self.watcher, &self.stop);
+        // Helm's are large, and many.
+        let some = ListParams::fields("type!=helm.sh/release.v1");
+        let secrets = Informer::compact(client.clone(), Secret::gvr(), some, trim_secret, entropy.clone());
+        let secrets =
+            self.watcher.start(secrets, stop, |dirty, secret| _ = dirty.secrets.insert(key_of(secret)));
+        self.watcher.follow(&self.services, |dirty, service| _ = dirty.services.insert(key_of(service)));
+        self.watcher.follow(&self.slices, |dirty, slice| dirty.endpoints.extend(service_of(slice)));
+        tokio::join!(
+            secrets.wait_for_sync(stop),
+            self.services.wait_for_sync(stop),
+            self.slices.wait_for_sync(stop)
+        );
+        self.references = References::new(
+            secrets.store().clone(),
+            self.services.store().clone(),
+            self.slices.store().clone(),
+        );
+        for key in self.services.store().keys() {
+            self.update_balanced_ports(&key);
+        }
+    }
+
+    pub fn references(&self) -> &References {
+        &self.references
+    }
+
+    pub fn replan_gateways(&mut self) {
+        self.needs_gateway_plan = true;
+        self.watcher.wake.notify_one();
+    }
+
+    /// Gateway API's objects, if anything has changed that the `last` plan depends on.
+    pub fn gateway_objects(&mut self, dirty: &Dirty, last: &gateway::Plan) -> Option<Objects> {
+        self.needs_gateway_plan |= dirty.gateways
+            || !dirty.secrets.is_disjoint(&last.secrets)
+            || !dirty.services.is_disjoint(&last.services);
+        let objects = self.gateways.as_mut().filter(|_| self.needs_gateway_plan)?.objects()?;
+        self.needs_gateway_plan = false;
+        Some(objects)
+    }
+
+    fn update_balanced_ports(&mut self, key: &Key) {
+        self.balanced_ports.remove(key);
+        let Some(service) = self.services.store().get_key(key) else { return };
+        let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+        let entries = status.into_iter().flat_map(|status| status.ingress.iter().flatten());
+        for address in entries.filter_map(|entry| entry.ip.as_deref()?.parse().ok()) {
+            let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+            let ports =
+                ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
+            let pairs = ports.filter_map(|port| Some((address, u16::try_from(port.port).ok()?)));
+            self.balanced_ports.entry(key.clone()).or_default().extend(pairs);
+        }
+    }
+
+    /// The ports of an address that lead to LoadBalancer Services. They can be bound, but get no connection.
+    pub fn ports_of_services(&self, address: IpAddr) -> BTreeSet<u16> {
+        self.balanced_ports
+            .values()
+            .flatten()
+            .filter(|(own, _)| *own == address)
+            .map(|(_, port)| *port)
+            .collect()
+    }
+}

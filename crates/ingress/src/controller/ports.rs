@@ -1,0 +1,84 @@
+//! Opens and closes the proxy's ports. The proxy runs only while one is wanted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use crate::data_plane::{Config, DataPlane, Listener, Routing};
+use crate::model::ListenPort;
+
+pub struct Ports {
+    config: Config,
+    bind_address: IpAddr,
+    routing: Arc<Routing>,
+    proxy: Option<DataPlane>,
+    open: Vec<(ListenPort, Listener)>,
+    failures: BTreeMap<u16, String>,
+}
+
+impl Ports {
+    pub fn new(config: Config, bind_address: IpAddr, routing: Arc<Routing>) -> Ports {
+        Ports { config, bind_address, routing, proxy: None, open: Vec::new(), failures: BTreeMap::new() }
+    }
+
+    /// Why wanted ports are not open.
+    pub fn failures(&self) -> &BTreeMap<u16, String> {
+        &self.failures
+    }
+
+    /// `of_services` are taken although they can be bound. Returns whether the failures have changed.
+    pub async fn reconcile(&mut self, wanted: Vec<ListenPort>, of_services: BTreeSet<u16>) -> bool {
+        let is_unwanted = |(port, _): &mut (ListenPort, Listener)| {
+            !wanted.contains(port) || of_services.contains(&port.number)
+        };
+        for (_, listener) in Vec::from_iter(self.open.extract_if(.., is_unwanted)) {
+            listener.close().await;
+        }
+        if wanted.is_empty() {
+            self.stop().await;
+        }
+        let mut failures = BTreeMap::new();
+        for port in wanted {
+            let result = if of_services.contains(&port.number) {
+                Err("a Service of type LoadBalancer has it".to_owned())
+            } else {
+                self.listen(port)
+            };
+            if let Err(cause) = result {
+                let remedy = match (port.has_ingresses, port.is_tls) {
+                    (false, _) => "give the listener another port",
+                    (true, false) => "set --ingress-http-port",
+                    (true, true) => "set --ingress-https-port",
+                };
+                let message = format!(
+                    "port {} of the server cannot be opened: {cause}; free it, or {remedy}",
+                    port.number
+                );
+                failures.insert(port.number, message);
+            }
+        }
+        std::mem::replace(&mut self.failures, failures) != self.failures
+    }
+
+    fn listen(&mut self, port: ListenPort) -> Result<(), String> {
+        if self.open.iter().any(|(open, _)| *open == port) {
+            return Ok(());
+        }
+        let proxy = match &mut self.proxy {
+            Some(proxy) => proxy,
+            none => none.insert(
+                DataPlane::start(self.config.clone(), self.routing.clone()).map_err(|e| e.to_string())?,
+            ),
+        };
+        let listener =
+            proxy.listen(port, SocketAddr::new(self.bind_address, port.number)).map_err(|e| e.to_string())?;
+        self.open.push((port, listener));
+        Ok(())
+    }
+
+    pub async fn stop(&mut self) {
+        if let Some(proxy) = self.proxy.take() {
+            proxy.stop().await;
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Accepts clients, serves HTTP/1 and HTTP/2 on their connections, and closes those that make no progress.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::Wire;
+use http::HeaderValue;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use rustls::ServerConfig;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::activity::Activity;
+use super::framing::FramingScan;
+use super::{State, request, tls_front};
+use crate::lock;
+use crate::model::ListenPort;
+
+/// Of a request's line and headers, in bytes.
+const MAX_HEADER_SIZE: u32 = 64 << 10;
+const MAX_STREAMS: u32 = 100;
+/// What an HTTP/2 client may send ahead, in bytes.
+const STREAM_WINDOW: u32 = 256 << 10;
+const CONNECTION_WINDOW: u32 = 512 << 10;
+/// How long a stalled connection has to take its last response or GOAWAY.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed accept, such as for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A client's connection. Its requests and tunnels hold it, and with it its share of the limit.
+pub struct Connection {
+    pub state: Arc<State>,
+    pub client: IpAddr,
+    pub client_header: HeaderValue,
+    pub port_header: HeaderValue,
+    pub port: ListenPort,
+    /// Only whole request heads and pieces of bodies count, so headers that trickle in do not.
+    pub activity: Activity,
+    pub has_ambiguous_framing: Arc<AtomicBool>,
+    /// The number of requests in progress, and the longest timeout of their routes.
+    requests: Mutex<(usize, Duration)>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Connection {
+    pub fn begin_request(&self) {
+        self.activity.touch();
+        lock(&self.requests).0 += 1;
+    }
+
+    /// Lets a request in progress be silent for this long.
+    pub fn allow_silence(&self, timeout: Duration) {
+        let mut requests = lock(&self.requests);
+        requests.1 = requests.1.max(timeout);
+    }
+
+    pub fn end_request(&self) {
+        self.activity.touch();
+        let mut requests = lock(&self.requests);
+        requests.0 -= 1;
+        if requests.0 == 0 {
+            requests.1 = Duration::ZERO;
+        }
+    }
+
+    async fn stalled(&self) {
+        let timeout = self.state.config.limits.client_timeout;
+        self.activity.stalled(timeout, || timeout.max(lock(&self.requests).1)).await;
+    }
+}
+
+pub async fn accept(
+    state: Arc<State>,
+    socket: TcpListener,
+    port: ListenPort,
+    tls: Option<Arc<ServerConfig>>,
+) {
+    loop {
+        let (stream, peer) = match socket.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!("accepting a connection on port {}: {error}", port.number);
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let Ok(permit) = state.connections.clone().acquire_owned().await else { return };
+        tokio::spawn(serve(open(&state, peer, port, permit), stream, tls.clone()));
+    }
+}
+
+fn open(
+    state: &Arc<State>,
+    peer: SocketAddr,
+    port: ListenPort,
+    permit: OwnedSemaphorePermit,
+) -> Arc<Connection> {
+    let client = peer.ip().to_canonical();
+    Arc::new(Connection {
+        state: state.clone(),
+        client,
+        client_header: HeaderValue::try_from(client.to_string())
+            .unwrap_or(HeaderValue::from_static("unknown")),
+        port_header: HeaderValue::from(port.number),
+        port,
+        activity: Activity::new(),
+        has_ambiguous_framing: Arc::default(),
+        requests: Mutex::default(),
+        _permit: permit,
+    })
+}
+
+async fn serve(connection: Arc<Connection>, stream: TcpStream, tls: Option<Arc<ServerConfig>>) {
+    let _ = stream.set_nodelay(true);
+    let stream: Box<dyn Wire> = if let Some(tls) = tls {
+        let Some(stream) = Box::pin(tls_front::accept(&connection, stream, tls)).await else { return };
+        Box::new(stream)
+    } else {
+        Box::new(stream)
+    };
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(MAX_HEADER_SIZE as usize).header_read_timeout(None);
+    builder
+        .http2()
+        .max_header_list_size(MAX_HEADER_SIZE)
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_send_buf_size(MAX_HEADER_SIZE as usize)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW);
+    let shared = connection.clone();
+    let service = service_fn(move |request| {
+        let response = request::handle(shared.clone(), request);
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    let stream = TokioIo::new(FramingScan::new(stream, connection.has_ambiguous_framing.clone()));
+    let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
+    // A token of its own, since all that wait on one token share its lock.
+    let stop = connection.state.stop.child_token();
+    let is_stalled = tokio::select! {
+        biased;
+        _ = &mut serving => return,
+        () = connection.stalled() => true,
+        () = stop.cancelled() => false,
+    };
+    serving.as_mut().graceful_shutdown();
+    let _ =
+        tokio::time::timeout(if is_stalled { CLOSE_TIMEOUT } else { super::DRAIN_TIMEOUT }, serving).await;
+}

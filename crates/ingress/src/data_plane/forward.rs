@@ -1,0 +1,206 @@
+//! Sends a request to an endpoint. It tries another if the request was not sent, or can safely be sent
+//! twice, so a pod that stops before the table knows it costs no request.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::header::{self, HeaderMap, HeaderValue};
+use http::request::Parts;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{Request, Response, StatusCode, Uri, Version};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+
+use super::body::{Content, RequestBody, Upload};
+use super::connection::Connection;
+use super::filters::Effects;
+use super::pool::{Lease, SendError};
+use super::request::{Exchange, Target};
+use super::{State, headers, tunnel};
+use crate::model::{CookieAffinity, Endpoint, Protocol, Route, ServicePort, Timeouts};
+
+pub const MAX_ATTEMPTS: usize = 3;
+
+/// An evenly distributed number. All routes share one counter, which is scrambled, or two routes that are asked
+/// in turn would each keep to half of their endpoints.
+fn draw(state: &State) -> u64 {
+    let turn = (state.turn.fetch_add(1, Relaxed) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (turn ^ (turn >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32
+}
+
+/// A backend by weight. `None` if there is none, or the choice falls on an invalid one.
+pub fn choose_backend<'a>(state: &State, route: &'a Route) -> Option<(&'a ServicePort, Protocol)> {
+    let mut rest =
+        draw(state).checked_rem(route.backends.iter().map(|backend| u64::from(backend.weight)).sum())?;
+    for backend in &route.backends {
+        match rest.checked_sub(backend.weight.into()) {
+            Some(left) => rest = left,
+            None => return Some((backend.target.as_ref()?, backend.protocol)),
+        }
+    }
+    None
+}
+
+/// The endpoint with the ID `sticky`, or else an arbitrary one, that is not among those that have `failed`.
+pub fn choose_endpoint(
+    state: &State,
+    target: &ServicePort,
+    sticky: Option<&[u8]>,
+    failed: &[SocketAddr],
+) -> Option<Endpoint> {
+    let endpoints = state.routing.table().endpoints(target).filter(|_| failed.len() < MAX_ATTEMPTS)?;
+    let (before, after) = endpoints.split_at((draw(state) as usize).checked_rem(endpoints.len())?);
+    let mut usable = after.iter().chain(before).filter(|endpoint| !failed.contains(&endpoint.address));
+    let same = sticky.and_then(|id| usable.clone().find(|endpoint| endpoint.id.as_bytes() == id));
+    same.or_else(|| usable.next()).cloned()
+}
+
+pub async fn forward(
+    exchange: &mut Exchange,
+    route: &Route,
+    request: Request<Incoming>,
+    target: &Target,
+    effects: &Effects,
+) -> Result<Response<Content>, StatusCode> {
+    let connection = exchange.connection.clone();
+    let state = &connection.state;
+    let (service, protocol) = choose_backend(state, route).ok_or(route.invalid_backend)?;
+    let (mut head, body) = request.into_parts();
+    let upgrade = headers::upgrade(&head.headers).zip(head.extensions.remove::<OnUpgrade>());
+    let sticky =
+        route.affinity.as_ref().and_then(|it| headers::cookie(&head.headers, &it.name)).map(<[u8]>::to_vec);
+    let authority = target.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
+    let as_header = |it: &Authority| HeaderValue::from_str(it.as_str()).map_err(|_| StatusCode::BAD_REQUEST);
+    headers::prepare_request(&mut head.headers, &connection, &as_header(&authority)?);
+    if let Some(changes) = &effects.request_headers {
+        changes.apply(&mut head.headers);
+    }
+    let authority = effects.host.clone().unwrap_or(authority);
+    head.headers.insert(header::HOST, as_header(&authority)?);
+
+    let upload = Arc::new(Upload::new(body.is_end_stream()));
+    let is_repeatable = body.is_end_stream() && head.method.is_idempotent();
+    let mut body = if body.is_end_stream() {
+        RequestBody::Empty
+    } else {
+        let allowance = effects.max_body.unwrap_or(u64::MAX);
+        RequestBody::Stream { body, allowance, upload: upload.clone(), connection: connection.clone() }
+    };
+    let (mut failed, mut status) = (Vec::new(), StatusCode::SERVICE_UNAVAILABLE);
+    let mut may_reconnect = true;
+    while let Some(endpoint) = choose_endpoint(state, service, sticky.as_deref(), &failed) {
+        let destination = (endpoint.address, protocol);
+        (exchange.endpoint, status) = (Some(endpoint.address), StatusCode::BAD_GATEWAY);
+        let mut lease = match Lease::acquire(state, destination, route.timeouts.connect).await {
+            Ok(lease) => lease,
+            Err(error) => {
+                tracing::debug!("connecting to {} for {}: {error}", endpoint.address, route.source);
+                failed.push(endpoint.address);
+                continue;
+            }
+        };
+        let mut request = backend_request(&head, body, protocol, &authority)?;
+        if let Some((protocol, _)) = upgrade.as_ref().filter(|_| !protocol.http2) {
+            headers::set_upgrade(request.headers_mut(), protocol.clone());
+        }
+        upload.activity.touch();
+        let Timeouts { send, read, .. } = route.timeouts;
+        let timeout = || if upload.is_complete.load(Relaxed) { read } else { send };
+        let result = tokio::select! {
+            biased;
+            result = lease.send(request) => result,
+            () = upload.activity.stalled(send.min(read), timeout) => return Err(StatusCode::GATEWAY_TIMEOUT),
+        };
+        let SendError { unsent, cause } = match result {
+            Ok(response) => {
+                let mut response = client_response(response, lease, upgrade, &connection, route.timeouts)?;
+                if let Some(affinity) =
+                    route.affinity.as_ref().filter(|_| sticky.as_deref() != Some(endpoint.id.as_bytes()))
+                {
+                    set_affinity_cookie(response.headers_mut(), affinity, &endpoint, connection.port.is_tls);
+                }
+                return Ok(response);
+            }
+            Err(_) if upload.is_too_large.load(Relaxed) => return Err(StatusCode::PAYLOAD_TOO_LARGE),
+            Err(_) if upload.has_failed.load(Relaxed) => return Err(StatusCode::BAD_REQUEST),
+            Err(error) => error,
+        };
+        tracing::debug!("sending a request to {} for {}: {cause}", endpoint.address, route.source);
+        state.pool.forget(destination);
+        // A backend may close an idle connection at any time, and still take a new one.
+        if !(lease.is_reused && std::mem::take(&mut may_reconnect)) {
+            failed.push(endpoint.address);
+        }
+        body = match unsent {
+            Some(body) => *body,
+            None if is_repeatable => RequestBody::Empty,
+            None => break,
+        };
+    }
+    Err(status)
+}
+
+fn backend_request(
+    head: &Parts,
+    body: RequestBody,
+    protocol: Protocol,
+    authority: &Authority,
+) -> Result<Request<RequestBody>, StatusCode> {
+    let (mut uri, mut headers) = (http::uri::Parts::default(), head.headers.clone());
+    uri.path_and_query = Some(head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")));
+    if protocol.http2 {
+        uri.scheme = Some(if protocol.tls { Scheme::HTTPS } else { Scheme::HTTP });
+        uri.authority = Some(authority.clone());
+        headers.remove(header::HOST);
+    } else if body.size_hint().exact().is_none() {
+        // Otherwise hyper would send a GET without its body.
+        headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    let mut request = Request::new(body);
+    *request.method_mut() = head.method.clone();
+    *request.uri_mut() = Uri::from_parts(uri).map_err(|_| StatusCode::BAD_REQUEST)?;
+    *request.version_mut() = if protocol.http2 { Version::HTTP_2 } else { Version::HTTP_11 };
+    *request.headers_mut() = headers;
+    Ok(request)
+}
+
+fn client_response(
+    mut response: Response<Incoming>,
+    lease: Lease,
+    upgrade: Option<(HeaderValue, OnUpgrade)>,
+    connection: &Arc<Connection>,
+    timeouts: Timeouts,
+) -> Result<Response<Content>, StatusCode> {
+    let protocol = response.headers().get(header::UPGRADE).cloned();
+    headers::remove_hop_by_hop(response.headers_mut());
+    *response.version_mut() = Version::HTTP_11;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let ((_, client), protocol) = upgrade.zip(protocol).ok_or(StatusCode::BAD_GATEWAY)?;
+        headers::set_upgrade(response.headers_mut(), protocol);
+        let (backend, connection) = (hyper::upgrade::on(&mut response), connection.clone());
+        tokio::spawn(async move {
+            if let (Ok(client), Ok(backend)) = (client.await, backend.await) {
+                tunnel::run(Box::new(TokioIo::new(client)), Box::new(TokioIo::new(backend)), timeouts).await;
+            }
+            // The tunnel counts towards the limit on connections.
+            drop(connection);
+        });
+    }
+    Ok(response.map(|body| Content::Backend { body, _lease: lease }))
+}
+
+fn set_affinity_cookie(
+    headers: &mut HeaderMap,
+    affinity: &CookieAffinity,
+    endpoint: &Endpoint,
+    is_tls: bool,
+) {
+    let CookieAffinity { name, attributes } = affinity;
+    let secure = if is_tls && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
+    if let Ok(cookie) = HeaderValue::try_from(format!("{name}={}{attributes}{secure}", endpoint.id)) {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}

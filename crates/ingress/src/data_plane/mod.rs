@@ -1,0 +1,218 @@
+//! The reverse proxy. It faces the internet from inside the control plane's process, so it has a runtime of
+//! its own, and [`Limits`] on what clients can hold.
+//!
+//! A connection goes through `connection`, and each of its requests through `request`, `filters` and
+//! `forward`. Every request reads the table anew, so an update needs no connection to be closed.
+
+mod activity;
+mod body;
+mod connection;
+mod filters;
+mod forward;
+mod framing;
+mod headers;
+mod metrics;
+mod pool;
+mod request;
+mod tls_front;
+mod tunnel;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
+
+use apimachinery::clock::Clock;
+use rustls::sign::CertifiedKey;
+use tokio::net::TcpSocket;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::lock;
+use crate::model::{ListenPort, Table, TableUpdate};
+
+/// How long a stop waits for requests in progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const BACKLOG: u32 = 1024;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Receives one line, with its line break, for each request.
+pub type AccessLog = Arc<dyn Fn(&str) + Send + Sync>;
+
+#[derive(Clone)]
+pub struct Config {
+    pub threads: usize,
+    pub limits: Limits,
+    /// The port in redirects to HTTPS.
+    pub https_port: u16,
+    /// The socket mark of connections to backends. Setting one needs `CAP_NET_ADMIN`.
+    pub mark: Option<u32>,
+    /// Their source address.
+    pub source_address: watch::Receiver<Option<IpAddr>>,
+    pub access_log: Option<AccessLog>,
+    pub clock: Arc<dyn Clock>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Of clients; further ones wait in the listen queue. It also limits the requests in progress, and the
+    /// idle connections to backends to half as many.
+    pub connections: usize,
+    /// How long a client may take for its handshake and a request's headers, or be idle between requests.
+    pub client_timeout: Duration,
+}
+
+impl Limits {
+    /// Leaves more than a third of the process's file descriptors to the rest of it.
+    pub fn for_open_files(open_files: u64) -> Limits {
+        Limits {
+            connections: (open_files / 4).clamp(1, 4096) as usize,
+            client_timeout: Duration::from_secs(60),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("starting the proxy's threads: {0}")]
+    Runtime(#[from] io::Error),
+    #[error("setting up TLS: {0}")]
+    Tls(String),
+}
+
+/// What the controller writes and the proxy reads. It outlives the proxy, which runs only while a port is open.
+#[derive(Default)]
+pub struct Routing {
+    table: RwLock<Table>,
+    metrics: metrics::Metrics,
+    /// The responses to ACME's HTTP-01 challenges, by token.
+    challenges: Mutex<HashMap<String, String>>,
+}
+
+impl Routing {
+    pub fn apply(&self, update: TableUpdate) {
+        self.metrics.set_sources(&update.sources);
+        self.table.write().unwrap_or_else(PoisonError::into_inner).apply(update);
+    }
+
+    /// `None` withdraws the response.
+    pub fn set_challenge(&self, token: &str, response: Option<&str>) {
+        match response {
+            Some(response) => lock(&self.challenges).insert(token.to_owned(), response.to_owned()),
+            None => lock(&self.challenges).remove(token),
+        };
+    }
+
+    /// In Prometheus' text format; empty while the proxy does not run.
+    pub fn metrics(&self) -> String {
+        self.metrics.render()
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What all connections share.
+struct State {
+    config: Config,
+    routing: Arc<Routing>,
+    pool: pool::Pool,
+    connections: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+    /// One password is hashed at a time.
+    hashing: Arc<Semaphore>,
+    /// Seeds the choice of endpoints.
+    turn: AtomicUsize,
+    stop: CancellationToken,
+}
+
+/// The running proxy. Dropping it ends its threads and closes all its sockets.
+pub struct DataPlane {
+    state: Arc<State>,
+    /// Self-signed, for hosts that have no certificate.
+    default_certificate: Arc<CertifiedKey>,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+}
+
+/// An open port.
+pub struct Listener {
+    pub address: SocketAddr,
+    task: JoinHandle<()>,
+}
+
+impl Listener {
+    /// Returns when the port is free. Its connections stay open.
+    pub async fn close(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
+}
+
+impl DataPlane {
+    /// Starts the threads, without a port.
+    pub fn start(config: Config, routing: Arc<Routing>) -> Result<DataPlane, Error> {
+        let default_certificate = tls_front::default_certificate().map_err(Error::Tls)?;
+        let pool = pool::Pool::new(config.limits.connections.div_ceil(2)).map_err(Error::Tls)?;
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(config.threads)
+            .thread_name("ingress")
+            .enable_all()
+            .build()?;
+        let state = Arc::new(State {
+            routing,
+            pool,
+            connections: Arc::new(Semaphore::new(config.limits.connections)),
+            requests: Arc::new(Semaphore::new(config.limits.connections)),
+            hashing: Arc::new(Semaphore::new(1)),
+            turn: AtomicUsize::new(0),
+            stop: CancellationToken::new(),
+            config,
+        });
+        state
+            .routing
+            .metrics
+            .set_connections(Some((state.connections.clone(), state.config.limits.connections)));
+        let sweeper = state.clone();
+        runtime.spawn(async move { sweeper.pool.close_idle_connections().await });
+        Ok(DataPlane { state, default_certificate, runtime: Some(runtime) })
+    }
+
+    /// Serves the routes of `port` at `address`.
+    pub fn listen(&self, port: ListenPort, address: SocketAddr) -> io::Result<Listener> {
+        let _context = self.runtime.as_ref().map(Runtime::enter);
+        let config =
+            || tls_front::server_config(self.state.routing.clone(), port, self.default_certificate.clone());
+        let tls = port.is_tls.then(config).transpose().map_err(io::Error::other)?;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let socket = socket.listen(BACKLOG)?;
+        let (address, stop) = (socket.local_addr()?, self.state.stop.clone());
+        let accept = connection::accept(self.state.clone(), socket, port, tls);
+        let task = tokio::spawn(async move { stop.run_until_cancelled(accept).await.unwrap_or_default() });
+        Ok(Listener { address, task })
+    }
+
+    /// Closes the ports, and gives the requests in progress a moment to finish.
+    pub async fn stop(self) {
+        self.state.stop.cancel();
+        let all = u32::try_from(self.state.config.limits.connections).unwrap_or(u32::MAX);
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.state.connections.acquire_many(all)).await;
+    }
+}
+
+impl Drop for DataPlane {
+    fn drop(&mut self) {
+        self.state.routing.metrics.set_connections(None);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

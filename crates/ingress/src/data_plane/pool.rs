@@ -1,0 +1,221 @@
+//! Opens connections to endpoints, and keeps them for later requests.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::Wire;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use nix::sys::socket::{setsockopt, sockopt};
+use rustls::ClientConfig;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+
+use super::body::RequestBody;
+use super::{BoxError, State};
+use crate::lock;
+use crate::model::Protocol;
+
+/// An unused connection is closed after one to two of these.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// What is read ahead of a slow client, per response, in bytes. It also limits a response's headers.
+const READ_AHEAD: u32 = 128 << 10;
+/// gRPC servers close connections that ping more often.
+const PING_INTERVAL: Duration = Duration::from_secs(300);
+
+pub type Destination = (SocketAddr, Protocol);
+
+enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    /// It stays in the pool, and all requests share it.
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+impl Sender {
+    fn is_closed(&self) -> bool {
+        match self {
+            Sender::Http1(sender) => sender.is_closed(),
+            Sender::Http2(sender) => sender.is_closed(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct IdleConnections {
+    /// With the time of their last use.
+    by_destination: HashMap<Destination, Vec<(Sender, Instant)>>,
+    count: usize,
+}
+
+pub struct Pool {
+    idle: Mutex<IdleConnections>,
+    max_idle: usize,
+    /// For HTTP/1.1 and HTTP/2.
+    connectors: [TlsConnector; 2],
+}
+
+impl Pool {
+    /// As in ingress-nginx, a backend's certificate is not verified: nothing says which CA signs it.
+    pub fn new(max_idle: usize) -> Result<Pool, String> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
+        let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
+        let config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+        let connectors = ["http/1.1", "h2"].map(|protocol| {
+            let mut config = config.clone();
+            config.alpn_protocols = vec![protocol.into()];
+            TlsConnector::from(Arc::new(config))
+        });
+        Ok(Pool { idle: Mutex::default(), max_idle, connectors })
+    }
+
+    fn take(&self, destination: Destination) -> Option<Sender> {
+        let mut idle = lock(&self.idle);
+        let IdleConnections { by_destination, count } = &mut *idle;
+        let senders = by_destination.get_mut(&destination)?;
+        for index in (0..senders.len()).rev() {
+            match &mut senders[index] {
+                (sender, _) if sender.is_closed() => {
+                    *count -= 1;
+                    senders.remove(index);
+                }
+                (Sender::Http2(sender), used) => {
+                    *used = Instant::now();
+                    return Some(Sender::Http2(sender.clone()));
+                }
+                (Sender::Http1(sender), _) if sender.is_ready() => {
+                    *count -= 1;
+                    return Some(senders.remove(index).0);
+                }
+                // It is still finishing its last request.
+                _ => {}
+            }
+        }
+        None
+    }
+
+    fn put(&self, destination: Destination, sender: Sender) {
+        let mut idle = lock(&self.idle);
+        if idle.count < self.max_idle && !sender.is_closed() {
+            idle.count += 1;
+            idle.by_destination.entry(destination).or_default().push((sender, Instant::now()));
+        }
+    }
+
+    /// Makes later requests use new connections. Requests in progress go on.
+    pub fn forget(&self, destination: Destination) {
+        let mut idle = lock(&self.idle);
+        idle.count -= idle.by_destination.remove(&destination).map_or(0, |senders| senders.len());
+    }
+
+    pub async fn close_idle_connections(&self) {
+        loop {
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            let mut idle = lock(&self.idle);
+            idle.by_destination.retain(|_, senders| {
+                senders.retain(|(sender, used)| !sender.is_closed() && used.elapsed() < IDLE_TIMEOUT);
+                !senders.is_empty()
+            });
+            idle.count = idle.by_destination.values().map(Vec::len).sum();
+        }
+    }
+}
+
+/// The use of a connection for one request.
+pub struct Lease {
+    state: Arc<State>,
+    destination: Destination,
+    /// `None` only while it is dropped.
+    sender: Option<Sender>,
+    pub is_reused: bool,
+}
+
+impl Lease {
+    pub async fn acquire(
+        state: &Arc<State>,
+        destination: Destination,
+        timeout: Duration,
+    ) -> Result<Lease, BoxError> {
+        let (sender, is_reused) = match state.pool.take(destination) {
+            Some(sender) => (sender, true),
+            None => (tokio::time::timeout(timeout, Box::pin(connect(state, destination))).await??, false),
+        };
+        Ok(Lease { state: state.clone(), destination, sender: Some(sender), is_reused })
+    }
+
+    /// An error has the request in it if none of it was sent.
+    pub async fn send(&mut self, request: Request<RequestBody>) -> Result<Response<Incoming>, SendError> {
+        let failed = |mut error: TrySendError<Request<RequestBody>>| SendError {
+            unsent: error.take_message().map(|request| Box::new(request.into_body())),
+            cause: error.into_error().into(),
+        };
+        match &mut self.sender {
+            Some(Sender::Http1(sender)) => sender.try_send_request(request).await.map_err(failed),
+            Some(Sender::Http2(sender)) => sender.try_send_request(request).await.map_err(failed),
+            None => Err(SendError { unsent: None, cause: "the connection is closed".into() }),
+        }
+    }
+}
+
+pub struct SendError {
+    pub unsent: Option<Box<RequestBody>>,
+    pub cause: BoxError,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // hyper closes a connection whose response was not read to its end, so it is never ready again.
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
+            self.state.pool.put(self.destination, sender);
+        }
+    }
+}
+
+/// Connects with the source address and mark by which NetworkPolicy knows the Ingress.
+pub async fn dial(state: &State, address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(mark) = state.config.mark {
+        setsockopt(&socket, sockopt::Mark, &mark)?;
+    }
+    let source = *state.config.source_address.borrow();
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+        // Otherwise each connection would take a port from all destinations. Not every kernel has the option.
+        let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    let stream = socket.connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+async fn connect(state: &State, destination: Destination) -> Result<Sender, BoxError> {
+    let (address, protocol) = destination;
+    let stream = dial(state, address).await?;
+    let stream: Box<dyn Wire> = if protocol.tls {
+        let connector = &state.pool.connectors[usize::from(protocol.http2)];
+        Box::new(connector.connect(address.ip().into(), stream).await?)
+    } else {
+        Box::new(stream)
+    };
+    if protocol.http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        // The window of the connection is so large that slow clients cannot stall the others' streams.
+        builder.initial_stream_window_size(READ_AHEAD).initial_connection_window_size(1_u32 << 30);
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        state.pool.put(destination, Sender::Http2(sender.clone()));
+        return Ok(Sender::Http2(sender));
+    }
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(READ_AHEAD as usize);
+    let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(Sender::Http1(sender))
+}

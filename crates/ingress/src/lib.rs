@@ -1,0 +1,24 @@
+//! The built-in controller and reverse proxy for Ingress and Gateway API, in layers that import only those
+//! listed after them:
+//!
+//! - [`controller`] observes the API, opens ports, and writes statuses, events and the classes.
+//! - [`acme`] gets and renews certificates.
+//! - [`translate`] is the pure plan: Ingresses, ingress-nginx's annotations and Gateway API's objects become
+//!   updates of the routing table.
+//! - [`data_plane`] serves the table on threads of its own.
+//! - [`model`] is that table: hosts, routes, filters and backends. It knows no API object.
+//!
+//! Start reading at [`model::Route`], then [`translate::Planner::plan`].
+
+pub mod acme;
+pub mod controller;
+pub mod data_plane;
+pub mod model;
+pub mod translate;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A panic in one request must not fail all later ones.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,197 @@
+//! The routing model. A request selects one [`VirtualHost`] of the [`Table`], then one [`Route`] by its
+//! matches, passes the route's filters in order, and goes to an endpoint of one of its backends.
+
+mod htpasswd;
+mod matches;
+mod table;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Key;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use ipnet::IpNet;
+use regex::bytes::Regex;
+
+pub use htpasswd::PasswordFile;
+pub use matches::{Match, PathMatch, RequestView, ValueMatch};
+pub use table::{
+    ANY_HOST, GatewayListener, GatewayPorts, ListenPort, Table, TableUpdate, VirtualHost, covers, wildcard_of,
+};
+
+/// The object that a route comes from, for metrics and the access log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Source {
+    pub kind: &'static str,
+    pub key: Key,
+}
+
+impl Source {
+    pub fn ingress(key: Key) -> Source {
+        Source { kind: "Ingress", key }
+    }
+}
+
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.kind, self.key)
+    }
+}
+
+#[derive(Debug)]
+pub struct Route {
+    pub source: Source,
+    /// A request needs to satisfy one of them.
+    pub matches: Vec<Match>,
+    pub filters: Vec<Filter>,
+    /// They share the requests by weight.
+    pub backends: Vec<Backend>,
+    /// The status without any backend, and for the share of an invalid one.
+    pub invalid_backend: StatusCode,
+    pub timeouts: Timeouts,
+    pub affinity: Option<CookieAffinity>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Filter {
+    /// Responds with 503: the route needs a protection that cannot be given.
+    Unavailable,
+    /// Redirects plain HTTP. Unless `always`, only if the host has a certificate.
+    RedirectToHttps {
+        always: bool,
+    },
+    RedirectToHost(String),
+    AllowSources(Vec<IpNet>),
+    DenySources(Vec<IpNet>),
+    Cors(Arc<Cors>),
+    BasicAuth {
+        challenge: HeaderValue,
+        users: Arc<PasswordFile>,
+    },
+    /// In bytes.
+    LimitBody(u64),
+    /// Replaces the whole path. `path` may refer to the groups of `pattern` as `${1}`, and so may `query`,
+    /// which goes before the request's own.
+    Rewrite {
+        pattern: Regex,
+        path: String,
+        query: Option<String>,
+    },
+    /// Gateway API's `URLRewrite`.
+    RewriteUrl {
+        host: Option<Authority>,
+        path: Option<PathChange>,
+    },
+    Redirect(Redirect),
+    RequestHeaders(Arc<HeaderChanges>),
+    ResponseHeaders(Arc<HeaderChanges>),
+}
+
+#[derive(Clone, Debug)]
+pub enum PathChange {
+    Full(String),
+    /// Both are without a trailing slash.
+    Prefix {
+        old: String,
+        new: String,
+    },
+}
+
+/// What is `None` is taken from the request, except that a scheme brings its own default port.
+#[derive(Clone, Debug)]
+pub struct Redirect {
+    pub status: StatusCode,
+    pub is_tls: Option<bool>,
+    pub host: Option<String>,
+    pub port: Option<u16>,
+    pub path: Option<PathChange>,
+}
+
+#[derive(Debug, Default)]
+pub struct HeaderChanges {
+    pub set: Vec<(HeaderName, HeaderValue)>,
+    pub add: Vec<(HeaderName, HeaderValue)>,
+    pub remove: Vec<HeaderName>,
+}
+
+impl HeaderChanges {
+    pub fn apply(&self, headers: &mut HeaderMap) {
+        for name in &self.remove {
+            headers.remove(name);
+        }
+        for (name, value) in &self.set {
+            headers.insert(name, value.clone());
+        }
+        for (name, value) in &self.add {
+            headers.append(name, value.clone());
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Cors {
+    /// Each is `*`, an origin, or an origin whose first label is `*`.
+    pub origins: Vec<String>,
+    /// Added to the responses for an allowed origin.
+    pub headers: HeaderMap,
+}
+
+#[derive(Clone, Debug)]
+pub struct Backend {
+    /// `None` if the reference is invalid.
+    pub target: Option<ServicePort>,
+    pub protocol: Protocol,
+    pub weight: u32,
+}
+
+/// The key of a set of endpoints.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ServicePort {
+    pub service: Key,
+    pub port: Port,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Port {
+    Number(i32),
+    Name(String),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Protocol {
+    pub http2: bool,
+    pub tls: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    pub address: SocketAddr,
+    /// The value of an affinity cookie. It survives restarts.
+    pub id: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    pub connect: Duration,
+    /// Between two pieces of the request's body.
+    pub send: Duration,
+    /// Until the response begins, and between two pieces of it.
+    pub read: Duration,
+}
+
+impl Default for Timeouts {
+    /// ingress-nginx's.
+    fn default() -> Timeouts {
+        let [connect, send, read] = [5, 60, 60].map(Duration::from_secs);
+        Timeouts { connect, send, read }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct CookieAffinity {
+    pub name: String,
+    /// What follows the value in `Set-Cookie`, except `Secure` on TLS connections.
+    pub attributes: String,
+}

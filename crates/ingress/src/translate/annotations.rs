@@ -1,0 +1,302 @@
+//! Reads ingress-nginx's annotations. Each is removed as it is read, so whatever is left is reported.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+
+use super::Warning;
+use crate::model::{CookieAffinity, Cors, Filter, Protocol, Timeouts};
+
+const NGINX: &str = "nginx.ingress.kubernetes.io/";
+/// The prefixes of ingress-nginx's early versions, and of the controller in k3s.
+const OTHER_PREFIXES: [&str; 2] = ["ingress.kubernetes.io/", "traefik.ingress.kubernetes.io/"];
+const MAX_TIMEOUT_SECONDS: u64 = 366 * 24 * 3600;
+const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,\
+                            Content-Type,Range,Authorization";
+
+/// What the annotations of one Ingress ask for.
+#[derive(Default)]
+pub struct Options {
+    pub warnings: Vec<Warning>,
+    /// A protection is asked for that cannot be given.
+    pub unavailable: bool,
+    pub canary: bool,
+    pub use_regex: bool,
+    pub rewrite: Option<RewriteTarget>,
+    pub ssl_redirect: bool,
+    pub force_ssl_redirect: bool,
+    pub www_redirect: bool,
+    pub passthrough: bool,
+    pub source_filters: Vec<Filter>,
+    pub cors: Option<Arc<Cors>>,
+    pub auth: Option<BasicAuth>,
+    pub max_body: Option<u64>,
+    pub protocol: Protocol,
+    pub timeouts: Timeouts,
+    pub affinity: Option<CookieAffinity>,
+}
+
+pub struct RewriteTarget {
+    pub path: String,
+    pub query: Option<String>,
+}
+
+pub struct BasicAuth {
+    pub secret: String,
+    /// The Secret has a key for each user, instead of an htpasswd file in the key `auth`.
+    pub is_map: bool,
+    pub challenge: HeaderValue,
+}
+
+struct Reader<'a> {
+    unread: BTreeMap<&'a str, &'a str>,
+    options: Options,
+}
+
+/// Whether ignoring this annotation, named without its prefix, could let in clients that it keeps out.
+fn restricts_access(name: &str, value: &str) -> bool {
+    let prefixes = ["auth-", "modsecurity-", "global-rate-limit", "router.middlewares", "router.tls.options"];
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
+        || ["-snippet", "-source-range"].iter().any(|suffix| name.ends_with(suffix))
+        || ["limit-rps", "limit-rpm", "limit-connections"].contains(&name)
+        || (["enable-modsecurity", "enable-owasp-core-rules"].contains(&name)
+            && boolean(value) != Some(false))
+}
+
+impl Options {
+    pub fn parse(namespace: &str, annotations: &BTreeMap<String, String>) -> Options {
+        let own =
+            annotations.iter().filter_map(|(key, value)| Some((key.strip_prefix(NGINX)?, value.trim())));
+        let mut reader = Reader { unread: own.collect(), options: Options::default() };
+        reader.routing();
+        reader.backend();
+        reader.sources();
+        reader.options.auth = reader.basic_auth(namespace);
+        reader.options.cors = reader.cors();
+        reader.options.affinity = reader.affinity();
+        let Reader { unread, mut options } = reader;
+        for (name, value) in unread {
+            options.unsupported(NGINX, name, value);
+        }
+        for (key, value) in annotations {
+            for prefix in OTHER_PREFIXES {
+                if let Some(name) = key.strip_prefix(prefix) {
+                    options.unsupported(prefix, name, value);
+                }
+            }
+        }
+        options
+    }
+
+    fn unsupported(&mut self, prefix: &str, name: &str, value: &str) {
+        let verdict = if name.ends_with("-snippet") { "is refused" } else { "is not supported" };
+        let message = format!("the annotation {prefix}{name} {verdict}");
+        if restricts_access(name, value) {
+            self.refuse("UnsupportedAnnotation", message);
+        } else {
+            self.warnings
+                .push(Warning::new("UnsupportedAnnotation", format!("{message}, and has no effect")));
+        }
+    }
+
+    /// Makes every route of the Ingress respond with 503.
+    pub fn refuse(&mut self, reason: &'static str, cause: String) {
+        self.unavailable = true;
+        self.warnings.push(Warning::new(
+            reason,
+            format!("{cause}; the Ingress responds with 503 until that is fixed"),
+        ));
+    }
+}
+
+impl<'a> Reader<'a> {
+    fn read<T>(&mut self, name: &str, expected: &str, parse: impl Fn(&'a str) -> Option<T>) -> Option<T> {
+        let value = self.unread.remove(name)?;
+        let parsed = parse(value);
+        if parsed.is_none() {
+            let message = format!("the annotation {NGINX}{name} must be {expected}");
+            // Without its rewrite, a route would expose other paths of the backend than were meant.
+            if restricts_access(name, value) || ["rewrite-target", "force-ssl-redirect"].contains(&name) {
+                self.options.refuse("InvalidAnnotation", message);
+            } else {
+                self.options
+                    .warnings
+                    .push(Warning::new("InvalidAnnotation", format!("{message}; it has no effect")));
+            }
+        }
+        parsed
+    }
+
+    fn flag(&mut self, name: &str) -> Option<bool> {
+        self.read(name, "true or false", boolean)
+    }
+
+    fn routing(&mut self) {
+        self.options.canary = self.flag("canary").unwrap_or(false);
+        self.options.use_regex = self.flag("use-regex").unwrap_or(false);
+        self.options.ssl_redirect = self.flag("ssl-redirect").unwrap_or(true);
+        self.options.force_ssl_redirect = self.flag("force-ssl-redirect").unwrap_or(false);
+        self.options.www_redirect = self.flag("from-to-www-redirect").unwrap_or(false);
+        self.options.passthrough = self.flag("ssl-passthrough").unwrap_or(false);
+        self.options.rewrite =
+            self.read("rewrite-target", "a path, with no variables but $1 to $9", rewrite_target);
+    }
+
+    fn backend(&mut self) {
+        let protocol = |value: &str| match value.to_ascii_uppercase().as_str() {
+            "HTTP" => Some(Protocol { http2: false, tls: false }),
+            "HTTPS" => Some(Protocol { http2: false, tls: true }),
+            "GRPC" => Some(Protocol { http2: true, tls: false }),
+            "GRPCS" => Some(Protocol { http2: true, tls: true }),
+            _ => None,
+        };
+        self.options.protocol =
+            self.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", protocol).unwrap_or_default();
+        self.options.max_body =
+            self.read("proxy-body-size", "a size such as 8m", size).filter(|size| *size > 0);
+        let mut timeout = |name, default| {
+            let expected = "a number of seconds, from 1 to a year";
+            self.read(name, expected, seconds).map_or(default, Duration::from_secs)
+        };
+        let default = Timeouts::default();
+        self.options.timeouts = Timeouts {
+            connect: timeout("proxy-connect-timeout", default.connect),
+            send: timeout("proxy-send-timeout", default.send),
+            read: timeout("proxy-read-timeout", default.read),
+        };
+    }
+
+    fn sources(&mut self) {
+        let expected = "a list of CIDRs or IP addresses";
+        let denied = self.read("denylist-source-range", expected, cidrs).map(Filter::DenySources);
+        self.options.source_filters.extend(denied);
+        for name in ["whitelist-source-range", "allowlist-source-range"] {
+            let allowed = self.read(name, expected, cidrs).map(Filter::AllowSources);
+            self.options.source_filters.extend(allowed);
+        }
+    }
+
+    fn basic_auth(&mut self, namespace: &str) -> Option<BasicAuth> {
+        self.read("auth-type", "basic", |value| (value == "basic").then_some(()))?;
+        self.unread.entry("auth-secret").or_insert("");
+        let secret = self.read("auth-secret", "the name of a Secret in the Ingress's namespace", |value| {
+            let (own, name) = value.split_once('/').unwrap_or((namespace, value));
+            (own == namespace && !name.is_empty()).then(|| name.to_owned())
+        });
+        let is_map = self.read("auth-secret-type", "auth-file or auth-map", |value| match value {
+            "auth-file" => Some(false),
+            "auth-map" => Some(true),
+            _ => None,
+        });
+        self.unread.entry("auth-realm").or_insert("");
+        let challenge = self.read("auth-realm", "one line of text", |realm| {
+            let realm = realm.replace('\\', "\\\\").replace('"', "\\\"");
+            HeaderValue::try_from(format!("Basic realm=\"{realm}\"")).ok()
+        });
+        Some(BasicAuth { secret: secret?, is_map: is_map.unwrap_or(false), challenge: challenge? })
+    }
+
+    fn cors(&mut self) -> Option<Arc<Cors>> {
+        let mut headers = HeaderMap::new();
+        let lists: [(&str, HeaderName, &'static str); 4] = [
+            (
+                "cors-allow-methods",
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                "GET, PUT, POST, DELETE, PATCH, OPTIONS",
+            ),
+            ("cors-allow-headers", header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_HEADERS),
+            ("cors-expose-headers", header::ACCESS_CONTROL_EXPOSE_HEADERS, ""),
+            ("cors-max-age", header::ACCESS_CONTROL_MAX_AGE, "1728000"),
+        ];
+        for (name, header, default) in lists {
+            let value = self.read(name, "one line of text", |value| HeaderValue::from_str(value).ok());
+            let value = value.unwrap_or(HeaderValue::from_static(default));
+            if !value.is_empty() {
+                headers.insert(header, value);
+            }
+        }
+        if self.flag("cors-allow-credentials").unwrap_or(true) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        }
+        self.unread.entry("cors-allow-origin").or_insert("*");
+        let origins = self.read("cors-allow-origin", "* or a list such as https://a.example", |value| {
+            let origin =
+                |text: &str| (text == "*" || text.contains("://")).then(|| text.to_ascii_lowercase());
+            list(value).map(origin).collect::<Option<Vec<_>>>()
+        });
+        let cors = Cors { origins: origins.unwrap_or_default(), headers };
+        self.flag("enable-cors")?.then(|| Arc::new(cors))
+    }
+
+    fn affinity(&mut self) -> Option<CookieAffinity> {
+        let is_token = |value: &&str| HeaderName::from_bytes(value.as_bytes()).is_ok();
+        let name = self.read("session-cookie-name", "a cookie name", |value| Some(value).filter(is_token));
+        let is_plain = |value: &&str| value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';');
+        let mut plain =
+            |name| self.read(name, "text without spaces or `;`", |value| Some(value).filter(is_plain));
+        let mut attributes = format!("; Path={}; HttpOnly", plain("session-cookie-path").unwrap_or("/"));
+        attributes.extend(plain("session-cookie-domain").map(|domain| format!("; Domain={domain}")));
+        attributes.extend(plain("session-cookie-samesite").map(|policy| format!("; SameSite={policy}")));
+        let [max_age, expires] = ["session-cookie-max-age", "session-cookie-expires"]
+            .map(|name| self.read(name, "a number of seconds", |value| value.parse::<u64>().ok()));
+        attributes.extend(max_age.or(expires).map(|seconds| format!("; Max-Age={seconds}")));
+        if self.flag("session-cookie-secure") == Some(true) {
+            attributes.push_str("; Secure");
+        }
+        self.read("affinity-mode", "persistent", |value| (value == "persistent").then_some(()));
+        self.read("affinity", "cookie", |value| (value == "cookie").then_some(()))?;
+        Some(CookieAffinity { name: name.unwrap_or("INGRESSCOOKIE").to_owned(), attributes })
+    }
+}
+
+/// As Go's `strconv.ParseBool`.
+fn boolean(value: &str) -> Option<bool> {
+    match value {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+fn list(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn cidrs(value: &str) -> Option<Vec<IpNet>> {
+    let cidr =
+        |text: &str| text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    list(value).map(cidr).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
+}
+
+fn seconds(value: &str) -> Option<u64> {
+    let number = value.strip_suffix('s').unwrap_or(value).parse().ok();
+    number.filter(|number| (1..=MAX_TIMEOUT_SECONDS).contains(number))
+}
+
+/// nginx's sizes, whose units are powers of 1024.
+fn size(value: &str) -> Option<u64> {
+    let value = value.to_ascii_lowercase();
+    let units = [('k', 1 << 10), ('m', 1 << 20), ('g', 1 << 30)];
+    let with_unit = units.into_iter().find_map(|(unit, factor)| Some((value.strip_suffix(unit)?, factor)));
+    let (digits, factor) = with_unit.unwrap_or((&value, 1));
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+/// In nginx a group's number has one digit, so `$1a` is a group and a letter.
+fn rewrite_target(value: &str) -> Option<RewriteTarget> {
+    if !value.starts_with(['/', '$']) || !value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
+        return None;
+    }
+    let mut pieces = value.split('$');
+    let mut target = pieces.next()?.to_owned();
+    for piece in pieces {
+        let (group, rest) = piece.split_at_checked(1).filter(|(group, _)| ("1"..="9").contains(group))?;
+        target.push_str(&format!("${{{group}}}{rest}"));
+    }
+    let (path, query) = target.split_once('?').map_or((&*target, None), |(path, query)| (path, Some(query)));
+    Some(RewriteTarget { path: path.to_owned(), query: query.map(str::to_owned) })
+}

@@ -1,0 +1,195 @@
+//! Validates Gateways and their listeners, and writes their statuses.
+
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use tree::{Value, json};
+
+use super::conditions::{Conditions, Problem, items, list};
+use super::objects::{GATEWAY, GROUP, GRPC_ROUTE, Gateway, HTTP_ROUTE, Kind, Listener, Reference};
+use super::{MergedListener, Planner};
+use crate::model::GatewayListener;
+use crate::translate::{Warning, secrets};
+
+pub struct GatewayState<'a> {
+    pub gateway: &'a Gateway,
+    not_accepted: Option<Problem>,
+    not_programmed: Option<Problem>,
+    pub listeners: Vec<ListenerState<'a>>,
+}
+
+pub struct ListenerState<'a> {
+    pub listener: &'a Listener,
+    /// The kinds of routes that it takes.
+    pub kinds: Vec<Kind>,
+    pub attached_routes: usize,
+    /// Whether it is in the table.
+    pub is_served: bool,
+    not_accepted: Option<Problem>,
+    unresolved: Option<Problem>,
+}
+
+impl<'a> Planner<'a> {
+    /// Call it from the oldest Gateway on. `of_class` is what is wrong with its class.
+    pub(super) fn gateway(&mut self, gateway: &'a Gateway, of_class: Option<Problem>) -> GatewayState<'a> {
+        let (spec, address) = (&gateway.spec, self.context.address.to_string());
+        let has_parameters = !spec.infrastructure["parametersRef"].is_null();
+        let not_accepted = of_class.or_else(|| {
+            has_parameters
+                .then(|| Problem::new("InvalidParameters", "infrastructure.parametersRef is not supported"))
+        });
+        let is_other = |wanted: &Value| wanted["value"].as_str().is_some_and(|value| value != address);
+        let not_programmed = spec.addresses.iter().any(is_other).then(|| {
+            Problem::new("AddressNotUsable", format!("every Gateway has the server's address, {address}"))
+        });
+        let may_serve = not_accepted.is_none() && not_programmed.is_none();
+        let listeners =
+            spec.listeners.iter().map(|listener| self.listener(gateway, listener, may_serve)).collect();
+        GatewayState { gateway, not_accepted, not_programmed, listeners }
+    }
+
+    fn listener(
+        &mut self,
+        gateway: &'a Gateway,
+        listener: &'a Listener,
+        may_serve: bool,
+    ) -> ListenerState<'a> {
+        let mut state = ListenerState {
+            listener,
+            kinds: Vec::new(),
+            attached_routes: 0,
+            is_served: false,
+            not_accepted: None,
+            unresolved: None,
+        };
+        let is_tls = listener.protocol == "HTTPS";
+        if !is_tls && listener.protocol != "HTTP" {
+            state.not_accepted =
+                Some(Problem::new("UnsupportedProtocol", "only HTTP and HTTPS are supported"));
+            return state;
+        }
+        let (supported, wanted) = ([HTTP_ROUTE, GRPC_ROUTE], &listener.allowed_routes.kinds);
+        let is_wanted = |kind: &Kind| wanted.is_empty() || wanted.iter().any(|it| it.is(GROUP, kind.name));
+        state.kinds = supported.into_iter().filter(is_wanted).collect();
+        if wanted.iter().any(|it| !supported.iter().any(|kind| it.is(GROUP, kind.name))) {
+            state.unresolved =
+                Some(Problem::new("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported"));
+        }
+        let references = listener.tls.certificate_refs.iter().filter(|_| is_tls);
+        let certificates =
+            match references.map(|it| self.certificate(gateway, it)).collect::<Result<Vec<_>, _>>() {
+                Ok(all) if is_tls && all.is_empty() => {
+                    Err(Problem::new("InvalidCertificateRef", "it names no certificate"))
+                }
+                result => result,
+            };
+        // Served without them, it would let in clients that they keep out.
+        if is_tls && !(listener.tls.options.is_empty() && gateway.spec.tls["frontend"].is_null()) {
+            let message = "TLS options and the validation of client certificates are not supported";
+            state.not_accepted = Some(Problem::new("UnsupportedValue", message));
+        }
+        match certificates {
+            Err(problem) => state.unresolved = Some(problem),
+            Ok(certificates) if may_serve && state.not_accepted.is_none() => {
+                state.not_accepted = self.serve(gateway, listener, certificates).err();
+                state.is_served = state.not_accepted.is_none();
+            }
+            Ok(_) => {}
+        }
+        state
+    }
+
+    fn certificate(
+        &mut self,
+        gateway: &Gateway,
+        reference: &Reference,
+    ) -> Result<Arc<CertifiedKey>, Problem> {
+        let (namespace, key) = (&gateway.metadata.namespace, reference.key(&gateway.metadata.namespace));
+        let invalid = |cause: &str| Problem::new("InvalidCertificateRef", format!("{key}: {cause}"));
+        if !reference.is("", "Secret") {
+            return Err(invalid("only Secrets are supported"));
+        }
+        if !self.objects.may_refer(GATEWAY, namespace, "Secret", &key) {
+            return Err(Problem::new(
+                "RefNotPermitted",
+                format!("no ReferenceGrant allows the Secret {key}"),
+            ));
+        }
+        self.plan.secrets.insert(key.clone());
+        let secret = self
+            .context
+            .references
+            .secrets
+            .get_key(&key)
+            .ok_or_else(|| invalid("the Secret does not exist"))?;
+        secrets::certificate(&secret).map_err(|error| invalid(&error))
+    }
+
+    /// Adds a valid listener to the table, unless its port or host cannot be had.
+    fn serve(
+        &mut self,
+        gateway: &'a Gateway,
+        listener: &Listener,
+        certificates: Vec<Arc<CertifiedKey>>,
+    ) -> Result<(), Problem> {
+        let (port, is_tls, metadata) = (listener.port, !certificates.is_empty(), &gateway.metadata);
+        let of_ingresses =
+            self.context.ingress_ports.iter().position(|it| *it == port).map(|index| index == 1);
+        if of_ingresses.or(self.plan.ports.get(&port).copied()).is_some_and(|has_tls| has_tls != is_tls) {
+            let other = if is_tls { "HTTP" } else { "HTTPS" };
+            return Err(Problem::new("ProtocolConflict", format!("port {port} is used for {other}")));
+        }
+        self.claim_host(port, &listener.hostname, &metadata.namespace, GATEWAY.reference(metadata))?;
+        self.plan.ports.insert(port, is_tls);
+        if let Some(failure) = self.context.port_failures.get(&port) {
+            self.plan.warnings.push((GATEWAY.reference(metadata), Warning::new("PortUnavailable", failure)));
+            return Err(Problem::new("PortUnavailable", failure));
+        }
+        let merged = self.merged.entry((port, listener.hostname.clone())).or_insert_with(|| MergedListener {
+            listener: GatewayListener { created: metadata.created(), ..GatewayListener::default() },
+            ..MergedListener::default()
+        });
+        merged.listener.certificates.extend(certificates);
+        Ok(())
+    }
+
+    pub(super) fn gateway_status(&mut self, state: &GatewayState<'_>) {
+        let (gateway, listeners) = (state.gateway, &state.listeners);
+        let mut conditions = Conditions::new(&gateway.status, &gateway.metadata, self.context.now);
+        let invalid = Vec::from_iter(
+            listeners.iter().filter(|it| it.not_accepted.is_some()).map(|it| &*it.listener.name),
+        );
+        if state.not_accepted.is_some() || invalid.is_empty() {
+            conditions.check("Accepted", state.not_accepted.as_ref());
+        } else {
+            let message = format!("see the status of the listeners {}", invalid.join(", "));
+            conditions.add("Accepted", invalid.len() < listeners.len(), "ListenersNotValid", &message);
+        }
+        let is_served = listeners.iter().any(|listener| listener.is_served);
+        let idle = Problem::new("Invalid", "no listener is served");
+        conditions.check("Programmed", state.not_programmed.as_ref().or((!is_served).then_some(&idle)));
+        let address =
+            is_served.then(|| json!({"type": "IPAddress", "value": self.context.address.to_string()}));
+        let listeners = list(listeners.iter().map(|listener| self.listener_status(gateway, listener)));
+        let status =
+            json!({"conditions": conditions.finish(), "addresses": list(address), "listeners": listeners});
+        self.set_status(GATEWAY, &gateway.metadata, &gateway.status, status);
+    }
+
+    fn listener_status(&self, gateway: &Gateway, state: &ListenerState<'_>) -> Value {
+        let (name, null) = (state.listener.name.as_str(), Value::Null);
+        let old = items(&gateway.status["listeners"]).find(|old| old["name"] == name).unwrap_or(&null);
+        let mut conditions = Conditions::new(old, &gateway.metadata, self.context.now);
+        conditions.check("Accepted", state.not_accepted.as_ref());
+        conditions.check("ResolvedRefs", state.unresolved.as_ref());
+        let idle = Problem::new("Invalid", "see the other conditions, and those of the Gateway");
+        conditions.check("Programmed", (!state.is_served).then_some(&idle));
+        if let Some(conflict) =
+            state.not_accepted.as_ref().filter(|problem| problem.reason.ends_with("Conflict"))
+        {
+            conditions.add("Conflicted", true, conflict.reason, &conflict.message);
+        }
+        let kinds = list(state.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name})));
+        json!({"name": name, "supportedKinds": kinds, "attachedRoutes": state.attached_routes, "conditions": conditions.finish()})
+    }
+}

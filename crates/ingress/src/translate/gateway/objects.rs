@@ -1,0 +1,223 @@
+//! Gateway API's objects, with the fields that are used. Their CRDs are the user's, so there are no typed
+//! structs for them in `api`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::core::v1::ObjectReference;
+use api::meta::v1::Time;
+use client::{Gvr, Key};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tree::Value;
+
+pub const GROUP: &str = "gateway.networking.k8s.io";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Kind {
+    pub name: &'static str,
+    pub plural: &'static str,
+    version: &'static str,
+}
+
+pub const CLASS: Kind = Kind { name: "GatewayClass", plural: "gatewayclasses", version: "v1" };
+pub const GATEWAY: Kind = Kind { name: "Gateway", plural: "gateways", version: "v1" };
+pub const HTTP_ROUTE: Kind = Kind { name: "HTTPRoute", plural: "httproutes", version: "v1" };
+pub const GRPC_ROUTE: Kind = Kind { name: "GRPCRoute", plural: "grpcroutes", version: "v1" };
+/// Older releases of the CRDs lack `v1`.
+pub const GRANT: Kind = Kind { name: "ReferenceGrant", plural: "referencegrants", version: "v1beta1" };
+
+impl Kind {
+    pub fn gvr(self) -> Gvr {
+        Gvr::new(GROUP, self.version, self.plural)
+    }
+
+    pub fn reference(self, metadata: &Metadata) -> ObjectReference {
+        ObjectReference {
+            api_version: Some(format!("{GROUP}/{}", self.version)),
+            kind: Some(self.name.into()),
+            namespace: Some(metadata.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+            name: Some(metadata.name.clone()),
+            uid: Some(metadata.uid.clone()),
+            ..ObjectReference::default()
+        }
+    }
+}
+
+/// Everything that a plan reads, except Services and Secrets.
+#[derive(Default)]
+pub struct Objects {
+    pub classes: Vec<Arc<Object<ClassSpec>>>,
+    pub gateways: Vec<Arc<Gateway>>,
+    pub routes: Vec<(Kind, Arc<Object<RouteSpec>>)>,
+    pub grants: Vec<Arc<Object<GrantSpec>>>,
+    pub namespaces: Vec<Arc<MetadataOnly>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Object<S: Default> {
+    pub metadata: Metadata,
+    pub spec: S,
+    pub status: Value,
+}
+
+pub type Gateway = Object<GatewaySpec>;
+pub type MetadataOnly = Object<IgnoredAny>;
+
+impl<S: Default + DeserializeOwned> api::Read for Object<S> {
+    fn read_exactly(json: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(json)
+    }
+}
+
+impl<S: Default + DeserializeOwned + Send + Sync + 'static> client::Object for Object<S> {
+    fn namespace(&self) -> &str {
+        &self.metadata.namespace
+    }
+
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    fn resource_version(&self) -> &str {
+        &self.metadata.resource_version
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.metadata.uid == other.metadata.uid
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub resource_version: String,
+    pub generation: i64,
+    pub creation_timestamp: Option<Time>,
+    pub labels: Option<BTreeMap<String, String>>,
+}
+
+impl Metadata {
+    pub fn key(&self) -> Key {
+        Key::new(&self.namespace, &self.name)
+    }
+
+    /// In seconds since the epoch.
+    pub fn created(&self) -> i64 {
+        self.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second())
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClassSpec {
+    pub controller_name: String,
+    pub parameters_ref: Value,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewaySpec {
+    pub gateway_class_name: String,
+    pub listeners: Vec<Listener>,
+    pub addresses: Vec<Value>,
+    pub infrastructure: Value,
+    pub tls: Value,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Listener {
+    pub name: String,
+    pub hostname: String,
+    pub port: u16,
+    pub protocol: String,
+    pub tls: ListenerTls,
+    pub allowed_routes: AllowedRoutes,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ListenerTls {
+    pub certificate_refs: Vec<Reference>,
+    pub options: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct AllowedRoutes {
+    pub kinds: Vec<Reference>,
+    /// `from` and `selector`.
+    pub namespaces: Value,
+}
+
+/// Any of the API's references. Each kind of them has some of these fields.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Reference {
+    pub group: Option<String>,
+    pub kind: Option<String>,
+    pub namespace: Option<String>,
+    pub name: String,
+    pub section_name: Option<String>,
+    pub port: Option<i32>,
+    pub weight: Option<u32>,
+    pub filters: Vec<Value>,
+}
+
+impl Reference {
+    /// Whether it refers to this kind, which must be the default for this sort of reference.
+    pub fn is(&self, group: &str, kind: &str) -> bool {
+        self.group.as_deref().is_none_or(|own| own == group)
+            && self.kind.as_deref().is_none_or(|own| own == kind)
+    }
+
+    /// `namespace` is that of the object that has the reference.
+    pub fn key(&self, namespace: &str) -> Key {
+        Key::new(self.namespace.as_deref().unwrap_or(namespace), &self.name)
+    }
+}
+
+/// Of an HTTPRoute or a GRPCRoute.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RouteSpec {
+    /// Untyped, because the status repeats them.
+    pub parent_refs: Vec<Value>,
+    pub hostnames: Vec<String>,
+    pub rules: Vec<Rule>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Rule {
+    pub matches: Vec<Value>,
+    pub filters: Vec<Value>,
+    pub backend_refs: Vec<Reference>,
+    pub timeouts: BTreeMap<String, String>,
+    pub retry: Value,
+    pub session_persistence: Value,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct GrantSpec {
+    pub from: Vec<Reference>,
+    pub to: Vec<Reference>,
+}
+
+impl Objects {
+    /// Whether an object of `kind` in `namespace` may refer to `target`, which is of a core kind.
+    pub fn may_refer(&self, kind: Kind, namespace: &str, target_kind: &str, target: &Key) -> bool {
+        let is_from =
+            |from: &Reference| from.is(GROUP, kind.name) && from.namespace.as_deref() == Some(namespace);
+        let is_to = |to: &Reference| to.is("", target_kind) && (to.name.is_empty() || to.name == target.name);
+        let mut grants = self.grants.iter().filter(|grant| grant.metadata.namespace == target.namespace);
+        namespace == target.namespace
+            || grants.any(|grant| grant.spec.from.iter().any(is_from) && grant.spec.to.iter().any(is_to))
+    }
+}

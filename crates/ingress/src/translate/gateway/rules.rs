@@ -1,0 +1,266 @@
+//! Translates the rules of an HTTPRoute or a GRPCRoute.
+//!
+//! A rule that asks for something unsupported fails its requests. If it were left out, a shorter path would
+//! take them, without the filters that may have protected them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderName, HeaderValue, StatusCode};
+use percent_encoding::percent_decode_str;
+use regex::bytes::Regex;
+use tree::Value;
+
+use super::Planner;
+use super::conditions::{Problem, items};
+use super::objects::{GRPC_ROUTE, Kind, Object, Reference, RouteSpec, Rule};
+use crate::model::{
+    Backend, Filter, HeaderChanges, Match, PathChange, PathMatch, Port, Protocol, Redirect, Route,
+    ServicePort, Source, Timeouts, ValueMatch,
+};
+use crate::translate::{compile_regex, endpoints};
+
+/// What a timeout of zero stands for.
+const NO_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
+/// A change to these could make the two sides disagree on where a message ends, or whom it is for.
+const FIXED_HEADERS: [&str; 7] =
+    ["connection", "content-length", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
+
+#[derive(Default)]
+pub struct Rules {
+    pub routes: Vec<Arc<Route>>,
+    pub has_valid_rule: bool,
+    /// The first of each.
+    pub unsupported: Option<Problem>,
+    pub unresolved: Option<Problem>,
+}
+
+impl Planner<'_> {
+    pub(super) fn rules(&mut self, kind: Kind, route: &Object<RouteSpec>) -> Rules {
+        let mut result = Rules { has_valid_rule: route.spec.rules.is_empty(), ..Rules::default() };
+        // A gRPC client reads 503 as UNAVAILABLE.
+        let invalid_backend = if kind == GRPC_ROUTE {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            StatusCode::INTERNAL_SERVER_ERROR
+        };
+        for (index, rule) in route.spec.rules.iter().enumerate() {
+            let (mut matches, mut backends, mut error) = (Vec::new(), Vec::new(), None);
+            for condition in rule.matches.iter().chain(rule.matches.is_empty().then_some(&Value::Null)) {
+                match read_match(kind, condition) {
+                    Ok(condition) => matches.push(condition),
+                    Err(cause) => error = Some(cause),
+                }
+            }
+            for reference in &rule.backend_refs {
+                let weight = reference.weight.unwrap_or(1);
+                backends.push(match self.backend(kind, &route.metadata.namespace, reference) {
+                    Ok((target, protocol)) => Backend { target: Some(target), protocol, weight },
+                    Err(problem) => {
+                        result.unresolved.get_or_insert(problem);
+                        Backend { target: None, protocol: Protocol::default(), weight }
+                    }
+                });
+            }
+            let (filters, timeouts) = match error.map_or_else(|| read_options(rule, &matches), Err) {
+                Ok(options) => {
+                    result.has_valid_rule = true;
+                    options
+                }
+                Err(cause) => {
+                    let message =
+                        format!("Dropped Rule {index}: {cause}; its requests fail with {invalid_backend}");
+                    result.unsupported.get_or_insert(Problem::new("UnsupportedValue", message));
+                    backends.clear();
+                    Default::default()
+                }
+            };
+            let source = Source { kind: kind.name, key: route.metadata.key() };
+            let route =
+                Route { source, matches, filters, backends, invalid_backend, timeouts, affinity: None };
+            result.routes.push(Arc::new(route));
+        }
+        result
+    }
+
+    fn backend(
+        &mut self,
+        kind: Kind,
+        namespace: &str,
+        reference: &Reference,
+    ) -> Result<(ServicePort, Protocol), Problem> {
+        let service = reference.key(namespace);
+        if !reference.is("", "Service") {
+            return Err(Problem::new(
+                "InvalidKind",
+                format!("the backend {} is not a Service", reference.name),
+            ));
+        }
+        if !self.objects.may_refer(kind, namespace, "Service", &service) {
+            return Err(Problem::new(
+                "RefNotPermitted",
+                format!("no ReferenceGrant allows the Service {service}"),
+            ));
+        }
+        self.plan.services.insert(service.clone());
+        let target = ServicePort { service, port: Port::Number(reference.port.unwrap_or_default()) };
+        let (_, port) = endpoints::find_port(&target, self.context.references)
+            .map_err(|message| Problem::new("BackendNotFound", message))?;
+        let named = port.app_protocol.as_deref().unwrap_or_default();
+        let http2 = kind == GRPC_ROUTE || named == "kubernetes.io/h2c";
+        Ok((target, Protocol { http2, tls: ["kubernetes.io/wss", "https"].contains(&named) }))
+    }
+}
+
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object[field].as_str().unwrap_or_default()
+}
+
+/// It must match the whole value.
+fn regex(pattern: &str) -> Result<Regex, String> {
+    compile_regex(&format!("^(?:{pattern})$"))
+        .map_err(|_| format!("{pattern:?} is not a supported regular expression"))
+}
+
+fn header_name(name: &str) -> Result<HeaderName, String> {
+    HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a header name"))
+}
+
+fn read_match(kind: Kind, condition: &Value) -> Result<Match, String> {
+    let value = |entry: &Value| match text(entry, "type") {
+        "" | "Exact" => Ok(ValueMatch::Exact(text(entry, "value").to_owned())),
+        "RegularExpression" => regex(text(entry, "value")).map(ValueMatch::Regex),
+        other => Err(format!("the match type {other} is not supported")),
+    };
+    let path =
+        if kind == GRPC_ROUTE { grpc_path(&condition["method"]) } else { http_path(&condition["path"]) };
+    let mut result = Match::from(path?);
+    result.method = condition["method"].as_str().and_then(|method| method.parse().ok());
+    // Of names that differ only in case, the first counts.
+    let mut seen = BTreeSet::new();
+    for entry in items(&condition["headers"]).filter(|entry| seen.insert(text(entry, "name").to_lowercase()))
+    {
+        result.headers.push((header_name(text(entry, "name"))?, value(entry)?));
+    }
+    for entry in items(&condition["queryParams"]) {
+        result.query.push((text(entry, "name").to_owned(), value(entry)?));
+    }
+    Ok(result)
+}
+
+fn http_path(path: &Value) -> Result<PathMatch, String> {
+    let value = text(path, "value");
+    let decoded = || percent_decode_str(value).decode_utf8_lossy();
+    match text(path, "type") {
+        "" | "PathPrefix" => Ok(PathMatch::SegmentPrefix(decoded().trim_end_matches('/').to_owned())),
+        "Exact" => Ok(PathMatch::Exact(decoded().into_owned())),
+        "RegularExpression" => Ok(PathMatch::Regex { pattern: regex(value)?, length: value.len() }),
+        other => Err(format!("the path type {other} is not supported")),
+    }
+}
+
+/// A call's path is `/SERVICE/METHOD`.
+fn grpc_path(call: &Value) -> Result<PathMatch, String> {
+    let (service, method) = (text(call, "service"), text(call, "method"));
+    let pattern = |service: &str, method: &str, length| {
+        let [service, method] = [service, method].map(|part| if part.is_empty() { "[^/]+" } else { part });
+        Ok(PathMatch::Regex { pattern: regex(&format!("/(?:{service})/(?:{method})"))?, length })
+    };
+    match (text(call, "type"), service, method) {
+        ("RegularExpression", ..) => pattern(service, method, service.len() + method.len() + 2),
+        (_, "", "") => Ok(PathMatch::SegmentPrefix(String::new())),
+        // It ranks below every match that has a service.
+        (_, "", _) => pattern("", &regex::escape(method), 2),
+        (_, _, "") => Ok(PathMatch::SegmentPrefix(format!("/{service}"))),
+        _ => Ok(PathMatch::Exact(format!("/{service}/{method}"))),
+    }
+}
+
+fn read_options(rule: &Rule, matches: &[Match]) -> Result<(Vec<Filter>, Timeouts), String> {
+    if !rule.retry.is_null() || !rule.session_persistence.is_null() {
+        return Err("retry and sessionPersistence are not supported".into());
+    }
+    if rule.backend_refs.iter().any(|backend| !backend.filters.is_empty()) {
+        return Err("filters of a backend are not supported".into());
+    }
+    let mut filters =
+        rule.filters.iter().map(|filter| read_filter(filter, matches)).collect::<Result<Vec<_>, _>>()?;
+    // A redirect ends the request, and the other filters still apply to its response.
+    filters.sort_by_key(|filter| matches!(filter, Filter::Redirect(_)));
+    let mut limits = Vec::new();
+    for text in rule.timeouts.values() {
+        let nanoseconds = go_compat::parse_duration(text).ok().and_then(|it| u64::try_from(it).ok());
+        let limit = Duration::from_nanos(nanoseconds.ok_or_else(|| format!("{text:?} is not a duration"))?);
+        limits.push(if limit.is_zero() { NO_TIMEOUT } else { limit.min(NO_TIMEOUT) });
+    }
+    let (default, limit) = (Timeouts::default(), limits.into_iter().min());
+    Ok((filters, limit.map_or(default, |limit| Timeouts { send: limit, read: limit, ..default })))
+}
+
+fn read_filter(filter: &Value, matches: &[Match]) -> Result<Filter, String> {
+    Ok(match text(filter, "type") {
+        "RequestHeaderModifier" => Filter::RequestHeaders(header_changes(&filter["requestHeaderModifier"])?),
+        "ResponseHeaderModifier" => {
+            Filter::ResponseHeaders(header_changes(&filter["responseHeaderModifier"])?)
+        }
+        "RequestRedirect" => {
+            let to = &filter["requestRedirect"];
+            let number = |field: &str| to[field].as_u64().and_then(|number| u16::try_from(number).ok());
+            let status = StatusCode::from_u16(number("statusCode").unwrap_or(302)).ok();
+            Filter::Redirect(Redirect {
+                status: status
+                    .filter(StatusCode::is_redirection)
+                    .ok_or("statusCode is not that of a redirect")?,
+                is_tls: to["scheme"].as_str().map(|scheme| scheme == "https"),
+                host: to["hostname"].as_str().map(str::to_owned),
+                port: number("port"),
+                path: path_change(&to["path"], matches)?,
+            })
+        }
+        "URLRewrite" => {
+            let to = &filter["urlRewrite"];
+            let host =
+                to["hostname"].as_str().map(str::parse).transpose().map_err(|_| "hostname is invalid")?;
+            Filter::RewriteUrl { host, path: path_change(&to["path"], matches)? }
+        }
+        other => return Err(format!("the filter {other} is not supported")),
+    })
+}
+
+fn header_changes(modifier: &Value) -> Result<Arc<HeaderChanges>, String> {
+    let name = |text: &str| match header_name(text)? {
+        name if FIXED_HEADERS.contains(&name.as_str()) => Err(format!("the header {name} cannot be changed")),
+        name => Ok(name),
+    };
+    let pairs = |field: &str| {
+        let pair = |entry: &Value| {
+            let name = name(text(entry, "name"))?;
+            let value = HeaderValue::try_from(text(entry, "value"));
+            value
+                .map(|value| (name.clone(), value))
+                .map_err(|_| format!("the value of {name} is not one line"))
+        };
+        items(&modifier[field]).map(pair).collect::<Result<Vec<_>, String>>()
+    };
+    let remove = items(&modifier["remove"]).filter_map(Value::as_str).map(name).collect::<Result<_, _>>()?;
+    Ok(Arc::new(HeaderChanges { set: pairs("set")?, add: pairs("add")?, remove }))
+}
+
+fn path_change(change: &Value, matches: &[Match]) -> Result<Option<PathChange>, String> {
+    let path = |field: &str| {
+        let path = text(change, field);
+        let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
+        is_plain.then_some(path).ok_or_else(|| format!("{field} is not an encoded path"))
+    };
+    match (text(change, "type"), matches) {
+        ("", _) => Ok(None),
+        ("ReplaceFullPath", _) => Ok(Some(PathChange::Full(path("replaceFullPath")?.to_owned()))),
+        ("ReplacePrefixMatch", [Match { path: PathMatch::SegmentPrefix(old), .. }]) => {
+            let new = path("replacePrefixMatch")?.trim_end_matches('/').to_owned();
+            Ok(Some(PathChange::Prefix { old: old.clone(), new }))
+        }
+        ("ReplacePrefixMatch", _) => Err("ReplacePrefixMatch needs exactly one PathPrefix match".into()),
+        (other, _) => Err(format!("the path modifier {other} is not supported")),
+    }
+}

@@ -1,0 +1,83 @@
+//! Merges the claims of all Ingresses on one host.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use client::Key;
+use rustls::sign::CertifiedKey;
+
+use super::Warning;
+use super::routes::HostClaim;
+use crate::model::{ANY_HOST, Route, VirtualHost};
+
+/// `claims` are ordered from the oldest Ingress, which wins every conflict. A warning never names an object
+/// of another namespace.
+pub fn merge(
+    host: &str,
+    claims: &[(&Key, &HostClaim)],
+    is_shared: bool,
+) -> (VirtualHost, Vec<(Key, Warning)>) {
+    let mut warnings = Vec::new();
+    let mut warn =
+        |key: &Key, reason, message: String| warnings.push((key.clone(), Warning::new(reason, message)));
+    let name = if host == ANY_HOST { "any host" } else { host };
+    let (mut routes, mut passthrough) = (Vec::<Arc<Route>>::new(), None::<Arc<Route>>);
+    let mut certificate: Option<Arc<CertifiedKey>> = None;
+    let mut paths = HashMap::new();
+    let owner = claims.first().map(|(key, _)| &key.namespace);
+    let is_admitted = |key: &Key| is_shared || Some(&key.namespace) == owner;
+    let has_rules = claims.iter().any(|(key, claim)| !claim.is_alias && is_admitted(key));
+    for &(key, claim) in claims {
+        if !is_admitted(key) {
+            let remedy = "an administrator can share it with --ingress-shared-hosts";
+            warn(
+                key,
+                "HostConflict",
+                format!("{host} belongs to an older Ingress in another namespace; {remedy}"),
+            );
+            continue;
+        }
+        if claim.is_alias && has_rules {
+            warn(
+                key,
+                "HostConflict",
+                format!("from-to-www-redirect has no effect: {host} has rules of its own"),
+            );
+            continue;
+        }
+        if claim.passthrough.is_some() && !routes.is_empty() {
+            warn(
+                key,
+                "HostConflict",
+                format!("ssl-passthrough has no effect: an older Ingress serves {host}"),
+            );
+            continue;
+        }
+        if passthrough.is_some() {
+            warn(key, "HostConflict", format!("an older Ingress takes TLS for {host} with ssl-passthrough"));
+        }
+        passthrough = passthrough.or(claim.passthrough.clone());
+        match (&certificate, &claim.certificate) {
+            (None, _) => certificate.clone_from(&claim.certificate),
+            (Some(older), Some(own)) if older.cert != own.cert => {
+                warn(
+                    key,
+                    "HostConflict",
+                    format!("the certificate of an older Ingress is served for {name}"),
+                );
+            }
+            _ => {}
+        }
+        for route in &claim.routes {
+            for condition in &route.matches {
+                if *paths.entry(condition.path.identity()).or_insert(key) != key {
+                    let path =
+                        Some(condition.path.identity().1).filter(|path| !path.is_empty()).unwrap_or("/");
+                    warn(key, "PathConflict", format!("an older Ingress serves the path {path:?} of {name}"));
+                }
+            }
+            routes.push(route.clone());
+        }
+    }
+    (VirtualHost { certificate, passthrough, ..VirtualHost::new(&routes) }, warnings)
+}

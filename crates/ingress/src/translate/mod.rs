@@ -1,0 +1,251 @@
+//! The pure plan: translates Ingresses into updates of the routing table, and into warnings. [`gateway`] does
+//! the same for Gateway API.
+//!
+//! The [`Planner`] caches the translation of each Ingress. A change redoes only the Ingresses, hosts and
+//! backends that it touches.
+
+mod annotations;
+mod endpoints;
+#[cfg(test)]
+mod fixture;
+pub mod gateway;
+mod hosts;
+mod objects;
+mod routes;
+mod secrets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use client::Key;
+use regex::bytes::{Regex, RegexBuilder};
+
+use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate};
+pub use objects::{Ingress, IngressClass, References, service_of};
+use routes::Translation;
+pub use secrets::trim as trim_secret;
+
+/// The memory that one compiled regular expression may take, in bytes.
+const MAX_REGEX_SIZE: usize = 256 << 10;
+
+/// Matching takes linear time, so there is no look-around.
+fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
+    let mut builder = RegexBuilder::new(pattern);
+    builder.unicode(false).dot_matches_new_line(true);
+    builder.size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_SIZE).build()
+}
+
+/// Whether several namespaces may use a host. `*` in `shared_hosts` stands for all.
+fn is_shared(host: &str, shared_hosts: &[String]) -> bool {
+    host == ANY_HOST || shared_hosts.iter().any(|shared| shared == "*" || shared == host)
+}
+
+/// The content of a Warning event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Warning {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Warning {
+    pub fn new(reason: &'static str, message: impl Into<String>) -> Warning {
+        Warning { reason, message: message.into() }
+    }
+}
+
+/// What has changed since the last plan.
+#[derive(Default)]
+pub struct Changes {
+    /// `None` if it is deleted, or no longer ours.
+    pub ingresses: BTreeMap<Key, Option<Arc<Ingress>>>,
+    pub secrets: BTreeSet<Key>,
+    /// Also those whose EndpointSlices have changed.
+    pub services: BTreeSet<Key>,
+    /// The backends of all Gateway routes, if those were planned again.
+    pub gateway_backends: Option<BTreeSet<ServicePort>>,
+}
+
+pub struct Plan {
+    pub update: TableUpdate,
+    /// The Ingresses whose [`Planner::warnings`] may have changed.
+    pub affected: BTreeSet<Key>,
+}
+
+#[derive(Default)]
+pub struct Planner {
+    shared_hosts: Vec<String>,
+    listeners: Vec<SocketAddr>,
+    ingresses: BTreeMap<Key, (Arc<Ingress>, Translation)>,
+    hosts: BTreeMap<String, Users>,
+    backends: BTreeMap<ServicePort, Users>,
+    secrets: BTreeMap<Key, Users>,
+    /// In `backends`, their user is the empty key.
+    gateway_backends: BTreeSet<ServicePort>,
+    /// The number of Ingresses that need the HTTPS port.
+    tls_users: usize,
+}
+
+/// The Ingresses that use a host, backend or Secret, each with its warnings about that.
+type Users = BTreeMap<Key, Vec<Warning>>;
+
+/// Adds or removes one user of several things.
+fn set_user<'a, T: Ord + Clone + 'a>(
+    index: &mut BTreeMap<T, Users>,
+    things: impl IntoIterator<Item = &'a T>,
+    user: &Key,
+    is_user: bool,
+) {
+    for thing in things {
+        let users = index.entry(thing.clone()).or_default();
+        if is_user {
+            users.insert(user.clone(), Vec::new());
+        } else if users.remove(user).is_some() && users.is_empty() {
+            index.remove(thing);
+        }
+    }
+}
+
+impl Planner {
+    /// `listeners` are the addresses of the data plane, which must not be its own backend.
+    pub fn new(shared_hosts: Vec<String>, listeners: Vec<SocketAddr>) -> Planner {
+        Planner { shared_hosts, listeners, ..Planner::default() }
+    }
+
+    pub fn plan(&mut self, changes: Changes, references: &References) -> Plan {
+        let Changes { mut ingresses, secrets, services, gateway_backends } = changes;
+        for user in secrets.iter().filter_map(|secret| self.secrets.get(secret)).flat_map(Users::keys) {
+            ingresses
+                .entry(user.clone())
+                .or_insert_with(|| self.ingresses.get(user).map(|(it, _)| it.clone()));
+        }
+        let mut plan = Plan { update: TableUpdate::default(), affected: ingresses.keys().cloned().collect() };
+        let (mut hosts, mut backends) = (BTreeSet::new(), BTreeSet::new());
+        for (key, ingress) in ingresses {
+            let old = self.ingresses.remove(&key);
+            let new =
+                ingress.map(|ingress| (ingress.clone(), routes::translate(&ingress, &references.secrets)));
+            for (entry, is_user) in [(&old, false), (&new, true)] {
+                let Some((_, translation)) = entry else { continue };
+                set_user(&mut self.hosts, translation.hosts.keys(), &key, is_user);
+                set_user(&mut self.backends, &translation.backends, &key, is_user);
+                set_user(&mut self.secrets, &translation.secrets, &key, is_user);
+                if translation.needs_tls {
+                    self.tls_users = if is_user { self.tls_users + 1 } else { self.tls_users - 1 };
+                }
+                hosts.extend(translation.hosts.keys().cloned());
+                backends.extend(translation.backends.iter().cloned());
+            }
+            plan.update.sources.push((Source::ingress(key.clone()), new.is_some()));
+            self.ingresses.extend(new.map(|new| (key, new)));
+        }
+        if let Some(new) = gateway_backends {
+            let old = std::mem::replace(&mut self.gateway_backends, new.clone());
+            set_user(&mut self.backends, old.difference(&new), &Key::default(), false);
+            set_user(&mut self.backends, new.difference(&old), &Key::default(), true);
+            backends.extend(old.symmetric_difference(&new).cloned());
+        }
+        for service in services {
+            let first = ServicePort { service: service.clone(), port: Port::Number(i32::MIN) };
+            let targets = self.backends.range(first..).map(|(target, _)| target);
+            backends.extend(targets.take_while(|target| target.service == service).cloned());
+        }
+        for host in hosts {
+            self.plan_host(host, &mut plan);
+        }
+        for target in backends {
+            self.plan_backend(target, references, &mut plan);
+        }
+        plan.affected.remove(&Key::default());
+        plan
+    }
+
+    /// In seconds since the epoch.
+    fn created(&self, key: &Key) -> i64 {
+        let time = self.ingress(key).and_then(|ingress| ingress.metadata.creation_timestamp.as_ref());
+        time.map_or(0, |time| time.0.as_second())
+    }
+
+    /// The Ingresses that name a host, oldest first. Among those of one second, the key decides.
+    pub fn users_by_age(&self, host: &str) -> Vec<Key> {
+        let mut users = Vec::from_iter(self.hosts.get(host).into_iter().flat_map(Users::keys).cloned());
+        users.sort_by_cached_key(|key| self.created(key));
+        users
+    }
+
+    /// Whether an Ingress has a rule for a host, and its namespace may use that host.
+    pub fn serves(&self, key: &Key, host: &str) -> bool {
+        let users = self.users_by_age(host);
+        users.contains(key) && (is_shared(host, &self.shared_hosts) || users[0].namespace == key.namespace)
+    }
+
+    pub fn ingress(&self, key: &Key) -> Option<&Arc<Ingress>> {
+        self.ingresses.get(key).map(|(ingress, _)| ingress)
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.ingresses.keys()
+    }
+
+    pub fn hosts_of(&self, key: &Key) -> impl Iterator<Item = &String> {
+        self.ingresses.get(key).into_iter().flat_map(|(_, translation)| translation.hosts.keys())
+    }
+
+    pub fn needs_http(&self) -> bool {
+        !self.ingresses.is_empty()
+    }
+
+    pub fn needs_https(&self) -> bool {
+        self.tls_users > 0
+    }
+
+    /// What is wrong with the endpoints of Gateway routes, by Service.
+    pub fn gateway_warnings(&self) -> impl Iterator<Item = (&Key, &Warning)> {
+        self.gateway_backends.iter().flat_map(|target| {
+            let warnings = self.backends.get(target).and_then(|users| users.get(&Key::default()));
+            warnings.into_iter().flatten().map(|warning| (&target.service, warning))
+        })
+    }
+
+    fn plan_host(&mut self, host: String, plan: &mut Plan) {
+        let by_age = self.users_by_age(&host);
+        let claims =
+            by_age.iter().filter_map(|key| Some((key, self.ingresses.get(key)?.1.hosts.get(&host)?)));
+        let (mut merged, warnings) =
+            hosts::merge(&host, &Vec::from_iter(claims), is_shared(&host, &self.shared_hosts));
+        merged.created = by_age.first().map_or(0, |key| self.created(key));
+        let Some(users) = self.hosts.get_mut(&host) else { return plan.update.hosts.push((host, None)) };
+        for (key, old) in users.iter_mut().filter(|(_, old)| !old.is_empty()) {
+            old.clear();
+            plan.affected.insert(key.clone());
+        }
+        for (key, warning) in warnings {
+            users.entry(key.clone()).or_default().push(warning);
+            plan.affected.insert(key);
+        }
+        plan.update.hosts.push((host, Some(Arc::new(merged))));
+    }
+
+    fn plan_backend(&mut self, target: ServicePort, references: &References, plan: &mut Plan) {
+        let Some(users) = self.backends.get_mut(&target) else {
+            return plan.update.endpoints.push((target, None));
+        };
+        let (endpoints, warning) = endpoints::resolve(&target, references, &self.listeners);
+        for (key, old) in users.iter_mut().filter(|(_, old)| old[..] != *warning.as_slice()) {
+            *old = Vec::from_iter(warning.clone());
+            plan.affected.insert(key.clone());
+        }
+        plan.update.endpoints.push((target, Some(endpoints.into())));
+    }
+
+    /// All that is wrong with an Ingress at present.
+    pub fn warnings(&self, key: &Key) -> BTreeSet<Warning> {
+        let Some((_, translation)) = self.ingresses.get(key) else { return BTreeSet::new() };
+        let hosts = translation.hosts.keys().filter_map(|host| self.hosts.get(host));
+        let backends = translation.backends.iter().filter_map(|target| self.backends.get(target));
+        let in_context = hosts.chain(backends).filter_map(|users| users.get(key)).flatten();
+        translation.warnings.iter().chain(in_context).cloned().collect()
+    }
+}

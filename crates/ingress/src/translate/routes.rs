@@ -1,0 +1,308 @@
+//! Translates one Ingress, with its Secrets, into what it claims of each host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::core::v1::Secret;
+use api::networking::v1::{HTTPIngressPath, IngressBackend, IngressTLS};
+use client::{Key, Store, key_of};
+use regex::bytes::Regex;
+use rustls::sign::CertifiedKey;
+
+use super::annotations::{BasicAuth, Options};
+use super::secrets::{certificate, password_file};
+use super::{Ingress, Warning};
+use crate::model::{ANY_HOST, Backend, Filter, PathMatch, Port, Route, ServicePort, Source, wildcard_of};
+
+#[derive(Default)]
+pub struct Translation {
+    pub hosts: BTreeMap<String, HostClaim>,
+    /// The Secrets that it has looked for, found or not.
+    pub secrets: BTreeSet<Key>,
+    pub backends: BTreeSet<ServicePort>,
+    pub warnings: Vec<Warning>,
+    /// Whether it has any use for the HTTPS port.
+    pub needs_tls: bool,
+}
+
+/// What one Ingress contributes to a host.
+#[derive(Clone, Default)]
+pub struct HostClaim {
+    pub routes: Vec<Arc<Route>>,
+    pub certificate: Option<Arc<CertifiedKey>>,
+    pub passthrough: Option<Arc<Route>>,
+    /// It is only the other name of `from-to-www-redirect`, and yields to any rule for that host.
+    pub is_alias: bool,
+}
+
+struct Translator<'a> {
+    key: Key,
+    options: Options,
+    secrets: &'a Store<Secret>,
+    auth: Option<Filter>,
+    result: Translation,
+}
+
+pub fn translate(ingress: &Ingress, secrets: &Store<Secret>) -> Translation {
+    let key = key_of(ingress);
+    let options =
+        Options::parse(&key.namespace, ingress.metadata.annotations.as_ref().unwrap_or(&BTreeMap::new()));
+    if options.canary {
+        let warning = Warning::new(
+            "UnsupportedAnnotation",
+            "canaries are not supported; this Ingress gets no requests",
+        );
+        return Translation { warnings: vec![warning], ..Translation::default() };
+    }
+    let mut translator = Translator { key, options, secrets, auth: None, result: Translation::default() };
+    translator.read_users();
+    translator.add_hosts(ingress);
+    translator.add_certificates(ingress.spec.tls.as_deref().unwrap_or_default());
+    let Translator { options, mut result, .. } = translator;
+    let has_tls = ingress.spec.tls.as_ref().is_some_and(|entries| !entries.is_empty());
+    result.needs_tls = has_tls || options.passthrough || options.force_ssl_redirect;
+    result.warnings.extend(options.warnings);
+    result
+}
+
+fn tls_hosts(entry: &IngressTLS) -> &[String] {
+    entry.hosts.as_deref().unwrap_or_default()
+}
+
+fn covers(entry: &IngressTLS, host: &str) -> bool {
+    let wildcard = wildcard_of(host);
+    tls_hosts(entry).iter().any(|name| name == host || Some(name) == wildcard.as_ref())
+}
+
+impl Translator<'_> {
+    fn warn(&mut self, reason: &'static str, message: String) {
+        self.result.warnings.push(Warning::new(reason, message));
+    }
+
+    /// The only place that reads Secrets, and only those of the Ingress's namespace.
+    fn secret(&mut self, name: &str) -> Result<Arc<Secret>, String> {
+        let key = Key::new(&self.key.namespace, name);
+        let secret = self.secrets.get_key(&key);
+        self.result.secrets.insert(key);
+        secret.ok_or_else(|| "it does not exist in this namespace".to_owned())
+    }
+
+    fn read_users(&mut self) {
+        let Some(BasicAuth { secret: name, is_map, challenge }) = self.options.auth.take() else { return };
+        if self.options.passthrough {
+            let cause = "basic authentication cannot protect ssl-passthrough".to_owned();
+            return self.options.refuse("InvalidAnnotation", cause);
+        }
+        match self.secret(&name).and_then(|secret| password_file(&secret, is_map)) {
+            Ok(users) => self.auth = Some(Filter::BasicAuth { challenge, users: Arc::new(users) }),
+            Err(error) => {
+                self.options.refuse("InvalidSecret", format!("the Secret {name} of auth-secret: {error}"))
+            }
+        }
+    }
+
+    fn add_hosts(&mut self, ingress: &Ingress) {
+        let spec = &ingress.spec;
+        let tls = spec.tls.as_deref().unwrap_or_default();
+        let mut paths: BTreeMap<&str, Vec<&HTTPIngressPath>> = BTreeMap::new();
+        for rule in spec.rules.iter().flatten() {
+            let host = paths.entry(rule.host.as_deref().unwrap_or(ANY_HOST)).or_default();
+            host.extend(rule.http.iter().flat_map(|http| &http.paths));
+        }
+        if paths.is_empty() {
+            paths.insert(ANY_HOST, Vec::new());
+        }
+        for (host, paths) in &paths {
+            // All namespaces share the rules without a host, so one's certificate must not redirect another's.
+            let may_redirect = *host != ANY_HOST || !tls.is_empty();
+            let claim = self.claim(host, paths, spec.default_backend.as_ref(), may_redirect);
+            self.result.hosts.insert((*host).to_owned(), claim);
+        }
+        // A host that only `tls` names is served by the rules without a host.
+        if let Some(any) = self.result.hosts.get(ANY_HOST).cloned() {
+            for host in tls.iter().flat_map(tls_hosts) {
+                self.result.hosts.entry(host.clone()).or_insert_with(|| any.clone());
+            }
+        }
+        if self.options.www_redirect {
+            for host in paths.keys().filter(|host| **host != ANY_HOST && !host.starts_with('*')) {
+                let alias = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
+                let route =
+                    self.route(PathMatch::Fallback, vec![Filter::RedirectToHost((*host).to_owned())], None);
+                let claim = HostClaim { routes: vec![route], is_alias: true, ..HostClaim::default() };
+                self.result.hosts.entry(alias).or_insert(claim);
+            }
+        }
+    }
+
+    fn claim(
+        &mut self,
+        host: &str,
+        paths: &[&HTTPIngressPath],
+        default: Option<&IngressBackend>,
+        may_redirect: bool,
+    ) -> HostClaim {
+        if self.options.passthrough {
+            return self.passthrough(host, paths, default);
+        }
+        let mut claim = HostClaim::default();
+        for path in paths {
+            let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
+            let mut filters = self.filters(may_redirect);
+            match self.condition(text, &path.path_type) {
+                Ok((condition, rewrite)) => {
+                    filters.extend(rewrite);
+                    claim.routes.push(self.route(condition, filters, Some(&path.backend)));
+                }
+                Err(error) => {
+                    // If it were left out, a shorter path without its protection would take its requests.
+                    let literal = text.split(|c| "\\.+*?()|[]{}^$".contains(c)).next().unwrap_or("/");
+                    let cause = error.to_string().lines().last().unwrap_or_default().to_owned();
+                    let message =
+                        format!("the path {text:?} is not a supported regular expression ({cause})");
+                    self.warn(
+                        "InvalidPath",
+                        format!("{message}; paths that begin with {literal:?} respond with 503"),
+                    );
+                    let pattern = regex(&format!("^{}", regex::escape(literal)));
+                    let condition = pattern.map_or(PathMatch::StringPrefix(literal.to_owned()), |pattern| {
+                        PathMatch::Regex { pattern, length: text.len() }
+                    });
+                    claim.routes.push(self.route(condition, vec![Filter::Unavailable], None));
+                }
+            }
+        }
+        if default.is_some() {
+            claim.routes.push(self.route(PathMatch::Fallback, self.filters(may_redirect), default));
+        }
+        claim
+    }
+
+    fn passthrough(
+        &mut self,
+        host: &str,
+        paths: &[&HTTPIngressPath],
+        default: Option<&IngressBackend>,
+    ) -> HostClaim {
+        if host == ANY_HOST {
+            self.warn(
+                "InvalidAnnotation",
+                "ssl-passthrough needs a host; a rule without one is not served".into(),
+            );
+            return HostClaim::default();
+        }
+        if paths.len() > 1 {
+            let message =
+                format!("with ssl-passthrough paths are not seen: all of {host} goes to one backend");
+            self.warn("InvalidPath", message);
+        }
+        let root = paths.iter().find(|path| path.path.as_deref() == Some("/")).or(paths.first());
+        let mut filters = self.options.source_filters.clone();
+        filters.extend(self.options.unavailable.then_some(Filter::Unavailable));
+        let tunnel = self.route(PathMatch::Fallback, filters, root.map(|path| &path.backend).or(default));
+        let redirect = self.route(PathMatch::Fallback, vec![Filter::RedirectToHttps { always: true }], None);
+        HostClaim { routes: vec![redirect], passthrough: Some(tunnel), ..HostClaim::default() }
+    }
+
+    /// CORS comes before authentication, since a browser sends no credentials in a preflight request.
+    fn filters(&self, may_redirect: bool) -> Vec<Filter> {
+        let options = &self.options;
+        if options.unavailable {
+            return vec![Filter::Unavailable];
+        }
+        let always = options.force_ssl_redirect;
+        let redirect = always || (options.ssl_redirect && may_redirect);
+        let mut filters = Vec::from_iter(redirect.then_some(Filter::RedirectToHttps { always }));
+        filters.extend(options.source_filters.iter().cloned());
+        filters.extend(options.cors.clone().map(Filter::Cors));
+        filters.extend(self.auth.clone());
+        filters.extend(options.max_body.map(Filter::LimitBody));
+        filters
+    }
+
+    /// The match for a path, and its rewrite. As in ingress-nginx, a rewrite implies regular expressions, and
+    /// a target that equals the path is no rewrite.
+    fn condition(&self, path: &str, path_type: &str) -> Result<(PathMatch, Option<Filter>), regex::Error> {
+        let target =
+            self.options.rewrite.as_ref().filter(|target| target.path != path || target.query.is_some());
+        let rewrite = |pattern: &Regex| {
+            target.map(|it| Filter::Rewrite {
+                pattern: pattern.clone(),
+                path: it.path.clone(),
+                query: it.query.clone(),
+            })
+        };
+        Ok(match path_type {
+            "Exact" if target.is_some() => (PathMatch::Exact(path.to_owned()), rewrite(&regex("^")?)),
+            "Exact" => (PathMatch::Exact(path.to_owned()), None),
+            _ if self.options.use_regex || self.options.rewrite.is_some() => {
+                let pattern = regex(&format!("^(?:{path})"))?;
+                let rewrite = rewrite(&pattern);
+                (PathMatch::Regex { pattern, length: path.len() }, rewrite)
+            }
+            "Prefix" => (PathMatch::SegmentPrefix(path.trim_end_matches('/').to_owned()), None),
+            _ => (PathMatch::StringPrefix(path.to_owned()), None),
+        })
+    }
+
+    fn route(
+        &mut self,
+        condition: PathMatch,
+        filters: Vec<Filter>,
+        backend: Option<&IngressBackend>,
+    ) -> Arc<Route> {
+        if backend.is_some_and(|backend| backend.service.is_none()) {
+            self.warn("InvalidBackend", "resource backends are not supported; name a Service".to_owned());
+        }
+        let backend = backend.and_then(|backend| backend.service.as_ref()).map(|service| {
+            let port = service.port.clone().unwrap_or_default();
+            let port = port.name.map_or(Port::Number(port.number.unwrap_or_default()), Port::Name);
+            let target = ServicePort { service: Key::new(&self.key.namespace, &service.name), port };
+            self.result.backends.insert(target.clone());
+            Backend { target: Some(target), protocol: self.options.protocol, weight: 1 }
+        });
+        Arc::new(Route {
+            source: Source::ingress(self.key.clone()),
+            matches: vec![condition.into()],
+            invalid_backend: http::StatusCode::SERVICE_UNAVAILABLE,
+            filters,
+            backends: Vec::from_iter(backend),
+            timeouts: self.options.timeouts,
+            affinity: self.options.affinity.clone(),
+        })
+    }
+
+    /// Entries that name their hosts come first. One without hosts is for all others.
+    fn add_certificates(&mut self, entries: &[IngressTLS]) {
+        let (general, specific): (Vec<_>, Vec<_>) =
+            entries.iter().partition(|entry| tls_hosts(entry).is_empty());
+        for entry in specific.into_iter().chain(general) {
+            let is_for = |host: &str| tls_hosts(entry).is_empty() || covers(entry, host);
+            if !self.result.hosts.keys().any(|host| is_for(host)) {
+                self.warn(
+                    "UnusedCertificate",
+                    format!("no rule has the TLS hosts {}", tls_hosts(entry).join(", ")),
+                );
+            }
+            let Some(name) = entry.secret_name.as_deref().filter(|name| !name.is_empty()) else { continue };
+            match self.secret(name).and_then(|secret| certificate(&secret)) {
+                Ok(certificate) => {
+                    for (_, claim) in self.result.hosts.iter_mut().filter(|(host, _)| is_for(host)) {
+                        claim.certificate.get_or_insert_with(|| certificate.clone());
+                    }
+                }
+                Err(error) => {
+                    self.warn(
+                        "InvalidSecret",
+                        format!("the TLS Secret {name}: {error}; a default certificate is served"),
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Case-insensitive, as in ingress-nginx.
+fn regex(pattern: &str) -> Result<Regex, regex::Error> {
+    super::compile_regex(&format!("(?i){pattern}"))
+}

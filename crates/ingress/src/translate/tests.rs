@@ -1,0 +1,199 @@
+use super::fixture::Cluster;
+use super::*;
+
+/// A rule. Each path is `TYPE:PATH=SERVICE`.
+fn rule(host: &str, paths: &str) -> String {
+    let path = |word: &str| {
+        let (kind, rest) = word.split_once(':').unwrap();
+        let (path, name) = rest.rsplit_once('=').unwrap();
+        format!("{{pathType: {kind}, path: '{path}', backend: {}}}", backend(name))
+    };
+    let host = if host.is_empty() { "null".to_owned() } else { format!("'{host}'") };
+    format!("{{host: {host}, http: {{paths: [{}]}}}}", Vec::from_iter(paths.split(' ').map(path)).join(", "))
+}
+
+fn backend(name: &str) -> String {
+    format!("{{service: {{name: {name}, port: {{number: 80}}}}}}")
+}
+
+fn simple(host: &str, paths: &str) -> String {
+    format!("spec: {{rules: [{}]}}", rule(host, paths))
+}
+
+/// `annotations` are ingress-nginx's, as `NAME=VALUE` with `;` between them.
+fn annotated(annotations: &str, spec: &str) -> String {
+    let pairs = annotations.split(';').map(|pair| pair.split_once('=').unwrap());
+    let pairs = pairs.map(|(name, value)| format!("nginx.ingress.kubernetes.io/{name}: '{value}'"));
+    format!("metadata: {{annotations: {{{}}}}}, {spec}", Vec::from_iter(pairs).join(", "))
+}
+
+/// The reasons, except for missing Services.
+fn reasons(cluster: &Cluster, namespace: &str, name: &str) -> String {
+    let warnings = cluster.planner.warnings(&Key::new(namespace, name)).into_iter();
+    Vec::from_iter(warnings.filter(|it| !it.message.ends_with("does not exist")).map(|it| it.reason))
+        .join(" ")
+}
+
+#[test]
+fn hosts_and_paths_match_as_kubernetes_specifies() {
+    let mut cluster = Cluster::default();
+    let paths = "Prefix:/=root Prefix:/a/=a Prefix:/a/b=ab Exact:/a/b=exact ImplementationSpecific:/s=string";
+    cluster.add("Ingress", "n/named", &simple("x.test", paths));
+    cluster.add("Ingress", "n/wild", &simple("*.x.test", "Prefix:/w=wild"));
+    cluster.add(
+        "Ingress",
+        "n/any",
+        &format!("spec: {{defaultBackend: {}, rules: [{}]}}", backend("default"), rule("", "Exact:/any=any")),
+    );
+    cluster.check(&[
+        ("x.test/", "root"),
+        ("x.test/a", "a"),
+        ("x.test/ab", "root"),
+        ("x.test/A", "root"),
+        ("x.test/a/b", "exact"),
+        ("x.test/a/b/", "ab"),
+        ("x.test/a/bc", "a"),
+        ("x.test/some", "string"),
+        ("x.test/any", "root"),
+        ("one.x.test/w", "wild"),
+        ("one.x.test/any", "404"),
+        ("two.one.x.test/w", "default"),
+        ("other.test/any", "any"),
+        ("x.test:8080/", "404"),
+    ]);
+    assert!(cluster.planner.needs_http() && !cluster.planner.needs_https());
+}
+
+#[test]
+fn a_host_belongs_to_the_namespace_of_its_oldest_ingress() {
+    for (shared, expect, reason) in
+        [(&[][..], "first", "HostConflict"), (&["x.test"], "late", "PathConflict")]
+    {
+        let mut cluster = Cluster::sharing(shared);
+        cluster.add("Ingress", "z/first", &simple("x.test", "Prefix:/=first"));
+        cluster.add("Ingress", "a/late", &simple("x.test", "Prefix:/=late Prefix:/login=late"));
+        cluster.check(&[("x.test/", "first"), ("x.test/login", expect)]);
+        assert_eq!([reasons(&cluster, "z", "first"), reasons(&cluster, "a", "late")], ["", reason]);
+        assert_eq!(cluster.planner.serves(&Key::new("a", "late"), "x.test"), !shared.is_empty());
+
+        cluster.apply(Changes { ingresses: [(Key::new("z", "first"), None)].into(), ..Changes::default() });
+        cluster.check(&[("x.test/", "late")]);
+        assert_eq!(reasons(&cluster, "a", "late"), "");
+    }
+}
+
+#[test]
+fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
+    for (annotations, expect, reason) in [
+        ("ssl-redirect=false;proxy-body-size=8m;proxy-read-timeout=600", "web", ""),
+        ("proxy-buffering=off", "web", "UnsupportedAnnotation"),
+        ("proxy-body-size=big", "web", "InvalidAnnotation"),
+        ("auth-url=http://sso.test", "503", "UnsupportedAnnotation"),
+        ("auth-tls-verify-client=on", "503", "UnsupportedAnnotation"),
+        ("configuration-snippet=deny all", "503", "UnsupportedAnnotation"),
+        ("whitelist-source-range=10.0.0.0/33", "503", "InvalidAnnotation"),
+        ("whitelist-source-range=", "503", "InvalidAnnotation"),
+        ("auth-type=digest", "503", "InvalidAnnotation"),
+        ("auth-type=basic;auth-secret=users", "web", ""),
+        ("auth-type=basic;auth-secret=missing", "503", "InvalidSecret"),
+        ("auth-type=basic;auth-secret=other/users", "503", "InvalidAnnotation"),
+        ("rewrite-target=/$host", "503", "InvalidAnnotation"),
+        ("canary=true", "404", "UnsupportedAnnotation"),
+    ] {
+        let mut cluster = Cluster::default();
+        for key in ["n/users", "other/users"] {
+            // It is `a:{SHA}x`.
+            cluster.add("Secret", key, "data: {auth: YTp7U0hBfXg=}");
+        }
+        cluster.add("Ingress", "n/i", &annotated(annotations, &simple("x.test", "Prefix:/=web")));
+        cluster.check(&[("x.test/", expect)]);
+        assert_eq!(reasons(&cluster, "n", "i"), reason, "{annotations}");
+    }
+}
+
+#[test]
+fn an_unsupported_regular_expression_does_not_fall_to_a_shorter_path() {
+    let mut cluster = Cluster::default();
+    let paths = "Prefix:/=open ImplementationSpecific:/admin(?!x)=admin ImplementationSpecific:/v[0-9]+/=api";
+    cluster.add("Ingress", "n/i", &annotated("use-regex=true", &simple("x.test", paths)));
+    cluster.check(&[("x.test/admin", "503"), ("x.test/V12/a", "api"), ("x.test/vx/", "open")]);
+    assert_eq!(reasons(&cluster, "n", "i"), "InvalidPath");
+}
+
+#[test]
+fn certificates_come_from_the_own_namespace_and_follow_their_secret() {
+    let mut cluster = Cluster::default();
+    cluster.add_certificate("other/tls", "x.test");
+    let spec = format!(
+        "spec: {{tls: [{{hosts: [x.test], secretName: tls}}], rules: [{}]}}",
+        rule("x.test", "Prefix:/=web")
+    );
+    cluster.add("Ingress", "n/i", &spec);
+    assert_eq!((cluster.certificate("x.test"), reasons(&cluster, "n", "i")), (None, "InvalidSecret".into()));
+    for _ in 0..2 {
+        let certificate = cluster.add_certificate("n/tls", "x.test");
+        assert_eq!(
+            (cluster.certificate("x.test"), reasons(&cluster, "n", "i")),
+            (Some(certificate), String::new())
+        );
+    }
+    assert!(cluster.planner.needs_https() && cluster.certificate("y.test").is_none());
+}
+
+#[test]
+fn only_ready_endpoints_at_allowed_addresses_are_used() {
+    let (ready, terminating) = ("{ready: true}", "{ready: false, serving: true, terminating: true}");
+    for (kind, endpoints, expect, reason) in [
+        (
+            "ClusterIP",
+            vec![("10.1.0.1", ready), ("10.1.0.2", "{ready: false}"), ("10.1.0.3", terminating)],
+            "10.1.0.1:8080",
+            "",
+        ),
+        ("ClusterIP", vec![("10.1.0.2", "{ready: false}"), ("10.1.0.3", terminating)], "10.1.0.3:8080", ""),
+        (
+            "ClusterIP",
+            vec![
+                ("127.0.0.1", ready),
+                ("169.254.1.1", ready),
+                ("::ffff:127.0.0.1", ready),
+                ("0.0.0.0", ready),
+            ],
+            "",
+            "InvalidBackend",
+        ),
+        ("ExternalName", vec![("10.1.0.1", ready)], "", "InvalidBackend"),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.add("Ingress", "n/i", &simple("x.test", "Prefix:/=web"));
+        cluster.add(
+            "Service",
+            "n/web",
+            &format!("spec: {{type: {kind}, ports: [{{name: http, port: 80}}]}}"),
+        );
+        let list = endpoints
+            .iter()
+            .map(|(ip, conditions)| format!("{{addresses: ['{ip}'], conditions: {conditions}}}"));
+        let slice = format!(
+            "metadata: {{labels: {{kubernetes.io/service-name: web}}}}, addressType: IPv4, \
+             ports: [{{name: other, port: 1}}, {{name: http, port: 8080}}], endpoints: [{}]",
+            Vec::from_iter(list).join(", ")
+        );
+        cluster.add("EndpointSlice", "n/web-1", &slice);
+        let found =
+            cluster.table.endpoints(&ServicePort { service: Key::new("n", "web"), port: Port::Number(80) });
+        assert_eq!(Vec::from_iter(found.unwrap().iter().map(|it| it.address.to_string())).join(" "), expect);
+        assert_eq!(reasons(&cluster, "n", "i"), reason);
+    }
+}
+
+#[test]
+fn a_change_touches_only_its_own_entries() {
+    let mut cluster = Cluster::default();
+    for index in (0..100).chain([7]) {
+        let spec = simple(&format!("h{index}.test"), &format!("Prefix:/=s{index}"));
+        assert_eq!(cluster.add("Ingress", &format!("n/i{index}"), &spec), 2);
+    }
+    assert_eq!(cluster.add("Service", "n/s7", "spec: {ports: [{port: 80}]}"), 1);
+    assert_eq!(cluster.add("Service", "n/unused", "spec: {ports: [{port: 80}]}"), 0);
+}

@@ -1,0 +1,266 @@
+//! A running proxy, backends for it, and clients.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::Read as _;
+use base64::Engine as _;
+use bytes::Bytes;
+use client::{Key, Wire};
+use http::{Request, Response};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use ingress::data_plane::{Config, DataPlane, Limits, Routing};
+use ingress::model::{Endpoint, ListenPort, Port, ServicePort, TableUpdate};
+use ingress::translate::gateway::{self, objects};
+use ingress::translate::{Changes, Planner, References};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_rustls::client::TlsStream;
+
+pub const HOST: &str = "x.test";
+pub const LIMITS: Limits = Limits { connections: 100, client_timeout: Duration::from_secs(60) };
+
+pub struct Proxy {
+    pub http: SocketAddr,
+    pub https: SocketAddr,
+    pub routing: Arc<Routing>,
+    pub log: Arc<Mutex<String>>,
+    planner: Planner,
+    references: References,
+    _running: DataPlane,
+}
+
+fn read<T: api::Read>(yaml: &str) -> Arc<T> {
+    let (value, _) = apimachinery::codec::yaml::parse(format!("{{{yaml}}}").as_bytes()).unwrap();
+    Arc::new(T::read(&value.to_string()).unwrap())
+}
+
+impl Proxy {
+    pub fn start(limits: Limits) -> Proxy {
+        let (routing, log) = (Arc::<Routing>::default(), Arc::<Mutex<String>>::default());
+        let lines = log.clone();
+        let config = Config {
+            threads: 1,
+            limits,
+            https_port: 443,
+            mark: None,
+            source_address: tokio::sync::watch::channel(None).1,
+            access_log: Some(Arc::new(move |line| lines.lock().unwrap().push_str(line))),
+            clock: Arc::new(linux::time::SystemClock),
+        };
+        let running = DataPlane::start(config, routing.clone()).unwrap();
+        let [http, https] = [(80, false), (443, true)].map(|(number, is_tls)| {
+            let port = ListenPort { number, is_tls, has_ingresses: true };
+            running.listen(port, ([127, 0, 0, 1], 0).into()).unwrap().address
+        });
+        Proxy {
+            http,
+            https,
+            routing,
+            log,
+            planner: Planner::default(),
+            references: References::default(),
+            _running: running,
+        }
+    }
+
+    /// With an Ingress for [`HOST`] that leads to the Service `web`, and that to `backend`.
+    pub fn with(annotations: &[(&str, &str)], path: &str, backend: SocketAddr) -> Proxy {
+        let mut proxy = Proxy::start(LIMITS);
+        proxy.set_ingress(annotations, path);
+        proxy.set_endpoints("web", &[backend]);
+        proxy
+    }
+
+    /// It uses the Secret `tls`, once that exists. The annotations are ingress-nginx's.
+    pub fn set_ingress(&mut self, annotations: &[(&str, &str)], path: &str) {
+        let pairs =
+            annotations.iter().map(|(name, value)| format!("nginx.ingress.kubernetes.io/{name}: '{value}'"));
+        let path = format!(
+            "{{path: '{path}', pathType: Prefix, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}"
+        );
+        let ingress = read(&format!(
+            "metadata: {{namespace: 'n', name: i, annotations: {{{}}}}}, \
+             spec: {{tls: [{{secretName: tls}}], rules: [{{host: {HOST}, http: {{paths: [{path}]}}}}]}}",
+            Vec::from_iter(pairs).join(", ")
+        ));
+        self.apply(Changes { ingresses: [(Key::new("n", "i"), Some(ingress))].into(), ..Changes::default() });
+    }
+
+    pub fn set_secret(&mut self, name: &str, data: &[(&str, &str)]) {
+        let data = data
+            .iter()
+            .map(|(key, text)| format!("{key}: '{}'", base64::prelude::BASE64_STANDARD.encode(text)));
+        let secret = format!(
+            "metadata: {{namespace: 'n', name: {name}}}, data: {{{}}}",
+            Vec::from_iter(data).join(", ")
+        );
+        self.references.secrets.put(read(&secret));
+        self.apply(Changes { secrets: [Key::new("n", name)].into(), ..Changes::default() });
+    }
+
+    /// Leaves the endpoints as they are, since the translation would refuse those on loopback.
+    fn apply(&mut self, changes: Changes) {
+        let update = self.planner.plan(changes, &self.references).update;
+        self.routing.apply(TableUpdate { endpoints: Vec::new(), ..update });
+    }
+
+    /// Serves an HTTPRoute with these rules, which may use the Services `web` and `other`.
+    pub fn set_route(&self, rules: &str) {
+        for name in ["web", "other"] {
+            let service = format!(
+                "{{\"metadata\": {{\"namespace\": \"n\", \"name\": \"{name}\"}}, \"spec\": {{\"ports\": [{{\"port\": 80}}]}}}}"
+            );
+            self.references.services.put(Arc::new(api::core::v1::Service::read(&service).unwrap()));
+        }
+        let metadata = "metadata: {namespace: 'n', name: g}";
+        let objects = objects::Objects {
+            classes: vec![read(&format!(
+                "metadata: {{name: c}}, spec: {{controllerName: {}}}",
+                gateway::CONTROLLER
+            ))],
+            gateways: vec![read(&format!(
+                "{metadata}, spec: {{gatewayClassName: c, listeners: [{{name: l, port: 80, protocol: HTTP}}]}}"
+            ))],
+            routes: vec![(
+                objects::HTTP_ROUTE,
+                read(&format!("{metadata}, spec: {{parentRefs: [{{name: g}}], rules: [{rules}]}}")),
+            )],
+            ..Default::default()
+        };
+        let context = gateway::Context {
+            references: &self.references,
+            address: self.http.ip(),
+            ingress_ports: [80, 443],
+            shared_hosts: &[],
+            port_failures: &Default::default(),
+            now: "",
+        };
+        self.routing.apply(TableUpdate {
+            gateways: Some(gateway::plan(&objects, &context).table),
+            ..Default::default()
+        });
+    }
+
+    pub fn set_endpoints(&self, service: &str, addresses: &[SocketAddr]) {
+        let target = ServicePort { service: Key::new("n", service), port: Port::Number(80) };
+        let endpoints =
+            addresses.iter().map(|address| Endpoint { address: *address, id: address.port().to_string() });
+        self.routing.apply(TableUpdate {
+            endpoints: vec![(target, Some(endpoints.collect()))],
+            ..Default::default()
+        });
+    }
+
+    /// Sends bytes, and returns all that comes back until the proxy closes the connection.
+    pub async fn raw(&self, request: &str) -> String {
+        exchange(TcpStream::connect(self.http).await.unwrap(), request).await
+    }
+
+    /// `line` is a method and a path. Each of the `headers` ends with its line break.
+    pub async fn send(&self, line: &str, headers: &str) -> String {
+        self.raw(&format!("{line} HTTP/1.1\r\nhost: {HOST}\r\nconnection: close\r\n{headers}\r\n")).await
+    }
+
+    pub async fn connect_tls(&self, protocol: &str) -> TlsStream<TcpStream> {
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(tls::provider()));
+        let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
+        let builder = builder.with_safe_default_protocol_versions().unwrap().dangerous();
+        let mut config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
+        config.alpn_protocols = vec![protocol.into()];
+        let (name, stream) =
+            (ServerName::try_from(HOST).unwrap(), TcpStream::connect(self.https).await.unwrap());
+        tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
+    }
+}
+
+pub async fn exchange(mut stream: impl Wire, request: &str) -> String {
+    let mut response = Vec::new();
+    // The proxy may refuse a request before it has read all of it.
+    let _ = stream.write_all(request.as_bytes()).await;
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+/// Reads until what has arrived contains `end`.
+pub async fn read_until(stream: &mut impl Wire, end: &str) -> String {
+    let mut text = String::new();
+    while !text.contains(end) {
+        text.push(stream.read_u8().await.unwrap_or_else(|error| panic!("{error} after {text:?}")).into());
+    }
+    text
+}
+
+/// A word with `!` before it must be absent.
+#[track_caller]
+pub fn assert_has(text: &str, words: &[&str]) {
+    for word in words {
+        let is_right =
+            word.strip_prefix('!').map_or_else(|| text.contains(word), |word| !text.contains(word));
+        assert!(is_right, "{word:?} in {text}");
+    }
+}
+
+/// A server for HTTP/1 and HTTP/2. Dropping it closes its port and its connections.
+pub struct Backend {
+    pub address: SocketAddr,
+    task: tokio::task::JoinHandle<()>,
+}
+
+impl Backend {
+    /// It responds with the request as text, and repeats trailers.
+    pub async fn start() -> Backend {
+        Backend::with_tls(None).await
+    }
+
+    pub async fn with_tls(tls: Option<tokio_rustls::TlsAcceptor>) -> Backend {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let task = tokio::spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                let tls = tls.clone();
+                connections.spawn(async move {
+                    let stream: Box<dyn Wire> = match tls {
+                        Some(tls) => Box::new(tls.accept(stream).await.unwrap()),
+                        None => Box::new(stream),
+                    };
+                    let service = service_fn(|request| echo(request, address.port()));
+                    let _ = auto::Builder::new(TokioExecutor::new())
+                        .serve_connection(TokioIo::new(stream), service)
+                        .await;
+                });
+            }
+        });
+        Backend { address, task }
+    }
+}
+
+impl Drop for Backend {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn echo(request: Request<Incoming>, port: u16) -> hyper::Result<Response<BoxBody<Bytes, Infallible>>> {
+    let (head, body) = request.into_parts();
+    let mut text = format!("backend {port}: {} {} {:?}\n", head.method, head.uri, head.version);
+    text.extend(head.headers.iter().map(|(name, value)| format!("> {name}: {}\n", value.to_str().unwrap())));
+    let body = body.collect().await?;
+    let trailers = body.trailers().cloned();
+    text += &String::from_utf8_lossy(&body.to_bytes());
+    let body = match trailers {
+        Some(trailers) => Full::from(text).with_trailers(std::future::ready(Some(Ok(trailers)))).boxed(),
+        None => Full::from(text).boxed(),
+    };
+    Ok(Response::builder().header("keep-alive", "timeout=5").header("x-backend", "yes").body(body).unwrap())
+}

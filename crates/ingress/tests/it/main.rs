@@ -1,0 +1,6 @@
+//! Tests the proxy on loopback, with routes from the real translation.
+
+mod filters;
+mod harness;
+mod protocols;
+mod robustness;

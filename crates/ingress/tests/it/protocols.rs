@@ -1,0 +1,126 @@
+//! TLS, HTTP/2, gRPC, WebSocket and streamed bodies.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::PrivateKeyDer;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::harness::{Backend, HOST, Proxy, assert_has, exchange, read_until};
+
+const GET: &str = "GET / HTTP/1.1\r\nhost: x.test\r\nconnection: close\r\n\r\n";
+
+fn set_certificate(proxy: &mut Proxy) -> Vec<u8> {
+    let own = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+    proxy.set_secret("tls", &[("tls.crt", &own.cert.pem()), ("tls.key", &own.signing_key.serialize_pem())]);
+    own.cert.der().to_vec()
+}
+
+fn peer(stream: &tokio_rustls::client::TlsStream<TcpStream>) -> Vec<u8> {
+    stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
+}
+
+#[tokio::test]
+async fn a_new_certificate_drops_no_connection() {
+    let backend = Backend::start().await;
+    let mut proxy = Proxy::with(&[], "/", backend.address);
+    assert_has(&proxy.send("GET /", "").await, &["200 OK"]);
+    let first = set_certificate(&mut proxy);
+    assert_has(&proxy.send("GET /a?b", "").await, &["308", "location: https://x.test/a?b"]);
+    let old = proxy.connect_tls("http/1.1").await;
+    let second = set_certificate(&mut proxy);
+    assert_eq!([peer(&old), peer(&proxy.connect_tls("http/1.1").await)], [first, second]);
+    assert_has(
+        &exchange(old, GET).await,
+        &["200 OK", "> x-forwarded-proto: https", "> x-forwarded-port: 443"],
+    );
+
+    proxy.routing.set_challenge("token", Some("token.key"));
+    assert_has(
+        &proxy.send("GET /.well-known/acme-challenge/token", "").await,
+        &["200 OK", "\r\n\r\ntoken.key"],
+    );
+}
+
+#[tokio::test]
+async fn http2_reaches_both_kinds_of_backend_and_grpc_keeps_its_trailers() {
+    let backend = Backend::start().await;
+    for (protocol, seen) in [("HTTP", "POST /a.B/C HTTP/1.1"), ("GRPC", "POST http://x.test/a.B/C HTTP/2.0")]
+    {
+        let proxy = Proxy::with(&[("backend-protocol", protocol)], "/", backend.address);
+        let stream = TokioIo::new(proxy.connect_tls("h2").await);
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        tokio::spawn(connection);
+        let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
+        let body =
+            Full::<Bytes>::from("message").with_trailers(std::future::ready(Some(Ok(trailers.clone()))));
+        let request = Request::post("https://x.test/a.B/C")
+            .header("te", "trailers")
+            .header("cookie", "a=1")
+            .header("cookie", "b=2");
+        let response =
+            sender.send_request(request.body(body).unwrap()).await.unwrap().collect().await.unwrap();
+        assert_eq!(response.trailers(), (protocol == "GRPC").then_some(&trailers));
+        assert_has(
+            &String::from_utf8_lossy(&response.to_bytes()),
+            &[seen, "> te: trailers", "> cookie: a=1; b=2", "message"],
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_backend_with_tls_is_reached_by_https_and_by_passthrough() {
+    let own = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let builder = tls::HandshakeOptions::default().server().unwrap().with_no_client_auth();
+    let config = builder.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+    let backend = Backend::with_tls(Some(Arc::new(config).into())).await;
+
+    let mut proxy = Proxy::with(&[("backend-protocol", "HTTPS")], "/", backend.address);
+    assert_has(&proxy.send("GET /", "").await, &["200 OK", "> x-forwarded-for"]);
+    proxy.set_ingress(&[("ssl-passthrough", "true")], "/");
+    let stream = proxy.connect_tls("http/1.1").await;
+    assert_eq!(peer(&stream), own.cert.der().to_vec());
+    assert_has(&exchange(stream, GET).await, &["200 OK", "!x-forwarded-for"]);
+    assert_has(&proxy.send("GET /", "").await, &["308"]);
+}
+
+/// A client that has sent `request` through the proxy, and the backend's end, which has read its head.
+async fn connect(request: &str) -> (Proxy, TcpStream, TcpStream, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Proxy::with(&[], "/", listener.local_addr().unwrap());
+    let mut client = TcpStream::connect(proxy.http).await.unwrap();
+    client.write_all(request.as_bytes()).await.unwrap();
+    let (mut backend, _) = listener.accept().await.unwrap();
+    let head = read_until(&mut backend, "\r\n\r\n").await;
+    (proxy, client, backend, head)
+}
+
+#[tokio::test]
+async fn a_websocket_carries_bytes_both_ways() {
+    let upgrade = "connection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    let (_proxy, mut client, mut backend, head) =
+        connect(&format!("GET / HTTP/1.1\r\nhost: x.test\r\n{upgrade}")).await;
+    assert_has(&head, &["upgrade: websocket", "connection: upgrade"]);
+    backend
+        .write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}hello").as_bytes())
+        .await
+        .unwrap();
+    assert_has(&read_until(&mut client, "hello").await, &["101", "upgrade: websocket"]);
+    client.write_all(b"back").await.unwrap();
+    assert_eq!(read_until(&mut backend, "back").await, "back");
+}
+
+#[tokio::test]
+async fn bodies_are_streamed_in_both_directions() {
+    let request = "POST / HTTP/1.1\r\nhost: x.test\r\ntransfer-encoding: chunked\r\n\r\n2\r\nup\r\n";
+    let (_proxy, mut client, mut backend, _) = connect(request).await;
+    read_until(&mut backend, "up").await;
+    backend.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\ndown\r\n").await.unwrap();
+    assert_has(&read_until(&mut client, "down").await, &["200 OK"]);
+}
