@@ -49,6 +49,7 @@ pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
+    package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];

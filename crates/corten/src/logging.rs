@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
 
 /// The size at which the log file is rotated.
-const MAX_FILE_SIZE: u64 = 10 << 20;
+pub const MAX_FILE_SIZE: u64 = 10 << 20;
 
 /// Maps upstream's `-v` levels approximately: 0 and 1 are info, 2 to 4 debug, and above that trace.
 pub fn level(verbosity: u8) -> &'static str {
@@ -45,14 +45,14 @@ pub fn start(default: &str, file: Option<&Path>) -> Result<()> {
 
 /// A log that is copied to `NAME.1` and emptied when it is full. It is not renamed: standard error appends to
 /// the same file.
-struct RotatingLog {
+pub struct RotatingLog {
     file: File,
     older: PathBuf,
     largest: u64,
 }
 
 impl RotatingLog {
-    fn open(path: &Path, largest: u64) -> io::Result<Self> {
+    pub fn open(path: &Path, largest: u64) -> io::Result<Self> {
         let file = File::options().create(true).read(true).append(true).open(path)?;
         Ok(Self { file, older: path.with_added_extension("1"), largest })
     }

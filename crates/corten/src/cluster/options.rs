@@ -28,7 +28,8 @@ pub enum Feature {
 
 impl Feature {
     /// On in a new cluster, and off in one that was created without them.
-    pub const OPT_IN_AFTER_UPGRADE: [Feature; 1] = [Feature::Manifests];
+    pub const OPT_IN_AFTER_UPGRADE: [Feature; 3] =
+        [Feature::Manifests, Feature::Ingress, Feature::LoadBalancer];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -114,10 +115,6 @@ impl NodeOptions {
         if let Some(both) = self.enable.iter().find(|feature| self.disable.contains(feature)).and_then(name) {
             bail!("--enable and --disable both name {both}");
         }
-        let missing = [Feature::Ingress, Feature::LoadBalancer, Feature::NetworkPolicy];
-        if let Some(missing) = self.enable.iter().find(|feature| missing.contains(feature)).and_then(name) {
-            bail!("--enable {missing}: not supported in this version");
-        }
         Ok(())
     }
 }
@@ -134,6 +131,38 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_node_port_range: Option<String>,
+    /// Addresses for LoadBalancer Services, as CIDRs or FROM-TO [default: Services get the nodes' IPs]
+    #[arg(long, value_name = "RANGE", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub load_balancer_pool: Vec<String>,
+    /// The port on which Ingresses serve HTTP [default: 80]
+    #[arg(long, value_name = "PORT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress_http_port: Option<u16>,
+    /// The port on which Ingresses serve HTTPS [default: 443]
+    #[arg(long, value_name = "PORT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress_https_port: Option<u16>,
+    /// A host that Ingresses and Gateways of several namespaces may use; * for all
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ingress_shared_hosts: Vec<String>,
+    /// Log each request through an Ingress or Gateway to D/logs/ingress.log
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress_access_log: Option<bool>,
+    /// Get certificates for Ingresses by ACME, with this contact address. It accepts the server's terms
+    #[arg(long, value_name = "ADDRESS")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_email: Option<String>,
+    /// The directory of the ACME server [default: Let's Encrypt]
+    #[arg(long, value_name = "URL")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_server: Option<String>,
+    /// The CAs that verify the ACME server [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_ca_file: Option<PathBuf>,
     /// The file mode of the administrator's kubeconfig, in octal [default: 600; 640 with a group]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]

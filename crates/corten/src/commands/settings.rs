@@ -97,8 +97,10 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
             .extend(earlier.into_iter().filter(|feature| !flags.node.disable.contains(feature)));
     }
     settings.control_plane = saved_settings::overlay(&settings.control_plane, &flags.control_plane)?;
-    let node = &mut settings.node;
-    for path in [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry] {
+    let (node, acme_ca) = (&mut settings.node, &mut settings.control_plane.acme_ca_file);
+    for path in
+        [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry, acme_ca]
+    {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
     }
     // A flag overrides the file, which overrides the saved settings.
@@ -392,12 +394,11 @@ mod tests {
         assert_eq!(on(&["--enable=manifests"]), [false, true]);
         assert_eq!(on(&["--enable=dns"]), [true, true]);
         assert_eq!(on(&["--disable=manifests"]), [true, false]);
-        for (flags, expect) in [
-            (["--enable=dns", "--disable=dns"], "both name dns"),
-            (["--enable=traefik", "--v=0"], "not supported"),
-        ] {
-            assert!(try_up(root, &flags).unwrap_err().to_string().contains(expect));
-        }
+        let error = try_up(root, &["--enable=dns", "--disable=dns"]).unwrap_err();
+        assert!(error.to_string().contains("both name dns"));
+        let traffic = [Feature::Ingress, Feature::LoadBalancer, Feature::NetworkPolicy];
+        let settings = up(root, &["--enable=traefik"]);
+        assert_eq!(traffic.map(|feature| settings.is_enabled(feature)), [true, false, true]);
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     subject_alternative_names(&options.tls_san)?;
     options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports)?;
     kubeconfigs::Permissions::of(options)?;
+    super::traffic::validate(settings)?;
     let arguments =
         [&options.kube_apiserver_arg, &options.kube_controller_manager_arg, &options.kube_scheduler_arg];
     if arguments.iter().all(|arguments| arguments.is_empty()) {
@@ -207,6 +208,17 @@ mod tests {
             ("--kubelet-arg=resolv-conf=FILES/none", "--kubelet-arg: resolv-conf: reading"),
             ("--service-node-port-range=9-1", "--service-node-port-range takes FROM-TO"),
             ("--tls-san=https://a.test", "--tls-san"),
+            (
+                "--load-balancer-pool=192.0.2.8/29,192.0.2.20 --ingress-shared-hosts=*.a.test --acme-email=a@b.test",
+                "",
+            ),
+            ("--load-balancer-pool=192.0.2.9-192.0.2.8", "--load-balancer-pool \"192.0.2.9-"),
+            ("--ingress-http-port=443", "must be two ports"),
+            ("--ingress-shared-hosts=https://a.test", "--ingress-shared-hosts"),
+            ("--acme-email=admin", "--acme-email"),
+            ("--acme-server=https://a.test", "need --acme-email"),
+            ("--acme-email=a@b.test --acme-server=http://a.test", "--acme-server"),
+            ("--acme-email=a@b.test --acme-ca-file=FILES/policy", "--acme-ca-file"),
             ("--write-kubeconfig-mode=rw", "--write-kubeconfig-mode"),
             ("--write-kubeconfig-group=no-such-group", "--write-kubeconfig-group"),
             ("--kubelet-arg=node-ip=192.0.2.9", "use --node-ip"),

@@ -22,6 +22,8 @@ const PROVISIONERS: &str = "corten:local-path-provisioner";
 const CA_READERS: &str = "corten:root-ca-reader";
 /// The role that lets the DNS of each node read the ConfigMap `coredns-custom`.
 const DNS_READERS: &str = "corten:dns-custom-reader";
+/// The role that tells each node which load balancer addresses it announces.
+const LEASE_READERS: &str = "corten:load-balancer-lease-reader";
 
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(directory: Directory, client: Client, world: World, shutdown: CancellationToken) {
@@ -59,24 +61,25 @@ async fn grant(client: &Client) -> Result<()> {
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:nodes"}]});
         ensure::<ClusterRoleBinding>(client, binding).await?;
     }
-    grant_dns(client).await
+    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"], "verbs": read});
+    grant_in_kube_system(client, DNS_READERS, rule).await?;
+    let rule =
+        json!({"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["list", "watch"]});
+    grant_in_kube_system(client, LEASE_READERS, rule).await
 }
 
 /// Uses the dynamic client, since the typed one lacks Role and RoleBinding.
-async fn grant_dns(client: &Client) -> Result<()> {
+async fn grant_in_kube_system(client: &Client, name: &str, rule: Value) -> Result<()> {
     let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
-    let role = json!({"apiVersion": version, "kind": "Role", "metadata": {"name": DNS_READERS}, "rules": [
-        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"],
-            "verbs": ["get", "list", "watch"]},
-    ]});
-    let binding = json!({"apiVersion": version, "kind": "RoleBinding", "metadata": {"name": DNS_READERS},
-        "roleRef": {"apiGroup": group, "kind": "Role", "name": DNS_READERS},
+    let role = json!({"apiVersion": version, "kind": "Role", "metadata": {"name": name}, "rules": [rule]});
+    let binding = json!({"apiVersion": version, "kind": "RoleBinding", "metadata": {"name": name},
+        "roleRef": {"apiGroup": group, "kind": "Role", "name": name},
         "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:nodes"}]});
     for (resource, object) in [("roles", role), ("rolebindings", binding)] {
         let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
         let objects = client.dynamic(&Gvr::new(group, "v1", resource));
-        let applied = objects.patch("kube-system", DNS_READERS, &patch, "").await;
-        applied.with_context(|| format!("applying {resource}/{DNS_READERS}"))?;
+        let applied = objects.patch("kube-system", name, &patch, "").await;
+        applied.with_context(|| format!("applying {resource}/{name}"))?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use network::{cni, firewall, routes};
 
 use super::node::Parts;
 use super::pod_network::PodNetwork;
+use super::traffic;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -25,7 +26,7 @@ pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The network's status reporter. Each failure is one of the cluster's [`Problems`] until it recovers.
-fn status(directory: &Directory) -> Status {
+pub fn status(directory: &Directory) -> Status {
     // A process runs one node.
     static STATUS: OnceLock<Status> = OnceLock::new();
     let problems = Problems::of(directory);
@@ -77,7 +78,7 @@ pub async fn start(
     settings: &Settings,
     client: Client,
     admin: Option<Client>,
-    sandboxes: kubelet::Sandboxes,
+    (sandboxes, metrics): (kubelet::Sandboxes, kubelet::MetricsSources),
     world: &World,
     parts: &Parts,
 ) -> Result<()> {
@@ -102,6 +103,9 @@ pub async fn start(
     let routes =
         routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
     parts.tracker.spawn(routes);
+    let (gateway_sender, gateway) = tokio::sync::watch::channel(None);
+    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateway, metrics };
+    traffic::start(directory, settings, node, world, parts)?;
     let network = PodNetwork {
         directory: directory.clone(),
         settings: settings.clone(),
@@ -113,7 +117,7 @@ pub async fn start(
         world: world.clone(),
         shutdown: parts.shutdown.clone(),
     };
-    parts.spawn_vital("setting up the pod network", network.run());
+    parts.spawn_vital("setting up the pod network", network.run(gateway_sender));
     Ok(())
 }
 
@@ -174,7 +178,9 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
     let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
     let routes = routes::cleanup(&routes_config(settings)).await;
+    let policies = super::network_policy::remove(directory).await;
     rules.context("removing the cluster's network rules")?;
+    policies?;
     pod_network.context("removing the pod network")?;
     firewall.context("removing the firewall rules")?;
     routes.context("removing the routes to other nodes")?;

@@ -119,11 +119,13 @@ pub async fn start(
     let kubelet = Kubelet::build(config, clients.kubelet, world.clock.clone(), world.entropy.clone())
         .await
         .context("starting the kubelet")?;
-    let sandboxes = kubelet.sandboxes();
+    let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
+    let admin = clients.admin.as_ref();
+    super::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
     volumes::provision(directory, settings, clients.volumes, world, parts);
 
     let reserve = reserve::allocate(directory.clone());
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
-    super::network::start(directory, settings, clients.proxy, clients.admin, sandboxes, world, parts).await
+    super::network::start(directory, settings, clients.proxy, clients.admin, handles, world, parts).await
 }

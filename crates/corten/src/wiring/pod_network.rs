@@ -32,14 +32,15 @@ pub struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Runs until the shutdown.
+    /// Runs until the shutdown. `addresses` gets the bridge's address.
     ///
     /// # Errors
     /// If the first pod CIDR cannot be set up, or the DNS cannot listen.
-    pub async fn run(self) -> Result<()> {
-        let (laid, gateway) = watch::channel(None);
+    pub async fn run(self, addresses: watch::Sender<Option<IpAddr>>) -> Result<()> {
+        // The DNS stops when the sender is dropped.
+        let gateway = addresses.subscribe();
         let bridge =
-            async { self.shutdown.run_until_cancelled(self.keep_bridge(laid)).await.unwrap_or(Ok(())) };
+            async { self.shutdown.run_until_cancelled(self.keep_bridge(addresses)).await.unwrap_or(Ok(())) };
         let dns = async {
             if !self.settings.is_enabled(Feature::Dns) {
                 self.shutdown.run_until_cancelled(self.withdraw_dns()).await;

@@ -450,6 +450,15 @@ impl Cluster {
         });
     }
 
+    /// Waits until an object in the namespace `default` has an event with this reason.
+    #[track_caller]
+    pub fn until_event(&self, name: &str, reason: &str) {
+        let selector = format!("--field-selector=involvedObject.name={name},reason={reason}");
+        eventually(&format!("{name} has the event {reason}"), || {
+            self.kubectl(&["get", "events", &selector, "-o", "jsonpath={.items[0].reason}"]).is(reason)
+        });
+    }
+
     /// The words of a jsonpath over a list of objects, sorted.
     #[track_caller]
     pub fn words(&self, namespace: &str, what: &str, path: &str) -> Vec<String> {

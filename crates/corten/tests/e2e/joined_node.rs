@@ -55,19 +55,19 @@ metadata: {name: second, labels: {kubernetes.io/hostname: second}}
 spec: {podCIDR: RANGE}
 "#;
 
-struct Machine {
-    name: String,
-    address: String,
-    dir: PathBuf,
+pub struct Machine {
+    pub name: String,
+    pub address: String,
+    pub dir: PathBuf,
 }
 
 /// The address of the machine that tests run on, in the network of that number.
-fn here(network: u8) -> String {
+pub fn here(network: u8) -> String {
     format!("10.203.{network}.1")
 }
 
 impl Machine {
-    fn new(dir: PathBuf, network: u8) -> Machine {
+    pub fn new(dir: PathBuf, network: u8) -> Machine {
         let name = format!("e2e{}", std::process::id());
         ip(&format!("netns add {name}"));
         let machine = Machine { name, address: format!("10.203.{network}.2"), dir };
@@ -84,7 +84,7 @@ impl Machine {
 
     /// Enters only its network namespace: `ip netns exec` would hide the cgroups.
     #[track_caller]
-    fn corten(&self, command: &str, args: &[&str]) -> CommandOutput {
+    pub fn corten(&self, command: &str, args: &[&str]) -> CommandOutput {
         let network = format!("--net=/run/netns/{}", self.name);
         let mut corten = Command::new("nsenter");
         corten.args([&network, CORTEN, command, "--data-dir"]).arg(&self.dir).args(args);
@@ -92,13 +92,13 @@ impl Machine {
     }
 
     /// Stops its process, and leaves its pods running.
-    fn stop(&self) {
+    pub fn stop(&self) {
         stop(&self.dir);
     }
 
     /// Becomes the node `second`.
     #[track_caller]
-    fn join(&self, c: &Cluster) {
+    pub fn join(&self, c: &Cluster) {
         std::fs::create_dir_all(self.dir.join("images")).unwrap();
         busybox_archive(IMAGE, &self.dir.join("images/busybox.tar"));
         let file = c.home.join("node.conf");

@@ -1,0 +1,160 @@
+//! Connects the NetworkPolicy enforcer to the kubelet, and lets joined nodes read what it needs.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result};
+use client::{Backoff, Client, Gvr, Patch};
+use kubelet::{Kubelet, NetworkGate};
+use network::status::{Failure, Part};
+use network::{cni, policy};
+use tree::{Value, json};
+
+use super::network::{prefix, status};
+use super::node::Parts;
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
+use crate::cluster::problems::{Problem, Problems};
+use crate::world::World;
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+/// The role that lets nodes watch NetworkPolicies.
+const POLICY_READERS: &str = "corten:network-policy-reader";
+/// The role that lets nodes watch the Pods and Namespaces that policies select.
+const PEER_READERS: &str = "corten:network-policy-peer-reader";
+const GRANT_SUBJECT: &str = "NetworkPolicy permissions of joined nodes";
+
+/// Call it before the kubelet runs. `admin` exists only on the machine of the control plane.
+pub fn start(
+    directory: &Directory,
+    settings: &Settings,
+    node_client: &Client,
+    admin: Option<&Client>,
+    kubelet: &Kubelet,
+    world: &World,
+    parts: &Parts,
+) {
+    let (config, status) = (config(directory, settings), status(directory));
+    let handle = if settings.is_enabled(Feature::NetworkPolicy) {
+        let client = admin.unwrap_or(node_client).with_user_agent("network-policy");
+        let enforcer = policy::Enforcer::build(config, client, status, world.entropy.clone());
+        let handle = enforcer.handle();
+        kubelet.set_network_gate(gate(handle.clone()));
+        let source = handle.clone();
+        kubelet.metrics_sources().add(move || {
+            let handle = source.clone();
+            Box::pin(async move { handle.metrics().await })
+        });
+        parts.tracker.spawn(enforcer.run(parts.shutdown.clone()));
+        Some(handle)
+    } else {
+        parts.tracker.spawn(async move {
+            if let Err(error) = policy::cleanup(&config.table).await {
+                let message = format!("it is disabled, but its rules may be left: {}", error.chain());
+                let remedy = format!("if it exists, run `nft delete table inet {}`", config.table);
+                status.report(Part::NetworkPolicy, Some(Failure::warning(message, remedy)));
+            }
+        });
+        None
+    };
+    if let Some(admin) = admin {
+        let grants = Grants { admin: admin.clone(), directory: directory.clone(), world: world.clone() };
+        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(grants.run(handle)));
+    }
+}
+
+/// Removes the rules.
+pub async fn remove(directory: &Directory) -> Result<()> {
+    let table = policy::table_name(&cni::names(&directory.root));
+    policy::cleanup(&table).await.context("removing the NetworkPolicy rules")
+}
+
+fn config(directory: &Directory, settings: &Settings) -> policy::Config {
+    policy::Config {
+        cluster_cidr: prefix(settings.ranges.pods),
+        dns_address: match settings.ranges.dns_address() {
+            IpAddr::V4(address) if settings.is_enabled(Feature::Dns) => Some(address),
+            _ => None,
+        },
+        ..policy::Config::new(&settings.node_name, &cni::names(&directory.root))
+    }
+}
+
+fn gate(handle: policy::Handle) -> NetworkGate {
+    Box::new(move |pod, addresses| {
+        let handle = handle.clone();
+        Box::pin(async move {
+            match addresses.into_iter().find(IpAddr::is_ipv4) {
+                Some(IpAddr::V4(address)) => handle.admit(&pod, address).await,
+                _ => Ok(()),
+            }
+        })
+    })
+}
+
+/// Maintains the permissions of joined nodes.
+struct Grants {
+    admin: Client,
+    directory: Directory,
+    world: World,
+}
+
+impl Grants {
+    /// The Node authorizer shows a node only its own pods. That stays so until the cluster has a policy, and
+    /// is restored by a start without one. `handle` is `None` if the feature is disabled.
+    async fn run(self, handle: Option<policy::Handle>) {
+        // Also if it is disabled here, because a node that cannot list policies starts no pod.
+        self.retry(|| self.grant(POLICY_READERS, "networking.k8s.io", json!(["networkpolicies"]))).await;
+        let is_needed = match &handle {
+            Some(handle) => handle.has_policies().await,
+            None => false,
+        };
+        if !is_needed {
+            self.retry(|| self.revoke(PEER_READERS)).await;
+        }
+        if let Some(handle) = handle {
+            handle.wait_for_policy().await;
+            self.retry(|| self.grant(PEER_READERS, "", json!(["namespaces", "pods"]))).await;
+        }
+    }
+
+    async fn grant(&self, name: &str, group: &str, resources: Value) -> Result<()> {
+        let version = "rbac.authorization.k8s.io/v1";
+        let role = json!({"apiVersion": version, "kind": "ClusterRole", "metadata": {"name": name},
+            "rules": [{"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]}]});
+        let binding = json!({"apiVersion": version, "kind": "ClusterRoleBinding", "metadata": {"name": name},
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name},
+            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": "system:nodes"}]});
+        for (resource, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
+            let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
+            let objects = self.admin.dynamic(&Gvr::new(RBAC, "v1", resource));
+            objects
+                .patch("", name, &patch, "")
+                .await
+                .with_context(|| format!("applying {resource}/{name}"))?;
+        }
+        Ok(())
+    }
+
+    async fn revoke(&self, name: &str) -> Result<()> {
+        let bindings = self.admin.dynamic(&Gvr::new(RBAC, "v1", "clusterrolebindings"));
+        match bindings.delete("", name, &client::background()).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            result => result.with_context(|| format!("deleting clusterrolebindings/{name}")),
+        }
+    }
+
+    async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) {
+        let mut backoff = Backoff::reflector();
+        while let Err(error) = write().await {
+            let remedy = "Corten keeps trying; remove what blocks it, such as a webhook";
+            Problems::of(&self.directory).report(&Problem::warning(
+                GRANT_SUBJECT,
+                format!("{error:#}"),
+                remedy,
+            ));
+            tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
+        }
+        Problems::of(&self.directory).clear(GRANT_SUBJECT);
+    }
+}

@@ -1,0 +1,225 @@
+//! Starts what lets traffic in: the load balancer, and the controller for Ingress and Gateway API.
+
+use std::io::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use client::{Client, SharedInformers};
+use ingress::data_plane::{self, AccessLog, Limits};
+use ingress::{acme, controller};
+use kubelet::MetricsSources;
+use network::load_balancer::{self, Pool};
+use nix::sys::resource::{Resource, getrlimit};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use tokio::sync::watch;
+
+use super::network::{prefix, status};
+use super::node::Parts;
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
+use crate::cluster::problems::{Problem, Problems};
+use crate::logging::RotatingLog;
+use crate::world::World;
+
+/// The most threads that the proxy gets. It never gets all CPUs of a machine that has several.
+const MAX_THREADS: usize = 8;
+
+/// What the node's other parts provide.
+pub struct Node<'a> {
+    /// The caller starts them.
+    pub informers: &'a SharedInformers,
+    /// Only on the machine of the control plane.
+    pub admin: Option<&'a Client>,
+    /// The address of the pod bridge.
+    pub gateway: watch::Receiver<Option<IpAddr>>,
+    pub metrics: MetricsSources,
+}
+
+pub fn start(
+    directory: &Directory,
+    settings: &Settings,
+    node: Node<'_>,
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let (name, shutdown) = (settings.node_name.clone(), &parts.shutdown);
+    // Whatever this node's settings are: the server decides which node announces an address.
+    let (client, status) = (node.admin.unwrap_or(node.informers.client()), status(directory));
+    let speaker = load_balancer::speak(
+        name,
+        settings.advertise_address,
+        node.informers,
+        client,
+        status,
+        &world.entropy,
+        shutdown.clone(),
+    );
+    parts.tracker.spawn(speaker);
+    let Some(admin) = node.admin else { return Ok(()) };
+
+    let mode = match switch(settings, Feature::LoadBalancer) {
+        Some(true) => load_balancer::Mode::Enabled,
+        Some(false) => load_balancer::Mode::Disabled,
+        None => load_balancer::Mode::AwaitingOptIn,
+    };
+    let (config, client) = (
+        load_balancer::Config { mode, pool: pool(settings)? },
+        admin.with_user_agent("corten-load-balancer"),
+    );
+    let balancer = load_balancer::Controller::build(
+        config,
+        client,
+        node.informers,
+        world.clock.clone(),
+        world.entropy.clone(),
+    );
+    parts.tracker.spawn(balancer.run(shutdown.clone()));
+
+    let config = ingress_config(directory, settings, node.gateway, world)?;
+    let ingress =
+        controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
+    let routing = ingress.routing();
+    node.metrics.add(move || Box::pin(std::future::ready(routing.metrics())));
+    parts.tracker.spawn(ingress.run(shutdown.clone()));
+    warn_of_idle_settings(directory, settings);
+    Ok(())
+}
+
+/// Whether a feature is on. `None` if it is off only because the cluster was created without it.
+fn switch(settings: &Settings, feature: Feature) -> Option<bool> {
+    let is_enabled = settings.is_enabled(feature);
+    (is_enabled || settings.node.disable.contains(&feature)).then_some(is_enabled)
+}
+
+fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
+    let options = &settings.control_plane;
+    for (flag, is_set, feature, name) in [
+        (
+            "--load-balancer-pool",
+            !options.load_balancer_pool.is_empty(),
+            Feature::LoadBalancer,
+            "load-balancer",
+        ),
+        ("--acme-email", options.acme_email.is_some(), Feature::Ingress, "ingress"),
+    ] {
+        if is_set && !settings.is_enabled(feature) {
+            let message = format!("{flag} has no effect, because the feature is off");
+            Problems::of(directory).report(&Problem::warning(
+                name,
+                message,
+                format!("start with --enable {name}"),
+            ));
+        }
+    }
+}
+
+/// Finds the errors in the settings that [`start`] reads.
+pub fn validate(settings: &Settings) -> Result<()> {
+    pool(settings)?;
+    ports(settings)?;
+    acme_config(settings)?;
+    for host in
+        settings.control_plane.ingress_shared_hosts.iter().filter(|host| !["", "*"].contains(&host.as_str()))
+    {
+        let errors = apimachinery::names::is_dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host));
+        ensure!(
+            errors.is_empty(),
+            "--ingress-shared-hosts {host:?}: give a host as Ingresses spell it, or * for all"
+        );
+    }
+    Ok(())
+}
+
+fn pool(settings: &Settings) -> Result<Pool> {
+    let reserved =
+        Vec::from_iter([settings.ranges.pods, settings.ranges.services].into_iter().filter_map(prefix));
+    Pool::parse(&settings.control_plane.load_balancer_pool, &reserved)
+        .map_err(|error| anyhow!("--load-balancer-pool {error}"))
+}
+
+/// For HTTP and for HTTPS.
+fn ports(settings: &Settings) -> Result<[u16; 2]> {
+    let options = &settings.control_plane;
+    let [http, https] = [options.ingress_http_port.unwrap_or(80), options.ingress_https_port.unwrap_or(443)];
+    ensure!(
+        http != https && http != 0 && https != 0,
+        "--ingress-http-port and --ingress-https-port must be two ports from 1 to 65535"
+    );
+    Ok([http, https])
+}
+
+fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
+    let options = &settings.control_plane;
+    let Some(email) = options.acme_email.clone() else {
+        ensure!(
+            options.acme_server.is_none() && options.acme_ca_file.is_none(),
+            "--acme-server and --acme-ca-file need --acme-email"
+        );
+        return Ok(None);
+    };
+    let is_plain = |part: &str| {
+        !part.is_empty() && part.bytes().all(|it| it.is_ascii_graphic() && !b"@,?<>".contains(&it))
+    };
+    if !email.split_once('@').is_some_and(|(user, domain)| is_plain(user) && is_plain(domain)) {
+        bail!("--acme-email {email:?}: give one address, such as admin@example.org");
+    }
+    let server = options.acme_server.clone().unwrap_or_else(|| acme::LETS_ENCRYPT.to_owned());
+    if !server.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
+        bail!("--acme-server {server:?}: give the https:// URL of an ACME directory");
+    }
+    if let Some(file) = &options.acme_ca_file {
+        CertificateDer::from_pem_file(file)
+            .with_context(|| format!("--acme-ca-file: reading a certificate from {}", file.display()))?;
+    }
+    Ok(Some(acme::Config { email, server, ca_file: options.acme_ca_file.clone() }))
+}
+
+fn ingress_config(
+    directory: &Directory,
+    settings: &Settings,
+    gateway: watch::Receiver<Option<IpAddr>>,
+    world: &World,
+) -> Result<controller::Config> {
+    let (options, [http_port, https_port]) = (&settings.control_plane, ports(settings)?);
+    let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE).context("reading the limit on open files")?;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    Ok(controller::Config {
+        mode: match switch(settings, Feature::Ingress) {
+            Some(true) => controller::Mode::Enabled,
+            Some(false) => controller::Mode::Disabled,
+            None => controller::Mode::AwaitingOptIn,
+        },
+        address: settings.advertise_address,
+        bind_address: Ipv4Addr::UNSPECIFIED.into(),
+        http_port,
+        shared_hosts: options.ingress_shared_hosts.clone(),
+        acme: acme_config(settings)?,
+        proxy: data_plane::Config {
+            threads: (cpus - 1).clamp(1, MAX_THREADS),
+            limits: Limits::for_open_files(open_files),
+            https_port,
+            mark: Some(network::policy::INGRESS_MARK),
+            source_address: gateway,
+            access_log: options
+                .ingress_access_log
+                .filter(|is_on| *is_on)
+                .map(|_| access_log(directory))
+                .transpose()?,
+            clock: world.clock.clone(),
+        },
+    })
+}
+
+fn access_log(directory: &Directory) -> Result<AccessLog> {
+    let path = directory.logs().join("ingress.log");
+    let log = RotatingLog::open(&path, crate::logging::MAX_FILE_SIZE)
+        .with_context(|| format!("opening {}", path.display()))?;
+    let log = Mutex::new(log);
+    // A full disk must not fail requests.
+    Ok(Arc::new(move |line| {
+        drop(log.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes()))
+    }))
+}

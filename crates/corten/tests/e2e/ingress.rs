@@ -1,0 +1,278 @@
+//! Tests Ingress, Gateway API and ACME in a real cluster.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tree::json;
+
+use super::cluster::{BackgroundProcess, Cluster, CommandOutput, IMAGE, eventually, free_port, run, step};
+use super::joined_node::{Machine, here};
+
+const WEB: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      terminationGracePeriodSeconds: 2
+      topologySpreadConstraints:
+      - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: web}}}
+      containers:
+      - name: c
+        image: IMAGE
+        command: [sh, -c, 'mkdir /www; echo $NODE > /www/index.html; exec httpd -f -p 8080 -h /www']
+        env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+        readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+"#;
+
+const INGRESS: &str = r#"
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: NAME}
+spec:
+  MORE
+  rules:
+  - host: NAME.example.com
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
+"#;
+
+const ONLY_FROM_INGRESS: &str = r#"
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: web}
+spec:
+  podSelector: {}
+  ingress:
+  - from:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+      podSelector: {matchLabels: {app.kubernetes.io/name: corten-ingress}}
+"#;
+
+/// Gateway API's names, without its schemas.
+const CRD: &str = r#"
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: PLURAL.gateway.networking.k8s.io, annotations: {api-approved.kubernetes.io: "unapproved, a test"}}
+spec:
+  group: gateway.networking.k8s.io
+  scope: SCOPE
+  names: {kind: KIND, plural: PLURAL}
+  versions:
+  - {name: v1, served: true, storage: true, subresources: {status: {}},
+     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+"#;
+
+const GATEWAY: &str = r#"
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: g}
+spec: {gatewayClassName: corten, listeners: [{name: http, port: PORT, protocol: HTTP}]}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: r}
+spec: {parentRefs: [{name: g}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+"#;
+
+const ADDRESS: &str = "{.status.loadBalancer.ingress[*].ip}";
+
+fn ingress(name: &str, more: &str) -> String {
+    INGRESS.replace("NAME", name).replace("MORE", more)
+}
+
+fn get(port: u16, host: &str) -> CommandOutput {
+    let (header, url) = (format!("Host: {host}"), format!("http://127.0.0.1:{port}/"));
+    run(Command::new("curl").args(["-fsS", "--noproxy", "*", "--max-time", "30", "-H", &header, &url]), "")
+}
+
+fn expect_closed(port: u16) {
+    eventually("the port is closed", || TcpStream::connect(("127.0.0.1", port)).err().ok_or("it is open"));
+}
+
+#[test]
+fn ingresses_and_gateways_reach_pods_on_two_nodes() {
+    let (http, other) = (free_port(), free_port());
+    let flags = [
+        "--node-name=first",
+        "--node-ip",
+        &here(82),
+        "--ingress-access-log",
+        &format!("--ingress-http-port={http}"),
+    ];
+    let Some(c) = Cluster::prepare(&flags) else { return };
+    let machine = Machine::new(c.home.join("n"), 82);
+    c.up().ok();
+    machine.join(&c);
+    let both_nodes = |port: u16| {
+        for node in ["first", "second"] {
+            eventually(&format!("the pod on {node} responds"), || get(port, "web.example.com").is(node));
+        }
+    };
+
+    step("other classes' Ingresses open no port, and a taken port is an event");
+    c.apply(&format!("{}---{ONLY_FROM_INGRESS}", WEB.replace("IMAGE", IMAGE)));
+    c.apply(&ingress("foreign", "ingressClassName: nginx"));
+    c.until_event("foreign", "NoIngressClass");
+    let taken = TcpListener::bind(("0.0.0.0", http)).unwrap();
+    c.apply(&ingress("web", ""));
+    c.until_event("web", "PortUnavailable");
+    drop(taken);
+
+    step("an Ingress without a class is served, and policies know the proxy on both nodes");
+    c.until_field("default", "ingress/web", ADDRESS, &here(82));
+    both_nodes(http);
+    get(http, "foreign.example.com").fails().has(&["404"]);
+    assert_eq!(c.field("default", "ingress/foreign", ADDRESS).ok().out, "");
+
+    step("a rolling update loses no request");
+    c.kubectl(&["rollout", "restart", "deployment/web"]).ok();
+    let rollout = c.background(&["rollout", "status", "deployment/web", "--timeout=110s"]);
+    while rollout.ended().is_err() || c.words("default", "pods", "{.items[*].metadata.name}").len() > 2 {
+        get(http, "web.example.com").ok();
+    }
+    assert!(rollout.ended().unwrap().success());
+    let log = std::fs::read_to_string(c.dir.join("logs/ingress.log")).unwrap();
+    assert!(log.contains("Ingress/default/web"), "{log}");
+
+    step("the API server responds while the proxy is at its limit");
+    let gauge = |name: &str| {
+        let metrics = c.kubectl(&["get", "--raw", "/api/v1/nodes/first/proxy/metrics"]).ok().out;
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok()).unwrap()
+    };
+    let (limit, (_, most)) =
+        (gauge("corten_ingress_connection_limit"), getrlimit(Resource::RLIMIT_NOFILE).unwrap());
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+    let idle = Vec::from_iter((0..limit + 10).map(|_| TcpStream::connect(("127.0.0.1", http)).unwrap()));
+    eventually("it is full", || {
+        Some(gauge("corten_ingress_connections")).filter(|open| *open == limit).ok_or("not yet")
+    });
+    assert_eq!(c.admin_curl("/readyz", &[]).0, 200);
+    drop(idle);
+
+    step("a Gateway is served once its CRDs exist");
+    for (kind, plural, scope) in [
+        ("GatewayClass", "gatewayclasses", "Cluster"),
+        ("Gateway", "gateways", "Namespaced"),
+        ("HTTPRoute", "httproutes", "Namespaced"),
+    ] {
+        c.apply(&CRD.replace("KIND", kind).replace("PLURAL", plural).replace("SCOPE", scope));
+    }
+    c.until_field("default", "gatewayclass/corten", "{.status.conditions[0].status}", "True");
+    let gateway = GATEWAY.replace("PORT", &other.to_string());
+    eventually("the CRDs are served", || c.kubectl_with(&["apply", "-f", "-"], &gateway).done());
+    c.kubectl(&["wait", "gateway/g", "--for=condition=Programmed", "--timeout=60s"]).ok();
+    c.until_field("default", "httproute/r", "{.status.parents[0].conditions[*].status}", "True True");
+    eventually("the route is served", || get(other, "any.example.com").done());
+
+    step("an Ingress that moves to another class loses its address, and its port closes");
+    c.kubectl(&["patch", "ingress/web", "-p", r#"{"spec": {"ingressClassName": "nginx"}}"#]).ok();
+    c.until_field("default", "ingress/web", ADDRESS, "");
+    expect_closed(http);
+    c.kubectl(&["delete", "gateway/g"]).ok();
+    expect_closed(other);
+    c.until_field("default", "httproute/r", "{.status.parents}", "[]");
+}
+
+#[test]
+fn an_upgraded_cluster_publishes_nothing_until_it_is_enabled() {
+    let (http, balanced) = (free_port(), free_port());
+    let Some(c) = Cluster::with(&[&format!("--ingress-http-port={http}")]) else { return };
+    c.corten(&["down"], &[]).ok();
+    let file = c.dir.join("cluster.json");
+    let mut settings: tree::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    settings["createdWith"] = json!([]);
+    std::fs::write(&file, settings.to_string()).unwrap();
+    c.up().ok();
+    c.until_field("default", "ingressclasses", "{.items}", "[]");
+    c.apply(&ingress("web", ""));
+    c.kubectl(&["create", "service", "loadbalancer", "balanced", &format!("--tcp={balanced}")]).ok();
+    let expect = |is_published: bool| {
+        let address = c.field("default", "nodes", "{.items[0].status.addresses[0].address}").ok().out;
+        for object in ["ingress/web", "service/balanced"] {
+            c.until_field("default", object, ADDRESS, if is_published { &address } else { "" });
+        }
+    };
+    c.until_event("web", "FeatureOff");
+    c.until_event("balanced", "FeatureOff");
+    expect(false);
+    expect_closed(http);
+
+    for (switch, is_published) in [("--enable", true), ("--disable", false)] {
+        step(switch);
+        c.corten(&["down"], &[]).ok();
+        c.up_with(&[switch, "ingress,load-balancer"]).ok();
+        expect(is_published);
+    }
+}
+
+#[test]
+fn certificates_are_issued_and_renewed_by_acme() {
+    let [http, https, directory, dns] = std::array::from_fn(|_| free_port());
+    let Some(c) = Cluster::prepare(&[]) else { return };
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "CA");
+    let ca = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate =
+        rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &ca).unwrap();
+    let local = |port: u16| format!("127.0.0.1:{port}");
+    // With this validity, in seconds, a renewal is soon due.
+    let config = json!({"pebble": {"listenAddress": local(directory), "certificate": "crt", "privateKey": "key",
+        "httpPort": http, "tlsPort": https, "certificateValidityPeriod": 15}});
+    for (name, text) in [
+        ("ca", ca.pem()),
+        ("crt", certificate.pem()),
+        ("key", key.serialize_pem()),
+        ("config", config.to_string()),
+    ] {
+        std::fs::write(c.home.join(name), text).unwrap();
+    }
+    // It resolves every name to 127.0.0.1.
+    let unused = ["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="];
+    let addresses = ["-dns01", &local(dns), "-management", &local(free_port())];
+    let _dns = BackgroundProcess::start(Command::new("pebble-challtestsrv").args(unused).args(addresses));
+    let mut pebble = Command::new("pebble");
+    pebble.current_dir(&c.home).args(["-config", "config", "-dnsserver", &local(dns)]);
+    let server =
+        BackgroundProcess::start(pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0"));
+    for port in [directory, dns] {
+        eventually("pebble listens", || TcpStream::connect(local(port)));
+    }
+    c.up_with(&[
+        &format!("--ingress-http-port={http}"),
+        &format!("--ingress-https-port={https}"),
+        "--acme-email=admin@example.com",
+        &format!("--acme-server=https://{}/dir", local(directory)),
+        &format!("--acme-ca-file={}", c.home.join("ca").display()),
+    ])
+    .ok();
+
+    c.apply(&ingress("web", "tls: [{hosts: [web.example.com], secretName: web-tls}]"));
+    let served = || {
+        let (resolve, url) =
+            (format!("web.example.com:{https}:127.0.0.1"), format!("https://web.example.com:{https}/"));
+        let output =
+            run(Command::new("curl").args(["-kv", "--noproxy", "*", "--resolve", &resolve, &url]), "");
+        let dates = output.err.lines().find(|line| line.contains("expire date")).map(str::to_owned);
+        dates.filter(|_| output.err.contains("Pebble Intermediate CA")).ok_or(output)
+    };
+    let first = eventually("the certificate is served", served);
+    c.until_event("web", "CertificateIssued");
+    eventually("it is renewed", || served().ok().filter(|now| *now != first).ok_or("it is the first one"));
+
+    step("a failure is an event");
+    drop(server);
+    c.apply(&ingress("bad", "tls: [{hosts: [bad.example.com], secretName: bad-tls}]"));
+    c.until_event("bad", "CertificateFailed");
+}
