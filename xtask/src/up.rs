@@ -12,6 +12,9 @@ use crate::run::{command, output, root, run as execute, step};
 use crate::{packages, sample};
 
 const BINARY: &str = "target/quick/corten";
+/// The host of the sample's Ingress.
+const HOST: &str = "guestbook.localhost";
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/guestbook/ingresses";
 
 pub fn run(args: Vec<String>) -> Result<()> {
     let sample = !args.iter().any(|arg| arg == "--no-sample");
@@ -41,11 +44,11 @@ pub fn run(args: Vec<String>) -> Result<()> {
         step("sample images", || import_images(&data))?;
         let api = Api { data: data.clone() };
         step("sample application", || api.apply_all())?;
-        address = Some(step("sample answers over its Service", || api.answer())?);
+        address = Some(step("sample responds", || api.wait_for_sample())?);
     }
     println!();
-    if let Some(address) = &address {
-        println!("The guestbook answers at http://{address}/ and on node port 30080. Try next:");
+    if let Some(url) = &address {
+        println!("The guestbook is at {url} and on node port 30080. Try next:");
     } else {
         println!("Try next:");
     }
@@ -53,7 +56,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
     println!("  kubectl get pods -A -o wide");
     if sample {
         println!("  kubectl -n guestbook scale deployment web --replicas 4");
-        println!("  curl --noproxy '*' -d entry=hello http://{}/", address.unwrap_or_default());
+        println!("  curl --noproxy '*' -d entry=hello {}", address.unwrap_or_default());
     }
     println!("  {BINARY} status --data-dir {}", data.display());
     println!("  {BINARY} down --data-dir {}           # --purge deletes all data", data.display());
@@ -124,6 +127,7 @@ impl Api {
                 "ConfigMap" => "/api/v1/namespaces/guestbook/configmaps",
                 "Service" => "/api/v1/namespaces/guestbook/services",
                 "Deployment" => "/apis/apps/v1/namespaces/guestbook/deployments",
+                "Ingress" => INGRESSES,
                 other => bail!("{} is a {other}, which the sample does not use", file.display()),
             };
             match self.request("POST", collection, Some(&file))? {
@@ -134,23 +138,36 @@ impl Api {
         Ok(())
     }
 
-    /// Waits until the guestbook responds on its cluster IP, and returns that IP.
-    fn answer(&self) -> Result<String> {
+    /// Waits until the guestbook responds, and returns its URL: that of its Ingress, or of its cluster IP if
+    /// the Ingress is switched off or its port is taken.
+    fn wait_for_sample(&self) -> Result<String> {
         let (_, service) = self.request("GET", "/api/v1/namespaces/guestbook/services/web", None)?;
-        let address =
-            service["spec"]["clusterIP"].as_str().context("the Service web has no cluster IP")?.to_owned();
-        let begin = Instant::now();
-        loop {
-            let problem = match get(&format!("{address}:80")) {
-                Ok(page) if page.contains("answered by web-") => return Ok(address),
-                Ok(page) => page,
-                Err(error) => error.to_string(),
-            };
-            if begin.elapsed() > Duration::from_secs(60) {
-                bail!("http://{address}/ did not respond within 60 s; last error: {problem}");
-            }
-            std::thread::sleep(Duration::from_millis(200));
+        let address = service["spec"]["clusterIP"].as_str().context("the Service web has no cluster IP")?;
+        wait_for_page(&format!("{address}:80"))?;
+        let (_, ingress) = self.request("GET", &format!("{INGRESSES}/web"), None)?;
+        if ingress["status"]["loadBalancer"]["ingress"].is_null() {
+            println!("    its Ingress is not served: see kubectl -n guestbook describe ingress web");
+            return Ok(format!("http://{address}/"));
         }
+        let settings: Value = serde_json::from_slice(&std::fs::read(self.data.join("cluster.json"))?)?;
+        let port = settings["ingressHttpPort"].as_u64().unwrap_or(80);
+        wait_for_page(&format!("127.0.0.1:{port}"))?;
+        Ok(if port == 80 { format!("http://{HOST}/") } else { format!("http://{HOST}:{port}/") })
+    }
+}
+
+fn wait_for_page(address: &str) -> Result<()> {
+    let begin = Instant::now();
+    loop {
+        let problem = match get(address) {
+            Ok(page) if page.contains("answered by web-") => return Ok(()),
+            Ok(page) => page,
+            Err(error) => error.to_string(),
+        };
+        if begin.elapsed() > Duration::from_secs(60) {
+            bail!("http://{address}/ did not respond within 60 s; last error: {problem}");
+        }
+        std::thread::sleep(Duration::from_millis(200));
     }
 }
 
@@ -158,7 +175,7 @@ fn get(address: &str) -> Result<String> {
     let timeout = Some(Duration::from_secs(2));
     let mut stream = TcpStream::connect_timeout(&address.parse()?, Duration::from_secs(2))?;
     stream.set_read_timeout(timeout)?;
-    write!(stream, "GET / HTTP/1.0\r\nHost: web\r\n\r\n")?;
+    write!(stream, "GET / HTTP/1.0\r\nHost: {HOST}\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)
