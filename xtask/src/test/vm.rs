@@ -5,6 +5,7 @@
 
 mod cluster;
 mod guest;
+mod policy;
 mod removal;
 mod service;
 mod shutdown;
@@ -25,6 +26,7 @@ const STEPS: &[Step] = &[
     ("guestbook", "`corten install` starts a service, and the sample answers", service::guestbook),
     ("status", "`status` and `logs` work under the service", service::status_and_logs),
     ("limits", "memory and CPU limits are enforced with the systemd driver", service::limits),
+    ("sctp", "NetworkPolicy filters SCTP", policy::sctp),
     ("restart", "a restart, a crash and a package upgrade restart no container", service::restart),
     ("stop", "`corten stop` keeps containers", service::stop),
     ("reboot", "preStop runs, and systemd neither waits for a container nor kills one", shutdown::reboot),

@@ -56,8 +56,10 @@ fn ensure_nothing_left(guest: &Guest, but_for_data: bool) -> Result<()> {
     let (before, now) = (guest.sh(&format!("cat {BASELINE}"))?, guest.sh(&format!("{FILES}/machine-state"))?);
     let is_data =
         |path: &str| [DATA, "/var/log/pods", "/var/log/containers"].iter().any(|it| path.starts_with(it));
+    // The baseline was taken with the package installed.
+    let is_other = |path: &str| SHARED.contains(&path) || path.starts_with("/var/lib/dpkg/info/");
     let is_kept = |line: &str| {
-        line.strip_prefix("file ").is_some_and(|path| SHARED.contains(&path) || but_for_data && is_data(path))
+        line.strip_prefix("file ").is_some_and(|path| is_other(path) || but_for_data && is_data(path))
     };
     let only_in = |one: &str, other: &str| {
         let other: std::collections::HashSet<&str> = other.lines().collect();
