@@ -41,7 +41,7 @@ impl PasswordFile {
     /// Reads lines of `USER:HASH`. The error has nothing of the text in it.
     pub fn parse(text: &str) -> Result<PasswordFile, String> {
         let mut users = HashMap::new();
-        for (index, line) in text.lines().map(str::trim).enumerate() {
+        for (index, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -128,7 +128,7 @@ mod tests {
         let bcrypt = bcrypt::hash_with_salt("open sesame", 4, [7; 16]).unwrap();
         // The first two are from `openssl passwd -apr1` and `openssl sha1`.
         let text = format!(
-            "# users\nmd5:$apr1$r31abcde$d8RsIe2Ue0JdIKEmsSwqv/\nsha:{{SHA}}W8r/fyL/UzygmbNAjq2HbA67qac=\nbcrypt:{}\n",
+            "\u{feff}# users\r\nmd5:$apr1$r31abcde$d8RsIe2Ue0JdIKEmsSwqv/\nsha:{{SHA}}W8r/fyL/UzygmbNAjq2HbA67qac=\nbcrypt:{}\n",
             bcrypt.format_for_version(bcrypt::Version::TwoY)
         );
         let file = PasswordFile::parse(&text).unwrap();
