@@ -5,6 +5,7 @@ mod cluster;
 pub mod etcd;
 mod server;
 pub mod testbed;
+mod traffic;
 
 use std::time::{Duration, Instant};
 
@@ -50,13 +51,14 @@ pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named benchmarks, or all; after `etcd`, those of [`etcd`]. `--no-build` uses the programs in
+/// Runs the named benchmarks, or all; after `etcd` or `traffic`, that module's.
+/// `--no-build` uses the programs in
 /// `target/release` as they are, and `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
-    if let [first, rest @ ..] = words
-        && first == "etcd"
-    {
-        return etcd::run(rest);
+    match words {
+        [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
+        [first, rest @ ..] if first == "traffic" => return traffic::run(rest),
+        _ => {}
     }
     let (flags, names): (Vec<_>, Vec<_>) = words.iter().partition(|word| word.starts_with("--"));
     if let Some(flag) = flags.iter().find(|flag| !["--no-build", "--dist"].contains(&flag.as_str())) {

@@ -54,6 +54,13 @@ pub const TESTS: &[Package] = &[
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
 
+/// For `cargo xtask bench traffic`.
+pub const TRAFFIC: &[Package] = &[
+    package("nginx-light", &["nginx"], "the backend, and a proxy to compare with"),
+    package("nghttp2-client", &["h2load"], "sends the requests"),
+    package("iperf3", &["iperf3"], "measures throughput between pods"),
+];
+
 /// What `cargo xtask package` runs.
 pub const PACKAGING: &[Package] = &[
     package("dpkg", &["dpkg-deb"], "builds the .deb"),

@@ -56,10 +56,17 @@ impl Testbed {
     /// # Returns
     /// The seconds from the command's start until it says that the node is Ready.
     pub fn up(&self) -> Result<f64> {
+        self.up_with(&[])
+    }
+
+    pub fn up_with(&self, flags: &[&str]) -> Result<f64> {
         let (data, port) = (self.data_dir(), self.port.to_string());
         let begin = Instant::now();
-        let said =
-            output(self.corten(&["up", "--data-dir", &data, "--secure-port", &port, "--detach"]).args(PODS))?;
+        let said = output(
+            self.corten(&["up", "--data-dir", &data, "--secure-port", &port, "--detach"])
+                .args(PODS)
+                .args(flags),
+        )?;
         let taken = begin.elapsed().as_secs_f64();
         print!("{said}");
         Ok(taken)
