@@ -195,6 +195,10 @@ fn an_upgraded_cluster_publishes_nothing_until_it_is_enabled() {
     c.up().ok();
     c.until_field("default", "ingressclasses", "{.items}", "[]");
     c.apply(&ingress("web", ""));
+    // Another controller serves this one, which has no class either. Its name makes it the first to be decided.
+    c.apply(&ingress("theirs", ""));
+    let status = r#"{"status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}}"#;
+    c.kubectl(&["patch", "ingress/theirs", "--subresource=status", "--type=merge", "-p", status]).ok();
     c.kubectl(&["create", "service", "loadbalancer", "balanced", &format!("--tcp={balanced}")]).ok();
     let expect = |is_published: bool| {
         let address = c.field("default", "nodes", "{.items[0].status.addresses[0].address}").ok().out;
@@ -212,6 +216,10 @@ fn an_upgraded_cluster_publishes_nothing_until_it_is_enabled() {
         c.corten(&["down"], &[]).ok();
         c.up_with(&[switch, "ingress,load-balancer"]).ok();
         expect(is_published);
+        assert_eq!(c.field("default", "ingress/theirs", ADDRESS).ok().out, "198.51.100.1");
+        if is_published {
+            get(http, "theirs.example.com").fails().has(&["404"]);
+        }
     }
 }
 
