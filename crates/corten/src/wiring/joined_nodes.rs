@@ -62,23 +62,25 @@ async fn grant(client: &Client) -> Result<()> {
         ensure::<ClusterRoleBinding>(client, binding).await?;
     }
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"], "verbs": read});
-    grant_in_kube_system(client, DNS_READERS, rule).await?;
+    grant_to_nodes(client, "kube-system", DNS_READERS, rule).await?;
     let rule =
         json!({"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["list", "watch"]});
-    grant_in_kube_system(client, LEASE_READERS, rule).await
+    grant_to_nodes(client, "kube-system", LEASE_READERS, rule).await
 }
 
-/// Uses the dynamic client, since the typed one lacks Role and RoleBinding.
-async fn grant_in_kube_system(client: &Client, name: &str, rule: Value) -> Result<()> {
+/// Applies a role with one rule, and binds it to all nodes. With an empty `namespace` it is a ClusterRole.
+pub async fn grant_to_nodes(client: &Client, namespace: &str, name: &str, rule: Value) -> Result<()> {
     let (group, version) = ("rbac.authorization.k8s.io", "rbac.authorization.k8s.io/v1");
-    let role = json!({"apiVersion": version, "kind": "Role", "metadata": {"name": name}, "rules": [rule]});
-    let binding = json!({"apiVersion": version, "kind": "RoleBinding", "metadata": {"name": name},
-        "roleRef": {"apiGroup": group, "kind": "Role", "name": name},
+    let kind = if namespace.is_empty() { "ClusterRole" } else { "Role" };
+    let role = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "rules": [rule]});
+    let binding = json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": {"name": name},
+        "roleRef": {"apiGroup": group, "kind": kind, "name": name},
         "subjects": [{"apiGroup": group, "kind": "Group", "name": "system:nodes"}]});
-    for (resource, object) in [("roles", role), ("rolebindings", binding)] {
+    for (suffix, object) in [("s", role), ("bindings", binding)] {
+        let resource = kind.to_lowercase() + suffix;
         let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
-        let objects = client.dynamic(&Gvr::new(group, "v1", resource));
-        let applied = objects.patch("kube-system", name, &patch, "").await;
+        let applied =
+            client.dynamic(&Gvr::new(group, "v1", &resource)).patch(namespace, name, &patch, "").await;
         applied.with_context(|| format!("applying {resource}/{name}"))?;
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
-use client::{Backoff, Client, Gvr, Patch};
+use client::{Backoff, Client, Gvr};
 use kubelet::{Kubelet, NetworkGate};
 use network::status::{Failure, Part};
 use network::{cni, policy};
@@ -119,21 +119,8 @@ impl Grants {
     }
 
     async fn grant(&self, name: &str, group: &str, resources: Value) -> Result<()> {
-        let version = "rbac.authorization.k8s.io/v1";
-        let role = json!({"apiVersion": version, "kind": "ClusterRole", "metadata": {"name": name},
-            "rules": [{"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]}]});
-        let binding = json!({"apiVersion": version, "kind": "ClusterRoleBinding", "metadata": {"name": name},
-            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name},
-            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": "system:nodes"}]});
-        for (resource, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
-            let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
-            let objects = self.admin.dynamic(&Gvr::new(RBAC, "v1", resource));
-            objects
-                .patch("", name, &patch, "")
-                .await
-                .with_context(|| format!("applying {resource}/{name}"))?;
-        }
-        Ok(())
+        let rule = json!({"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]});
+        super::joined_nodes::grant_to_nodes(&self.admin, "", name, rule).await
     }
 
     async fn revoke(&self, name: &str) -> Result<()> {
