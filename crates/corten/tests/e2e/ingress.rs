@@ -266,6 +266,14 @@ fn certificates_are_issued_and_renewed_by_acme() {
     ])
     .ok();
 
+    step("an Ingress without a tls section hears that the HTTPS port, which it needs, is taken");
+    let taken = TcpListener::bind(("0.0.0.0", https)).unwrap();
+    c.apply(&ingress("passed", ""));
+    c.kubectl(&["annotate", "ingress/passed", "nginx.ingress.kubernetes.io/ssl-passthrough=true"]).ok();
+    c.until_event("passed", "PortUnavailable");
+    drop(taken);
+
+    step("a certificate is issued and renewed");
     c.apply(&ingress("web", "tls: [{hosts: [web.example.com], secretName: web-tls}]"));
     let served = || {
         let (resolve, url) =

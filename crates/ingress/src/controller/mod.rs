@@ -267,8 +267,8 @@ impl Controller {
         let (mut warnings, failures) = (self.planner.warnings(key), self.ports.failures());
         let http_failure = failures.get(&self.config.http_port);
         if is_served {
-            let has_tls = ingress.spec.tls.as_ref().is_some_and(|entries| !entries.is_empty());
-            let https_failure = failures.get(&self.config.proxy.https_port).filter(|_| has_tls);
+            let https_failure =
+                failures.get(&self.config.proxy.https_port).filter(|_| self.planner.uses_https(key));
             warnings.extend(
                 http_failure.into_iter().chain(https_failure).map(|it| Warning::new("PortUnavailable", it)),
             );

@@ -193,6 +193,10 @@ impl Planner {
         self.ingresses.get(key).into_iter().flat_map(|(_, translation)| translation.hosts.keys())
     }
 
+    pub fn uses_https(&self, key: &Key) -> bool {
+        self.ingresses.get(key).is_some_and(|(_, translation)| translation.needs_tls)
+    }
+
     pub fn needs_http(&self) -> bool {
         !self.ingresses.is_empty()
     }
