@@ -70,10 +70,13 @@ enum Command {
     /// Write the man pages
     #[command(hide = true)]
     Man(commands::reference::ManFlags),
-    /// Install and start a service that runs `up` at boot; `install join FILE` does so for a node
+    /// Install and start a service that runs `up` at boot; `install join …` does so for a node
     Install(commands::install::Flags),
     /// Stop the pods and remove the service; data stays unless --purge is given
     Uninstall(commands::install::UninstallFlags),
+    /// Create, list and delete the tokens with which other machines join
+    #[command(subcommand)]
+    Token(commands::token::Command),
     /// Print an invitation file, with which another machine joins the cluster
     Invite(commands::invite::Flags),
     #[command(about = commands::join::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
@@ -153,6 +156,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Man(flags) => commands::reference::man(flags, Cli::command()),
         Command::Install(flags) => commands::install::install(flags),
         Command::Uninstall(flags) => commands::install::uninstall(flags),
+        Command::Token(command) => commands::token::run(command),
         Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(*flags),
         Command::Status(flags) => commands::status::run(flags),

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::world::World;
 
 /// The signer of kubelet serving certificates.
-pub const SERVING: &str = "kubernetes.io/kubelet-serving";
+const SERVING: &str = "kubernetes.io/kubelet-serving";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// How long to wait for a CSR to be approved and signed before creating another, as upstream.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -191,12 +191,22 @@ impl NodeCertificate {
     /// Creates one CSR, waits for its certificate and stores that.
     pub async fn renew(&self, client: &Client, shutdown: &CancellationToken) -> Result<()> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
+        self.keep(&self.request(client, &key, shutdown).await?)
+    }
+
+    /// Creates one CSR for this key, and waits for its certificate.
+    pub async fn request(
+        &self,
+        client: &Client,
+        key: &KeyPair,
+        shutdown: &CancellationToken,
+    ) -> Result<CertKeyPair> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", self.node));
         params.subject_alt_names = self.purpose.names().context("adding the node's name to the CSR")?;
-        let request = params.serialize_request(&key).and_then(|request| request.pem());
+        let request = params.serialize_request(key).and_then(|request| request.pem());
         let request = CertificateSigningRequest {
             metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), ..ObjectMeta::default() },
             spec: CertificateSigningRequestSpec {
@@ -219,7 +229,7 @@ impl NodeCertificate {
         if parse_certificate(&certificate).is_none() {
             bail!("certificate request {name} holds an invalid certificate");
         }
-        self.keep(&CertKeyPair { certificate, key: key.serialize_pem() })
+        Ok(CertKeyPair { certificate, key: key.serialize_pem() })
     }
 
     /// Waits until the CSR is signed or denied.

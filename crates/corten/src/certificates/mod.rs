@@ -12,6 +12,7 @@
 
 pub mod ca_refresh;
 pub mod csr;
+pub mod discovery;
 pub mod rotate;
 
 use std::path::Path;

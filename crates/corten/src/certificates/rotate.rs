@@ -56,6 +56,15 @@ pub struct Bundle {
     pub service_account_public_key: String,
 }
 
+impl Bundle {
+    /// The API server also sends the CA certificate, for machines that join; see [`super::discovery`].
+    fn api_server_chain(&self) -> CertKeyPair {
+        let certificate =
+            format!("{}\n{}", self.api_server.certificate.trim_end(), self.authority.certificate);
+        CertKeyPair { certificate, key: self.api_server.key.clone() }
+    }
+}
+
 /// Loads all certificates, and issues those that are missing or due.
 pub fn ensure(store: &Store, wanted: &CertificateSpec, now: Timestamp) -> Result<Bundle> {
     let authority = store.authority("ca", "kubernetes", now)?;
@@ -106,14 +115,14 @@ pub struct Identities {
 impl Identities {
     pub fn new(bundle: &Bundle) -> Result<Identities> {
         Ok(Identities {
-            api_server: Identity::new(&bundle.api_server)?,
+            api_server: Identity::new(&bundle.api_server_chain())?,
             api_server_kubelet_client: Identity::new(&bundle.api_server_kubelet_client)?,
             front_proxy_client: Identity::new(&bundle.front_proxy_client)?,
         })
     }
 
     fn set(&self, bundle: &Bundle) -> Result<()> {
-        self.api_server.set(&bundle.api_server)?;
+        self.api_server.set(&bundle.api_server_chain())?;
         self.front_proxy_client.set(&bundle.front_proxy_client)?;
         self.api_server_kubelet_client.set(&bundle.api_server_kubelet_client)
     }

@@ -10,13 +10,15 @@ const MAY_PREEXIST: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// All other entries. A `.new` file is left by a crash during a write.
-const CREATED_BY_CLUSTER: [&str; 20] = [
+const CREATED_BY_CLUSTER: [&str; 22] = [
     "admin.conf",
     "admin.conf.new",
     "cluster.json",
     "cluster.json.new",
     "cni",
     "containerd",
+    "corten.node-key",
+    "corten.node-key.new",
     "corten.pid",
     "corten.reserve",
     "corten.state",
@@ -35,8 +37,9 @@ const CREATED_BY_CLUSTER: [&str; 20] = [
 
 const LOCK: &str = "corten.lock";
 
-/// Names unique to Corten that are created before the pid file: `corten join` writes the settings first.
-const CREATED_FIRST: [&str; 2] = [LOCK, "cluster.json.new"];
+/// Names unique to Corten that are created before the pid file: `corten join` writes its key and the settings
+/// first.
+const CREATED_FIRST: [&str; 4] = [LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new"];
 
 /// Exists in a newly created file system.
 const LOST_AND_FOUND: &str = "lost+found";

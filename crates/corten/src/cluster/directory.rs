@@ -248,16 +248,27 @@ impl Directory {
         write_file(&directory.join(&told.name), &serde_json::to_vec_pretty(told)?, 0o644)
     }
 
-    /// The invitation of the named node, if there is one.
-    pub fn invited(&self, node: &str) -> Option<InvitedNode> {
-        // The name is untrusted input, and becomes a path.
-        if !apimachinery::names::is_dns1123_subdomain(node).is_empty() {
-            return None;
-        }
-        serde_json::from_slice(&std::fs::read(self.invited_nodes().join(node)).ok()?).ok()
+    /// The invitations, each with its time in Unix seconds.
+    pub fn invitations(&self) -> Vec<(InvitedNode, i64)> {
+        let read = |entry: std::fs::DirEntry| {
+            let node = serde_json::from_slice(&std::fs::read(entry.path()).ok()?).ok()?;
+            Some((node, entry.metadata().ok()?.mtime()))
+        };
+        self.invited_nodes().read_dir().into_iter().flatten().flatten().filter_map(read).collect()
     }
 
-    /// Whether any node has been invited.
+    /// Keeps the node IP from following the machine, as an invitation does: a node has joined with a token.
+    pub fn pin_address(&self) -> Result<()> {
+        if self.has_invited() {
+            return Ok(());
+        }
+        let directory = self.invited_nodes();
+        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        // No node can have this name.
+        write_file(&directory.join("_joined"), b"", 0o644)
+    }
+
+    /// Whether any node has been invited, or has joined with a token.
     pub fn has_invited(&self) -> bool {
         self.invited_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
     }
@@ -319,6 +330,10 @@ impl Directory {
     pub fn state(&self) -> PathBuf {
         self.root.join("corten.state")
     }
+    /// The API servers that a joined node knows.
+    pub fn known_servers(&self) -> PathBuf {
+        self.state().join("api-servers.json")
+    }
     pub fn logs(&self) -> PathBuf {
         self.root.join("logs")
     }
@@ -336,7 +351,11 @@ impl Directory {
         self.pki().join("ca.crt")
     }
 
-    /// A joined node's invitation, as `corten invite` wrote it.
+    /// The key to which the cluster ties the name of a node that has joined with a token.
+    pub fn node_key(&self) -> PathBuf {
+        self.root.join("corten.node-key")
+    }
+    /// A joined node's invitation, as `corten invite` or a join with a token wrote it.
     pub fn node_conf(&self) -> PathBuf {
         self.root.join("node.conf")
     }

@@ -10,7 +10,6 @@ use pki::issue::CertKeyPair;
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
-use super::directory::Settings;
 use super::ranges::Ranges;
 
 /// The kubeconfig's context. Every part of the node authenticates as the kubelet.
@@ -30,14 +29,14 @@ pub struct InvitedNode {
 
 impl InvitedNode {
     /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
-    /// invited address.
+    /// address at which the node has joined.
     pub fn outdated(&self, now: IpAddr) -> Option<String> {
         let InvitedNode { name, address, .. } = self;
         (*address != now).then(|| {
             format!(
-                "node {name} was invited at {address} and is at {now}, for which it gets no certificate, so logs and \
-                 exec fail: run corten invite {name} {now} > node.conf on the control plane's machine, then stop this \
-                 node and run corten join node.conf here"
+                "node {name} joined at {address} and is at {now}, for which it gets no certificate, so logs and exec \
+                 fail: stop this node, and join it again with a token and --node-ip {now}, or, if it was invited, with \
+                 the file from corten invite {name} {now} > node.conf"
             )
         })
     }
@@ -52,15 +51,14 @@ pub struct Invitation {
     pub kubelet: CertKeyPair,
 }
 
-/// Renders the file. `kubelet` is both a client and a serving certificate.
-pub fn render(settings: &Settings, told: &InvitedNode, authority: &str, kubelet: &CertKeyPair) -> String {
-    let server = std::net::SocketAddr::new(settings.advertise_address, settings.secure_port);
+/// Renders the file. `server` is a URL.
+pub fn render(server: &str, told: &InvitedNode, authority: &str, kubelet: &CertKeyPair) -> String {
     let (certificate, key) = (STANDARD.encode(&kubelet.certificate), STANDARD.encode(&kubelet.key));
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": "corten", "cluster": {
-            "server": format!("https://{server}"),
+            "server": server,
             "certificate-authority-data": STANDARD.encode(authority),
             "extensions": [{"name": EXTENSION, "extension": told}],
         }}],
@@ -108,12 +106,8 @@ mod tests {
             ranges,
             cluster_domain: "c.local".into(),
         };
-        let settings = tree::from_value(json!({
-            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250,
-            "advertiseAddress": "192.0.2.1", "ranges": ranges, "id": "0",
-        }));
         let pair = CertKeyPair { certificate: "kubelet-crt".into(), key: "kubelet-key".into() };
-        let text = render(&settings.unwrap(), &told, "ca", &pair);
+        let text = render("https://192.0.2.1:6443", &told, "ca", &pair);
         let read = read(&text).unwrap();
         assert_eq!((read.server.as_str(), read.authority.as_str()), ("https://192.0.2.1:6443", "ca"));
         assert_eq!((read.told, read.kubelet.key.as_str()), (told, "kubelet-key"));

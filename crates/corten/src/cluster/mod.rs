@@ -6,6 +6,7 @@ pub mod config_file;
 pub mod contents;
 pub mod directory;
 pub mod invitation;
+pub mod known_servers;
 pub mod kubeconfig;
 pub mod options;
 pub mod pid_file;
@@ -16,5 +17,6 @@ pub mod reserve;
 pub mod routing;
 pub mod run_record;
 pub mod saved_settings;
+pub mod token;
 
 pub use directory::Directory;

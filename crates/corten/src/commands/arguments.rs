@@ -16,6 +16,9 @@ use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
 /// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
 
+/// The flags that only `join` has. They are used once: they are no keys, and no service gets them.
+pub const JOIN_ONLY: [&str; 2] = ["token", "token-file"];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Flag,
@@ -48,6 +51,7 @@ impl Sources {
     pub fn command_line(&self) -> Vec<String> {
         let typed = self.settings.iter().filter(|(key, _)| !self.is_from_file(key));
         let typed = typed.filter(|(key, _)| !["detach", "reset"].contains(&key.as_str()));
+        let typed = typed.filter(|(key, _)| !JOIN_ONLY.contains(&key.as_str()));
         typed
             .flat_map(|(key, setting)| setting.values.iter().map(move |value| format!("--{key}={value}")))
             .collect()
@@ -152,7 +156,7 @@ fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String
 /// Returns the flag's canonical name and the entry's values, validated by the flag's parser.
 fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<String>)> {
     let written = entry.key.as_str();
-    if NOT_KEYS.contains(&written) {
+    if NOT_KEYS.contains(&written) || (JOIN_ONLY.contains(&written) && find(command, written).is_some()) {
         bail!("--{written} can only be given on the command line");
     }
     let flag = find(command, written).ok_or_else(|| unknown_key(command, written))?;
@@ -195,9 +199,7 @@ fn as_words(command: &Command, key: &str, values: &[String]) -> Vec<String> {
 
 fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
     if find(&command::<up::Flags>("up"), key).is_some() {
-        return anyhow!(
-            "{key} is not a setting of corten join: the control plane or the invitation decides it"
-        );
+        return anyhow!("{key} is not a setting of corten join: the control plane decides it");
     }
     anyhow!("unknown key {key:?}; the nearest known key is {}", nearest(own, key))
 }
@@ -281,7 +283,7 @@ mod tests {
         let up = command::<up::Flags>("up");
         let join = command::<super::super::join::Flags>("join");
         for key in join.get_arguments().filter_map(Arg::get_long) {
-            assert!(find(&up, key).is_some(), "{key}");
+            assert!(find(&up, key).is_some() != JOIN_ONLY.contains(&key), "{key}");
         }
         assert!(unknown_key(&join, "tls-san").to_string().contains("not a setting of corten join"));
     }

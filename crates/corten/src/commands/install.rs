@@ -13,7 +13,7 @@ use crate::service::{Manager, Service, files};
 
 #[derive(Args)]
 pub struct Flags {
-    /// The flags of `corten up`, or `join` followed by the invitation file and its flags
+    /// The flags of `corten up`, or `join` followed by the arguments of `corten join`
     #[arg(value_name = "FLAGS", allow_hyphen_values = true, trailing_var_arg = true)]
     words: Vec<OsString>,
 }

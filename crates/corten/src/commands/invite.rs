@@ -1,6 +1,6 @@
 //! `corten invite`: the file with which another machine joins.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
@@ -55,6 +55,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         cluster_domain: settings.cluster_domain.clone(),
     };
     directory.invite(&told)?;
-    print!("{}", invitation::render(&settings, &told, &authority.pair.certificate, &kubelet));
+    let server = format!("https://{}", SocketAddr::new(settings.advertise_address, settings.secure_port));
+    print!("{}", invitation::render(&server, &told, &authority.pair.certificate, &kubelet));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,35 +1,58 @@
-//! `corten join`: saves this machine's invitation, and starts it as `corten up` does from then on.
+//! `corten join`: gets this machine's credentials, for a token or from an invitation file, saves them, and
+//! starts the machine as `corten up` does from then on.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use pki::file::write_file;
+use pki::issue::CertKeyPair;
+use pki::plan::parse_certificate;
 use pki::store::signed_by;
 
 use super::arguments::{self, Sources};
 use super::up_flags::{RuntimeFlags, SETTINGS_HELP, StartFlags};
-use super::{DataDirFlag, settings, up};
+use super::{DataDirFlag, enrollment, require_root, settings, up};
+use crate::certificates::discovery;
 use crate::cluster::directory::Settings;
+use crate::cluster::invitation::{self, Invitation, InvitedNode};
 use crate::cluster::options::NodeOptions;
-use crate::cluster::{Directory, invitation, pid_file};
+use crate::cluster::token::{self, JoinToken};
+use crate::cluster::{Directory, address, pid_file};
+use crate::environment::is_detached;
 use crate::flags::eviction::EvictionFlags;
+use crate::wiring::node::own_certificates;
+use crate::world::World;
 
-pub const ABOUT: &str = "Join this machine to a cluster as a node, with an invitation file";
+pub const ABOUT: &str = "Join this machine to a cluster, with a token or an invitation file";
 
 #[derive(Args, Default)]
 pub struct Flags {
     #[command(flatten)]
     which: DataDirFlag,
-    /// The invitation file that `corten invite` wrote
-    invitation: PathBuf,
+    /// The URL of a server, or the invitation file that `corten invite` wrote
+    #[arg(value_name = "URL|FILE")]
+    target: PathBuf,
+    /// The token that `corten token create` printed
+    #[arg(long, value_name = "TOKEN")]
+    token: Option<String>,
+    /// Read the token from this file, which keeps it out of the process list
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
     /// Return once the node is Ready, and leave it running
     #[arg(long)]
     detach: bool,
     #[command(flatten)]
     start: StartFlags,
+    /// The node's name [default: the host name]
+    #[arg(long, value_name = "NAME", help_heading = "Node")]
+    node_name: Option<String>,
+    /// The node IP [default: the address from which this machine reaches the server]
+    #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
+    node_ip: Option<IpAddr>,
     #[command(flatten, next_help_heading = "Node")]
     node: NodeOptions,
     #[command(flatten)]
@@ -47,12 +70,34 @@ impl Flags {
         let (flags, sources) = arguments::parse(command, words)?;
         Ok(Flags { sources, ..flags })
     }
-}
 
-/// The path to read the invitation from. A pipe can be read only once, so the process that `--detach` starts
-/// reads the saved copy.
-fn source(given: PathBuf, directory: &Directory, detached: bool) -> PathBuf {
-    if detached { directory.node_conf() } else { given }
+    /// The token, if one is given. clap does not parse it, since its errors quote the value.
+    fn token(&self) -> Result<Option<JoinToken>> {
+        let from_file = self.token_file.as_deref().map(crate::text::read).transpose()?;
+        from_file.as_ref().or(self.token.as_ref()).map(|text| text.parse()).transpose()
+    }
+
+    /// The flags that start this node.
+    fn for_node(self, server: &str, node: &InvitedNode) -> up::Flags {
+        up::Flags {
+            node_name: Some(node.name.clone()),
+            node_ip: Some(node.address),
+            cluster_cidr: Some(node.ranges.pods),
+            service_cluster_ip_range: Some(node.ranges.services),
+            cluster_domain: Some(node.cluster_domain.clone()),
+            // Nothing listens there: the API server is elsewhere.
+            secure_port: Some(0),
+            which: self.which,
+            detach: self.detach,
+            start: self.start,
+            node: self.node,
+            runtime: self.runtime,
+            eviction: self.eviction,
+            sources: self.sources,
+            server: Some(server.to_owned()),
+            ..up::Flags::default()
+        }
+    }
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
@@ -69,56 +114,145 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 pub struct Membership {
     invitation: String,
     authority: String,
+    /// `None` if the node has one, or the invitation's certificate is one.
+    serving_certificate: Option<CertKeyPair>,
     kept: Option<Settings>,
     settings: Settings,
 }
 
-/// Checks the invitation and the flags, and writes nothing: a refused invitation must not replace the node's
-/// own.
+/// Checks the flags and gets the credentials. Writes nothing but a new node's key: a refused join must not
+/// replace the node's own files.
 pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let directory = flags.which.directory()?;
-    let file = source(flags.invitation, &directory, crate::environment::is_detached());
-    let text = crate::text::read(&file)?;
-    let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
     let kept = directory.settings()?;
     if kept.as_ref().is_some_and(|kept| kept.server.is_none()) {
         bail!("{} holds a cluster of its own; give another --data-dir", directory.root.display());
     }
-    // Clusters are compared by CA key, since addresses change and the CA certificate is renewed.
+    // The process that `--detach` starts has no token, and a pipe can be read only once.
+    if is_detached() {
+        return with_invitation(flags, &directory, kept, &directory.node_conf());
+    }
+    let target = flags.target.clone();
+    match flags.token()? {
+        Some(token) => with_token(flags, &directory, kept, &token),
+        None if target.to_string_lossy().contains("://") => {
+            bail!("a URL needs --token; corten token create on the server prints the whole command")
+        }
+        None => with_invitation(flags, &directory, kept, &target),
+    }
+}
+
+fn with_invitation(
+    flags: Flags,
+    directory: &Directory,
+    kept: Option<Settings>,
+    file: &Path,
+) -> Result<(up::Flags, Membership)> {
+    let text = crate::text::read(file)?;
+    let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
+    let is_signer = |ca: &str| signed_by(&invited.kubelet.certificate, ca);
+    refuse_another_cluster(directory, kept.as_ref(), "invitation", is_signer)?;
+    let Invitation { server, told, authority, .. } = invited;
+    if !is_for(&flags, &told) {
+        let InvitedNode { name, address, .. } = told;
+        bail!(
+            "the invitation is for node {name} at {address}: omit --node-name and --node-ip, or get another"
+        );
+    }
+    let flags = flags.for_node(&server, &told);
+    let settings = settings::resolve(directory, kept.as_ref(), &flags)?;
+    Ok((flags, Membership { invitation: text, authority, serving_certificate: None, kept, settings }))
+}
+
+fn with_token(
+    flags: Flags,
+    directory: &Directory,
+    kept: Option<Settings>,
+    token: &JoinToken,
+) -> Result<(up::Flags, Membership)> {
+    let url = discovery::server_url(&flags.target.to_string_lossy())?;
+    require_root("corten join")?;
+    let has_hash = |ca: &str| {
+        let all = pki::identity::certificates(ca).unwrap_or_default();
+        all.iter().any(|der| token::ca_hash(der).as_ref() == Some(&token.ca_hash))
+    };
+    refuse_another_cluster(directory, kept.as_ref(), "token", has_hash)?;
+    // The same command starts the node again, also after the token has expired, or while the server is down.
+    let saved = kept.as_ref().and_then(|kept| valid_membership(directory, kept));
+    if saved.is_some_and(|saved| saved.server == url && is_for(&flags, &saved.told)) {
+        eprintln!("this machine has joined the cluster before; the token is not needed");
+        return with_invitation(flags, directory, kept, &directory.node_conf());
+    }
+
+    let server = enrollment::block_on(discovery::verify_server(&url, &token.ca_hash))?;
+    let shared = enrollment::block_on(enrollment::node_settings(&server, token))?;
+    let name = flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str()));
+    let kept_address =
+        kept.as_ref().filter(|kept| !address::is_missing(kept)).map(|kept| kept.advertise_address);
+    // The server may be behind a tunnel or proxy on this machine.
+    let local_address = Some(server.local_address).filter(|address| !address.is_loopback());
+    let node = InvitedNode {
+        name: settings::node_name(name)?,
+        address: flags
+            .node_ip
+            .or(kept_address)
+            .or(local_address)
+            .unwrap_or_else(|| address::first(shared.ranges)),
+        ranges: shared.ranges,
+        cluster_domain: shared.cluster_domain,
+    };
+    let flags = flags.for_node(&url, &node);
+    let settings = settings::resolve(directory, kept.as_ref(), &flags)?;
+    // Before the cluster gives the name away.
+    up::check_machine(&settings)?;
+    let [client, serving] = enrollment::block_on(enrollment::certificates(&server, token, directory, &node))?;
+    let invitation = invitation::render(&url, &node, &server.ca, &client);
+    Ok((
+        flags,
+        Membership { invitation, authority: server.ca, serving_certificate: Some(serving), kept, settings },
+    ))
+}
+
+/// Whether `--node-name` and `--node-ip` agree with this node.
+fn is_for(flags: &Flags, node: &InvitedNode) -> bool {
+    flags.node_name.as_ref().is_none_or(|name| *name == node.name)
+        && flags.node_ip.is_none_or(|address| address == node.address)
+}
+
+/// What an earlier join has saved, if the node's address and certificates are still good.
+fn valid_membership(directory: &Directory, kept: &Settings) -> Option<Invitation> {
+    let world = World::real();
+    let saved = invitation::read(&std::fs::read_to_string(directory.node_conf()).ok()?).ok()?;
+    let is_valid = |file: PathBuf| {
+        let certificate = std::fs::read_to_string(file).ok().and_then(|pem| parse_certificate(&pem));
+        certificate.is_some_and(|certificate| world.clock.now().as_second() < certificate.not_after)
+    };
+    let files = own_certificates(directory, kept, &world).map(|certificate| certificate.current());
+    let is_in_place = saved.told.address == kept.advertise_address && !address::is_missing(kept);
+    (is_in_place && directory.authority().exists() && files.into_iter().all(is_valid)).then_some(saved)
+}
+
+/// Clusters are compared by CA key, since addresses change and the CA certificate is renewed.
+fn refuse_another_cluster(
+    directory: &Directory,
+    kept: Option<&Settings>,
+    credential: &str,
+    is_its_ca: impl Fn(&str) -> bool,
+) -> Result<()> {
     let authority = directory.authority();
-    if let Some(server) = kept.as_ref().and_then(|kept| kept.server.as_ref())
+    if let Some(server) = kept.and_then(|kept| kept.server.as_ref())
         && authority.exists()
-        && !signed_by(&invited.kubelet.certificate, &crate::text::read(&authority)?)
+        && !is_its_ca(&crate::text::read(&authority)?)
     {
         bail!(
-            "{} is a node of the cluster at {server}, and the invitation is another cluster's: corten \
+            "{} is a node of the cluster at {server}, and the {credential} is another cluster's: corten \
              down --purge leaves the old one and deletes this node's volumes; if it is the same \
              cluster with a new CA, remove {}; nothing was changed",
             directory.root.display(),
             authority.display()
         );
     }
-    let told = invited.told;
-    let flags = up::Flags {
-        node_name: Some(told.name),
-        node_ip: Some(told.address),
-        cluster_cidr: Some(told.ranges.pods),
-        service_cluster_ip_range: Some(told.ranges.services),
-        cluster_domain: Some(told.cluster_domain),
-        // Nothing listens there: the API server is elsewhere.
-        secure_port: Some(0),
-        which: flags.which,
-        detach: flags.detach,
-        start: flags.start,
-        node: flags.node,
-        runtime: flags.runtime,
-        eviction: flags.eviction,
-        sources: flags.sources,
-        server: Some(invited.server),
-        ..up::Flags::default()
-    };
-    let settings = settings::resolve(&directory, kept.as_ref(), &flags)?;
-    Ok((flags, Membership { invitation: text, authority: invited.authority, kept, settings }))
+    Ok(())
 }
 
 impl Membership {
@@ -127,6 +261,8 @@ impl Membership {
         directory.create()?;
         settings::save_if_changed(directory, self.kept.as_ref(), &self.settings)?;
         std::fs::create_dir_all(directory.pki()).context("creating the certificate directory")?;
+        let [_, serving] = own_certificates(directory, &self.settings, &World::real());
+        serving.offer(self.serving_certificate.as_ref())?;
         write_file(&directory.node_conf(), self.invitation.as_bytes(), 0o600)?;
         write_file(&directory.authority(), self.authority.as_bytes(), 0o644)
     }
@@ -167,9 +303,12 @@ mod tests {
         let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
-        std::fs::write(&file, invitation::render(&settings, &told, &inviting.pair.certificate, &pair))
-            .unwrap();
-        let flags = Flags { which, invitation: file, ..Flags::default() };
+        std::fs::write(
+            &file,
+            invitation::render("https://192.0.2.9:6443", &told, &inviting.pair.certificate, &pair),
+        )
+        .unwrap();
+        let flags = Flags { which, target: file, ..Flags::default() };
         let said = run(flags).unwrap_err().to_string();
         assert_eq!(std::fs::read_to_string(directory.node_conf()).unwrap(), "own");
         said
@@ -190,9 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_is_read_once() {
-        let directory = Directory { root: "/d".into() };
-        let read = [false, true].map(|detached| source("/dev/stdin".into(), &directory, detached));
-        assert_eq!(read, ["/dev/stdin", "/d/node.conf"].map(PathBuf::from));
+    fn the_service_gets_no_token() {
+        let temporary = tempfile::tempdir().unwrap();
+        let data_dir = format!("--data-dir={}", temporary.path().display());
+        let words = ["https://server", "--token", "abcdef.0123456789abcdef", "--node-name=b", &data_dir];
+        let flags = Flags::parse(&words.map(OsString::from)).unwrap();
+        assert_eq!(flags.sources.command_line(), [data_dir.as_str(), "--node-name=b"]);
     }
 }

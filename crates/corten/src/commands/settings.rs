@@ -123,11 +123,10 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     Ok(settings)
 }
 
-fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
-    let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
-    let ranges = ranges::plan(flags.cluster_cidr, flags.service_cluster_ip_range, &taken)?;
-    let node_name = match &flags.node_name {
-        Some(name) => name.clone(),
+/// The given name or else the host name, if it is valid for a node.
+pub fn node_name(given: Option<&str>) -> Result<String> {
+    let node_name = match given {
+        Some(name) => name.to_owned(),
         None => nix::unistd::gethostname()
             .context("reading the host name")?
             .to_string_lossy()
@@ -138,6 +137,13 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
     if !problems.is_empty() {
         bail!("{node_name:?} cannot be a node's name: {}; choose one with --node-name", problems.join("; "));
     }
+    Ok(node_name)
+}
+
+fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
+    let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
+    let ranges = ranges::plan(flags.cluster_cidr, flags.service_cluster_ip_range, &taken)?;
+    let node_name = node_name(flags.node_name.as_deref())?;
     Ok(Settings {
         format: FORMAT,
         node_name,

@@ -158,7 +158,13 @@ async fn begin(
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
     volumes::prepare(directory, settings, &admin).await?;
     manifests::start(directory, settings, &admin, &world, &node_parts).await?;
-    parts.spawn(joined_nodes::run(directory.clone(), admin.clone(), world.clone(), shutdown.clone()));
+    parts.spawn(joined_nodes::run(
+        directory.clone(),
+        settings.clone(),
+        admin.clone(),
+        world.clone(),
+        shutdown.clone(),
+    ));
     let clients = node::Clients {
         kubelet: transport::client(&server, &node_user, &["system:nodes"], "kubelet"),
         proxy: transport::client(&server, "system:kube-proxy", &[], "kube-proxy"),

@@ -3,7 +3,9 @@
 pub mod args;
 pub mod cgroups;
 pub mod cluster;
+pub mod cluster_info;
 mod dns_objects;
+mod failover;
 pub mod joined_nodes;
 mod kubeconfigs;
 pub mod kubelet;
@@ -11,6 +13,7 @@ mod manifests;
 pub mod network;
 mod network_policy;
 pub mod node;
+mod node_approver;
 mod node_metadata;
 pub mod node_ready;
 pub mod pod_logs;

@@ -1,9 +1,7 @@
 //! Starts the node's parts: the kubelet, the volume provisioner and the network, with their credentials.
 
-use std::sync::Arc;
-
 use anyhow::{Context, Result};
-use client::{Access, Client, HttpTransport, Secret};
+use client::{Access, Client, Secret};
 use kubelet::Kubelet;
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +12,9 @@ use super::runtime::{self, Runtime};
 use super::volumes;
 use crate::certificates::ca_refresh;
 use crate::certificates::csr::{NodeCertificate, Purpose};
+use crate::certificates::discovery::API_SERVER_NAME;
 use crate::cluster::directory::Settings;
+use crate::cluster::known_servers::KnownServers;
 use crate::cluster::{Directory, invitation, reserve};
 use crate::world::World;
 
@@ -68,7 +68,8 @@ impl Clients {
             progress.say(&advice);
         }
         serving.offer(Some(&invited.kubelet))?;
-        let way = Arc::new(HttpTransport::new(access(directory, settings, world)?)?);
+        let way =
+            super::failover::start(directory, access_as_joined(directory, settings, world)?, world, parts)?;
         let client = |agent: &str| Client::new(way.clone(), agent);
         for certificate in [own, serving] {
             parts.tracker.spawn(certificate.rotate(client("kubelet"), parts.shutdown.clone()));
@@ -84,15 +85,23 @@ impl Clients {
     }
 }
 
-/// A joined node's access to the API server, with its current certificates.
+/// A joined node's access to the API server that it uses now.
 pub fn access(directory: &Directory, settings: &Settings, world: &World) -> Result<Access> {
+    let joined = access_as_joined(directory, settings, world)?;
+    Ok(Access { server: KnownServers::load(directory, &joined.server).current, ..joined })
+}
+
+/// A joined node's access to the URL that it has joined, with its current certificates.
+fn access_as_joined(directory: &Directory, settings: &Settings, world: &World) -> Result<Access> {
     let [own, _] = own_certificates(directory, settings, world);
     let certificate_authority = Some(Secret::File(directory.authority()));
-    own.adopt(Access { certificate_authority, ..Access::from_kubeconfig(&directory.node_conf(), None)? })
+    let (tls_server_name, saved) =
+        (API_SERVER_NAME.to_owned(), Access::from_kubeconfig(&directory.node_conf(), None)?);
+    own.adopt(Access { certificate_authority, tls_server_name, ..saved })
 }
 
 /// A joined node's client certificate and serving certificate.
-fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [NodeCertificate; 2] {
+pub fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [NodeCertificate; 2] {
     let name = &settings.node_name;
     [Purpose::Client, Purpose::Serving(name.clone(), settings.advertise_address)]
         .map(|purpose| NodeCertificate::new(directory.pki(), name, purpose, world.clone()))

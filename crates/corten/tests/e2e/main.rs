@@ -14,6 +14,7 @@ mod eviction;
 mod host;
 mod images;
 mod ingress;
+mod join_token;
 mod joined_node;
 mod lifecycle;
 mod load_balancer;

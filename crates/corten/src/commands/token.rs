@@ -1,0 +1,184 @@
+//! `corten token`: the tokens with which other machines join.
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use api::core::v1::Secret;
+use clap::{Args, Subcommand};
+use client::{Access, Client, HttpTransport, ListParams};
+use serde::Serialize;
+
+use super::{DataDirFlag, Output, require_root};
+use crate::cluster::directory::Settings;
+use crate::cluster::token::{self, JoinToken, NAMESPACE, NODE_GROUP, SECRET_TYPE};
+use crate::cluster::{Directory, pid_file};
+use crate::wiring::cluster_info;
+use crate::world::World;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Create a token, and print the command with which machines join
+    Create(CreateFlags),
+    /// List the tokens, without their secrets
+    #[command(alias = "ls")]
+    List(ListFlags),
+    /// Delete tokens; nodes that have joined with them stay
+    #[command(alias = "rm")]
+    Delete(DeleteFlags),
+}
+
+#[derive(Args)]
+pub struct CreateFlags {
+    #[command(flatten)]
+    which: DataDirFlag,
+    /// How long the token is valid; 0 for no limit [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = crate::flags::duration)]
+    ttl: Option<Duration>,
+    /// What the token is for, as `corten token list` shows it
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Print the command for upstream's kubeadm instead
+    #[arg(long)]
+    kubeadm: bool,
+}
+
+#[derive(Args)]
+pub struct ListFlags {
+    #[command(flatten)]
+    which: DataDirFlag,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Args)]
+pub struct DeleteFlags {
+    #[command(flatten)]
+    which: DataDirFlag,
+    /// The tokens' IDs, or whole tokens
+    #[arg(value_name = "ID", required = true)]
+    tokens: Vec<String>,
+}
+
+/// The running server on this machine.
+struct Server {
+    directory: Directory,
+    settings: Settings,
+    /// An administrator's.
+    client: Client,
+}
+
+pub fn run(command: Command) -> Result<ExitCode> {
+    let work = async {
+        match command {
+            Command::Create(flags) => create(&Server::connect(&flags.which)?, &flags).await,
+            Command::List(flags) => list(&Server::connect(&flags.which)?, flags.output).await,
+            Command::Delete(flags) => delete(&Server::connect(&flags.which)?, &flags.tokens).await,
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.ok() });
+    done.with_context(|| format!("the cluster did not respond within {} s", TIMEOUT.as_secs()))??;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Server {
+    fn connect(which: &DataDirFlag) -> Result<Server> {
+        let directory = which.directory()?;
+        let settings = directory
+            .settings()?
+            .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
+        if let Some(server) = &settings.server {
+            bail!("this machine is a node of {server}: run corten token there");
+        }
+        require_root("corten token")?;
+        if pid_file::running(&directory.pid_file())?.is_none() {
+            bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
+        }
+        let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
+        let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-token");
+        Ok(Server { directory, settings, client })
+    }
+}
+
+async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
+    let Server { directory, settings, client } = server;
+    if flags.kubeadm && !settings.anonymous_auth {
+        bail!(
+            "kubeadm reads cluster-info anonymously, which --anonymous-auth=false forbids; use corten join"
+        );
+    }
+    let World { clock, entropy } = World::real();
+    let token = JoinToken::generate(&crate::text::read(&directory.authority())?, &*entropy)?;
+    let ttl = flags.ttl.unwrap_or(Duration::from_secs(24 * 3600));
+    let expires = (!ttl.is_zero()).then(|| clock.now().checked_add(ttl)).transpose()?;
+    // The server may have started only just now, or long enough ago for the CA to have been renewed.
+    cluster_info::publish(directory, settings, client).await?;
+    let secret = token.to_secret(NODE_GROUP, expires, flags.description.as_deref().unwrap_or_default());
+    client.create(&secret).await.context("creating the token's Secret")?;
+
+    let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
+    let until = expires.map_or("it is deleted".to_owned(), |at| at.strftime("%F %T UTC").to_string());
+    eprintln!("token {} is valid until {until}; run this as root on each new machine:", token.id);
+    if flags.kubeadm {
+        let (bearer, hash) = (token.bearer(), &token.ca_hash);
+        println!("kubeadm join {address} --token {bearer} --discovery-token-ca-cert-hash {hash}");
+    } else {
+        println!("corten join https://{address} --token {}", token.reveal());
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct ListedToken {
+    id: String,
+    expires: Option<String>,
+    description: String,
+}
+
+async fn list(server: &Server, output: Output) -> Result<()> {
+    let tokens = ListParams::fields(format!("type={SECRET_TYPE}"));
+    let secrets = server.client.list::<Secret>(NAMESPACE, &tokens).await.context("listing the tokens")?;
+    let listed = secrets.items.iter().map(|secret| {
+        let field =
+            |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
+        ListedToken {
+            id: field("token-id").unwrap_or_default(),
+            expires: field("expiration"),
+            description: field("description").unwrap_or_default(),
+        }
+    });
+    let listed: Vec<ListedToken> = listed.collect();
+    if output.is_json() {
+        println!("{}", serde_json::to_string_pretty(&listed)?);
+        return Ok(());
+    }
+    println!("{:8}{:22}DESCRIPTION", "ID", "EXPIRES");
+    for ListedToken { id, expires, description } in listed {
+        let line = format!("{id:8}{:22}{description}", expires.as_deref().unwrap_or("never"));
+        println!("{}", line.replace(char::is_control, " ").trim_end());
+    }
+    Ok(())
+}
+
+async fn delete(server: &Server, tokens: &[String]) -> Result<()> {
+    let ids: Option<Vec<&str>> = tokens.iter().map(|text| token::id_of(text)).collect();
+    let ids =
+        ids.context("a token's ID has six lower-case letters or digits; corten token list shows them")?;
+    let mut missing = Vec::new();
+    for id in ids {
+        match server.client.delete::<Secret>(NAMESPACE, &token::secret_name(id), &Default::default()).await {
+            Ok(()) => println!("deleted token {id}"),
+            Err(error) if error.is_not_found() => missing.push(id),
+            Err(error) => return Err(error).with_context(|| format!("deleting token {id}")),
+        }
+    }
+    if !missing.is_empty() {
+        bail!("there is no token {}; corten token list shows them", missing.join(", "));
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! What a machine with a token reads before it has a certificate: Corten's node settings, and the ConfigMaps
+//! that upstream's `kubeadm join` needs. Tokens may create CSRs, but are not bound to upstream's `nodeclient`
+//! role, which would let them take any node's name; [`super::node_approver`] decides instead.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use api::core::v1::ConfigMap;
+use apimachinery::version::GIT_VERSION;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use client::{Client, Patch};
+use serde::{Deserialize, Serialize};
+use tree::{Value, json};
+
+use super::joined_nodes::grant;
+use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
+use crate::cluster::ranges::Ranges;
+use crate::cluster::token::{KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
+
+/// The ConfigMap with the [`NodeSettings`].
+pub const NODE_SETTINGS: &str = "corten-node-settings";
+/// The key's suffix is the version of the format.
+const SETTINGS_KEY: &str = "settings.v1";
+
+/// The settings that all nodes of a cluster share.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeSettings {
+    pub ranges: Ranges,
+    pub cluster_domain: String,
+}
+
+impl NodeSettings {
+    pub fn read(published: &ConfigMap) -> Result<NodeSettings> {
+        let text = published.data.as_ref().and_then(|data| data.get(SETTINGS_KEY));
+        text.and_then(|text| serde_json::from_str(text).ok()).with_context(|| {
+            format!("cannot read the ConfigMap {NODE_SETTINGS}: install the server's version of Corten here")
+        })
+    }
+}
+
+/// Applies the ConfigMaps and the permissions to read them. The client is an administrator's.
+pub async fn publish(directory: &Directory, settings: &Settings, client: &Client) -> Result<()> {
+    let ca = crate::text::read(&directory.authority())?;
+    for (namespace, name, key, text) in config_maps(settings, &ca)? {
+        let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+        object["data"] = tree::to_value(std::collections::BTreeMap::from([(key, text)]))?;
+        // kubeadm's ConfigMaps stay as they are if the user or kubeadm has written them.
+        let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: name == NODE_SETTINGS };
+        match client.patch::<ConfigMap>(namespace, name, &patch).await {
+            Err(error) if error.is_conflict() => {}
+            applied => drop(applied.with_context(|| format!("applying the ConfigMap {name}"))?),
+        }
+    }
+    let read = |names: Value| json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": names, "verbs": ["get"]});
+    let everyone = ["system:unauthenticated", "system:authenticated"];
+    grant(
+        client,
+        "kube-public",
+        "corten:cluster-info-reader",
+        &everyone,
+        json!([read(json!(["cluster-info"]))]),
+    )
+    .await?;
+    let rules = json!([read(json!([NODE_SETTINGS, "kubeadm-config", "kubelet-config"]))]);
+    grant(
+        client,
+        NAMESPACE,
+        "corten:node-settings-reader",
+        &[NODE_GROUP, KUBEADM_GROUP, "system:nodes"],
+        rules,
+    )
+    .await?;
+    let rules = json!([
+        {"apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests"],
+            "verbs": ["create", "get", "list", "watch"]},
+        // kubeadm looks whether its name is taken.
+        {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]},
+    ]);
+    grant(client, "", "corten:node-bootstrapper", &[NODE_GROUP, KUBEADM_GROUP], rules).await
+}
+
+/// Each as namespace, name, key and value.
+fn config_maps(
+    settings: &Settings,
+    ca: &str,
+) -> Result<[(&'static str, &'static str, &'static str, String); 4]> {
+    let (ranges, domain) = (settings.ranges, &settings.cluster_domain);
+    let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone() })?;
+    let server = SocketAddr::new(settings.advertise_address, settings.secure_port);
+    let kubeconfig = format!(
+        "apiVersion: v1\nkind: Config\n\
+         clusters:\n- name: \"\"\n  cluster:\n    server: https://{server}\n    certificate-authority-data: {}\n",
+        STANDARD.encode(ca)
+    );
+    let cluster = format!(
+        "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\
+         networking:\n  dnsDomain: {domain}\n  podSubnet: {}\n  serviceSubnet: {}\n",
+        GIT_VERSION.split(['+', '-']).next().unwrap_or_default(),
+        ranges.pods,
+        ranges.services
+    );
+    // Unlike kubeadm's, this API server verifies the kubelets' serving certificates.
+    let kubelet = format!(
+        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
+         clusterDNS: [{}]\nclusterDomain: {domain}\nserverTLSBootstrap: true\n",
+        ranges.dns_address()
+    );
+    Ok([
+        (NAMESPACE, NODE_SETTINGS, SETTINGS_KEY, own),
+        ("kube-public", "cluster-info", "kubeconfig", kubeconfig),
+        (NAMESPACE, "kubeadm-config", "ClusterConfiguration", cluster),
+        (NAMESPACE, "kubelet-config", "kubelet", kubelet),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_is_read_and_no_unknown_one() {
+        let text =
+            r#"{"ranges":{"pods":"10.244.0.0/16","services":"10.96.0.0/16"},"clusterDomain":"c.local"}"#;
+        let read = |key: &str| {
+            let data = Some([(key.to_owned(), text.to_owned())].into());
+            NodeSettings::read(&ConfigMap { data, ..ConfigMap::default() })
+        };
+        assert_eq!(serde_json::to_string(&read("settings.v1").unwrap()).unwrap(), text);
+        assert!(read("settings.v2").unwrap_err().to_string().contains("the server's version"));
+    }
+}
