@@ -39,7 +39,7 @@ use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
 pub use self::listener::serve;
-pub use crate::state::ApiServer;
+pub use crate::state::{ApiServer, JoinHandler};
 
 /// The server's configuration. [`Config::new`] has upstream's defaults.
 pub struct Config {
@@ -114,6 +114,8 @@ pub struct Config {
     pub egress: Egress,
     /// The controller manager and the scheduler run in this process, so ComponentStatus need not probe them.
     pub whole: bool,
+    /// Admits further servers to a cluster of `corten up`.
+    pub join_handler: Option<JoinHandler>,
     /// `--audit-policy-file` and the audit backends.
     pub auditor: Option<Arc<audit::Auditor>>,
     /// `--encryption-provider-config`. It must have been started on the same store as the server.
@@ -162,6 +164,7 @@ impl Config {
             peers: crate::apiservices::peers::Config::default(),
             egress: Egress::default(),
             whole: false,
+            join_handler: None,
             auditor: None,
             encryption: None,
             flags: BTreeMap::new(),
@@ -257,6 +260,7 @@ impl ApiServer {
                 compaction: config.compaction,
                 egress: config.egress,
                 whole: config.whole,
+                join_handler: config.join_handler,
                 flags: config.flags,
             },
         });

@@ -14,7 +14,7 @@ use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
 use crate::proxy::backend;
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
-use crate::state::ApiServer;
+use crate::state::{ApiServer, JoinHandler};
 use crate::{
     aggregator, audit, authorization, boxed_future, browser_headers, discovery, flowcontrol, handlers,
     health, metrics, metrics_api, negotiation, openapi, response, storage, zpages,
@@ -56,6 +56,12 @@ impl ApiServer {
     async fn respond(self: &Arc<Self>, peer: Peer, request: Request<Body>) -> Response<Body> {
         if request.headers().len() > MAX_HEADERS {
             return limit_unauthenticated(response::text(431, "Request Header Fields Too Large"));
+        }
+        if let Some(handler) = &self.settings.join_handler
+            && request.method() == http::Method::POST
+            && request.uri().path() == JoinHandler::PATH
+        {
+            return limit_unauthenticated(boxed_future(|| join(handler, request.into_body())).await);
         }
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
@@ -419,6 +425,17 @@ fn limit_unauthenticated(mut answer: Response<Body>) -> Response<Body> {
     }
     answer.extensions_mut().insert(UnauthenticatedClient);
     answer
+}
+
+async fn join(handler: &JoinHandler, body: Body) -> Response<Body> {
+    const MAX_BYTES: usize = 4 << 10;
+    const READ_TIMEOUT: Duration = Duration::from_secs(10);
+    let (code, text) = match timeout(READ_TIMEOUT, response::read(body, MAX_BYTES)).await {
+        Ok(Ok(body)) => handler.0(body).await,
+        Ok(Err(status)) => (status.code, status.message),
+        Err(_) => (408, "the request's body did not arrive".to_owned()),
+    };
+    response::text(code, &text)
 }
 
 fn terminated(mut answer: Response<Body>) -> Response<Body> {

@@ -113,7 +113,25 @@ pub struct Settings {
     pub compaction: Duration,
     pub egress: Egress,
     pub whole: bool,
+    pub join_handler: Option<JoinHandler>,
     pub flags: BTreeMap<String, String>,
+}
+
+/// Turns the body of a `POST` to [`JoinHandler::PATH`] into a status code and a text. The request is neither
+/// authenticated nor authorized: the handler checks a token of its own.
+#[derive(Clone)]
+pub struct JoinHandler(
+    pub Arc<dyn Fn(bytes::Bytes) -> futures::future::BoxFuture<'static, (u16, String)> + Send + Sync>,
+);
+
+impl JoinHandler {
+    pub const PATH: &str = "/corten/v1/join";
+}
+
+impl std::fmt::Debug for JoinHandler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(JoinHandler::PATH)
+    }
 }
 
 impl ApiServer {

@@ -36,7 +36,7 @@ pub use inbox::Mailbox;
 pub use origin::SpawnBlocking;
 pub use replica::{Replica, Step};
 pub use transfer::{IncomingSnapshot, Transfer};
-pub use wire::{ClientTls, Wire, introduce, replace};
+pub use wire::{ClientTls, PeerReport, Wire, add_learner, introduce, probe, replace};
 
 /// A member's Raft configuration. The defaults are etcd's.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 //!
 //! Messages to a member are streamed in the body of one long-lived request, and each snapshot has its own
 //! request. Messages that cannot be sent at once are dropped: Raft resends its own, and forwarded requests
-//! time out. `GET /members` tells a new member its ID, and a member that has lost its data asks to be
-//! [`replace`]d.
+//! time out. `GET /members` tells a new member its ID, and any peer this member's progress ([`probe`]). A new
+//! member may ask to be added as a learner ([`add_learner`]), and one that has lost its data to be [`replace`]d.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderName, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use http_plumbing::client::{Http2, Sender};
@@ -31,6 +31,7 @@ use super::OutgoingMessage;
 use super::inbox::Mailbox;
 use super::origin::{self, SpawnBlocking};
 use super::transfer::{IncomingSnapshot, Transfer};
+use crate::member::{Member, validate_member_url};
 use crate::server::Tls;
 use crate::store::Store;
 use crate::sync::Mutex;
@@ -39,11 +40,14 @@ use crate::sync::Mutex;
 const MESSAGES: &str = "/corten/raft/1/messages";
 const SNAPSHOT: &str = "/corten/raft/1/snapshot";
 const REPLACE: &str = "/corten/raft/1/replace";
+const LEARNER: &str = "/corten/raft/1/learner";
 const MEMBERS: &str = "/members";
 /// The header names that upstream's members use.
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
 const PEER_URLS: &str = "x-peerurls";
+/// A member's ID, its leader's, and its applied index, in hexadecimal and with spaces between them.
+const PROGRESS: &str = "x-corten-progress";
 
 /// The maximum chunk size, far above a group commit with the largest transaction.
 const MAX_CHUNK_BYTES: usize = 64 << 20;
@@ -331,7 +335,27 @@ impl Wire {
         };
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         match (method, path.as_str(), number(FROM)) {
-            (Method::GET, MEMBERS, _) => answer(StatusCode::OK, members(&self.store)),
+            (Method::GET, MEMBERS, _) => {
+                let mut response = answer(StatusCode::OK, members(&self.store));
+                let progress =
+                    format!("{:x} {:x} {:x}", status.member_id, status.leader, status.raft_applied_index);
+                response
+                    .headers_mut()
+                    .extend(progress.parse().ok().map(|value| (HeaderName::from_static(PROGRESS), value)));
+                response
+            }
+            (Method::POST, LEARNER, _) => {
+                let url =
+                    request.headers().get(PEER_URLS).and_then(|url| url.to_str().ok()).unwrap_or_default();
+                let url = match validate_member_url(url) {
+                    Ok(url) => url,
+                    Err(why) => return answer(StatusCode::BAD_REQUEST, why),
+                };
+                match self.store.member_add(vec![url], true).await {
+                    Ok(member) => answer(StatusCode::OK, format!("{:x}", member.id)),
+                    Err(error) => answer(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+                }
+            }
             (Method::POST, MESSAGES | SNAPSHOT | REPLACE, Some(from)) => {
                 if number(CLUSTER) != Some(status.cluster_id) {
                     return answer(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".into());
@@ -477,28 +501,71 @@ where
     Ok(Sender::spawn(sender, connection))
 }
 
+/// What a member knows of its cluster.
+#[derive(Debug, Clone)]
+pub struct PeerReport {
+    pub cluster_id: u64,
+    pub members: Vec<Member>,
+    /// The member's own ID. This and the next two fields are 0 from a version that does not report them.
+    pub member_id: u64,
+    /// 0 while it has no leader.
+    pub leader: u64,
+    pub applied_index: u64,
+}
+
+/// Asks the member at `url` for its view of the cluster.
+pub async fn probe(url: &str, tls: Option<&ClientTls>) -> Result<PeerReport, TransportError> {
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
+    let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
+    let response =
+        timeout(CONNECT_TIMEOUT, connection.send(request)).await?.map_err(|failure| failure.error)?;
+    let cluster = response.headers().get(CLUSTER).ok_or("the response has no cluster ID")?.to_str()?;
+    let cluster_id = u64::from_str_radix(cluster, 16)?;
+    let progress = response.headers().get(PROGRESS).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let mut numbers = progress.split(' ').map(|number| u64::from_str_radix(number, 16).unwrap_or_default());
+    let [member_id, leader, applied_index] = std::array::from_fn(|_| numbers.next().unwrap_or_default());
+    let body =
+        timeout(CONNECT_TIMEOUT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect())
+            .await??;
+    let texts = |list: &serde_json::Value| {
+        list.as_array().into_iter().flatten().filter_map(|text| Some(text.as_str()?.to_owned())).collect()
+    };
+    let member = |listed: &serde_json::Value| {
+        Some(Member {
+            id: listed["id"].as_u64()?,
+            name: listed["name"].as_str().unwrap_or_default().to_owned(),
+            peer_urls: texts(&listed["peerURLs"]),
+            client_urls: texts(&listed["clientURLs"]),
+            is_learner: listed["isLearner"] == true,
+        })
+    };
+    let members: Vec<serde_json::Value> = serde_json::from_slice(&body.to_bytes())?;
+    Ok(PeerReport {
+        cluster_id,
+        members: members.iter().filter_map(member).collect(),
+        member_id,
+        leader,
+        applied_index,
+    })
+}
+
 /// Asks an existing member for the cluster ID, and for the ID of the member with the peer URLs `own`.
 pub async fn introduce(
     url: &str,
     tls: Option<&ClientTls>,
     own: &[String],
 ) -> Result<(u64, u64), TransportError> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
-    let request = Request::builder().uri(format!("http://member{MEMBERS}")).body(Empty::new())?;
-    let response =
-        timeout(CONNECT_TIMEOUT, connection.send(request)).await?.map_err(|failure| failure.error)?;
-    let cluster = response.headers().get(CLUSTER).ok_or("the response has no cluster ID")?.to_str()?;
-    let cluster = u64::from_str_radix(cluster, 16)?;
-    let body =
-        timeout(CONNECT_TIMEOUT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect())
-            .await??;
-    let members: Vec<serde_json::Value> = serde_json::from_slice(&body.to_bytes())?;
-    let is_own = |member: &&serde_json::Value| {
-        let urls = member["peerURLs"].as_array().into_iter().flatten();
-        urls.filter_map(serde_json::Value::as_str).any(|url| own.iter().any(|own| own == url))
-    };
-    let id = members.iter().find(is_own).and_then(|member| member["id"].as_u64());
-    Ok((cluster, id.ok_or("the cluster has no member with these peer URLs: it has to be added first")?))
+    let PeerReport { cluster_id, members, .. } = probe(url, tls).await?;
+    let member = members.iter().find(|member| member.peer_urls.iter().any(|url| own.contains(url)));
+    Ok((
+        cluster_id,
+        member.ok_or("the cluster has no member with these peer URLs: it has to be added first")?.id,
+    ))
+}
+
+/// Asks the member at `url` to add a learner with the peer URL `own`, and returns its ID.
+pub async fn add_learner(url: &str, tls: Option<&ClientTls>, own: &str) -> Result<u64, TransportError> {
+    request_id(url, tls, Request::post(format!("http://member{LEARNER}")).header(PEER_URLS, own)).await
 }
 
 /// Asks the member at `url` to run [`Store::member_replace`], and returns the new ID.
@@ -508,10 +575,19 @@ pub async fn replace(
     cluster: u64,
     member: u64,
 ) -> Result<u64, TransportError> {
-    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
     let request = Request::post(format!("http://member{REPLACE}"))
         .header(CLUSTER, format!("{cluster:x}"))
         .header(FROM, format!("{member:x}"));
+    request_id(url, tls, request).await
+}
+
+/// Sends a membership change, whose response is a member ID or an error message.
+async fn request_id(
+    url: &str,
+    tls: Option<&ClientTls>,
+    request: http::request::Builder,
+) -> Result<u64, TransportError> {
+    let connection: Http2<Empty<Bytes>> = timeout(CONNECT_TIMEOUT, connect(url, tls, PEER_TIMEOUT)).await??;
     let request = request.body(Empty::new())?;
     let (head, body) = connection.send(request).await.map_err(|failure| failure.error)?.into_parts();
     let body = http_body_util::Limited::new(body, 1 << 10).collect().await?.to_bytes();
