@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use etcd::Store;
 use etcd::disk::RealDisk;
 use etcd::mirror::{self, Mirror, MirrorError};
@@ -14,7 +14,7 @@ use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
@@ -33,6 +33,8 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
 pub struct Datastore {
     pub store: Store,
     writer: Writer,
+    /// Stops a member's connections to its peers, which it needs until it has stopped.
+    _peers: Option<DropGuard>,
 }
 
 enum Writer {
@@ -47,7 +49,7 @@ pub async fn connect(config: mirror::Config) -> Result<Datastore> {
     let endpoints = config.client.endpoints.join(",");
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
     tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
-    Ok(Datastore { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()) })
+    Ok(Datastore { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()), _peers: None })
 }
 
 /// Opens the store that a cluster's settings name: an external etcd, or the directory.
@@ -84,7 +86,7 @@ fn is_members(path: &Path) -> Result<bool> {
 }
 
 /// Adds a remedy to the error from opening the store.
-fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
+pub fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
     let error = match error {
         etcd::OpenError::Damaged { .. } => anyhow::anyhow!(
             "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and \
@@ -121,7 +123,32 @@ fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
             tell.send_replace(failed);
         })
         .context("starting the store's thread")?;
-    Ok(Datastore { store, writer: Writer::Here(writer, failure) })
+    Ok(Datastore { store, writer: Writer::Here(writer, failure), _peers: None })
+}
+
+/// Starts a member's thread. `peers` is cancelled when the store is closed.
+pub fn start_member(store: Store, replica: Replica, peers: CancellationToken) -> Result<Datastore> {
+    let (begin, (tell, failure)) = (Instant::now(), watch::channel(None));
+    // A member that has not failed ends only when it is removed or closed, and after a close nothing asks.
+    let run = move || drop(tell.send_replace(replica.run(|| begin.elapsed()).or(Some(etcd::Error::Removed))));
+    let thread = std::thread::Builder::new()
+        .name("store".to_owned())
+        .spawn(run)
+        .context("starting the store's thread")?;
+    Ok(Datastore { store, writer: Writer::Here(thread, failure), _peers: Some(peers.drop_guard()) })
+}
+
+/// A client of the running cluster's store.
+pub fn local_client(directory: &Directory) -> Result<etcd::client::Client> {
+    Ok(etcd::client::Client::at(format!("unix://{}", directory.etcd_socket().display()))?)
+}
+
+/// The error for the message of a failed call of [`local_client`].
+pub fn call_error(message: &str) -> anyhow::Error {
+    match message.ends_with("for learner") {
+        true => anyhow!("this server does not vote yet: run the command on the first one"),
+        false => anyhow!("{}", message.trim_start_matches("etcdserver: ")),
+    }
 }
 
 /// A random ID for a new cluster.
@@ -158,7 +185,14 @@ impl Datastore {
             Writer::Here(_, failure) => {
                 let mut failure = failure.clone();
                 let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
-                told.map_or_else(|| anyhow::anyhow!("the store's thread has exited"), anyhow::Error::new)
+                match told {
+                    Some(etcd::Error::Removed) => anyhow!(
+                        "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+                         deletes its data, and corten join --control-plane with a new token adds it again"
+                    ),
+                    Some(error) => error.into(),
+                    None => anyhow!("the store's thread has exited"),
+                }
             }
             Writer::Elsewhere(mirror) => match (&mut *mirror.lock().await).await {
                 Ok(Ok(())) => std::future::pending().await,

@@ -15,6 +15,7 @@ mod executor;
 mod flags;
 mod logging;
 mod manifests;
+mod replication;
 mod service;
 mod snapshots;
 mod text;
@@ -81,6 +82,12 @@ enum Command {
     Invite(commands::invite::Flags),
     #[command(about = commands::join::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
     Join(Box<commands::join::Flags>),
+    /// Remove machines from the cluster
+    #[command(subcommand)]
+    Node(commands::node::Command),
+    /// Make this server a cluster of its own, after most of the servers are lost
+    #[command(after_help = commands::recover::HELP)]
+    Recover(commands::recover::Flags),
     /// Explain why a pod is not scheduled, and what would let it be
     ExplainPod(commands::explain_pod::Flags),
     /// Save, list and restore snapshots of the cluster's state
@@ -159,6 +166,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Token(command) => commands::token::run(command),
         Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(*flags),
+        Command::Node(command) => commands::node::run(command),
+        Command::Recover(flags) => commands::recover::run(flags),
         Command::Status(flags) => commands::status::run(flags),
         Command::ExplainPod(flags) => commands::explain_pod::run(flags),
         Command::Down(flags) => commands::down::run(flags),

@@ -24,7 +24,7 @@ const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKS_PER_LIFETIME: u32 = 15;
 
 /// The check interval for certificates that are valid for `validity` seconds.
-fn look_every(validity: i64) -> Duration {
+pub fn look_every(validity: i64) -> Duration {
     let life = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
     (life / CHECKS_PER_LIFETIME).min(CHECK_INTERVAL)
 }

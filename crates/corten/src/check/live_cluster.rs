@@ -46,6 +46,9 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
             format!("{server} is on another machine; `corten status` checks it"),
         )];
     }
+    if settings.is_witness() {
+        return vec![Finding::skipped(API_SERVER, "a witness runs none; `corten status` shows the servers")];
+    }
     let nodes = in_time(async {
         let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-check");

@@ -141,6 +141,9 @@ pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Fin
 }
 
 async fn examine_host(target: Target<'_>) -> Vec<Finding> {
+    if target.settings.is_some_and(Settings::is_witness) {
+        return [disk::examine(target.directory), vec![clock::examine(target).await]].concat();
+    }
     let files = async {
         let routes = routing::table();
         [

@@ -92,7 +92,7 @@ pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Optio
     let standing = AddressState {
         address: kept.advertise_address,
         fallback: fallback(kept.ranges),
-        is_given: kept.address_given,
+        is_given: kept.address_given || kept.replication.is_some(),
         has_invited: directory.has_invited(),
         is_automatic,
     };
@@ -103,6 +103,11 @@ pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Optio
 pub fn is_missing(settings: &Settings) -> bool {
     settings.advertise_address != fallback(settings.ranges)
         && linux::tcp::is_foreign(settings.advertise_address)
+}
+
+/// Whether the node IP is one that other machines cannot connect to.
+pub fn is_unreachable(settings: &Settings) -> bool {
+    settings.advertise_address == fallback(settings.ranges) || settings.advertise_address.is_loopback()
 }
 
 /// Waits until the node IP of a running cluster must change, and returns the new one.

@@ -77,6 +77,9 @@ pub struct Settings {
     pub etcd: Option<EtcdFlags>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_provider_config: Option<PathBuf>,
+    /// Set once the built-in store is a member of several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     #[serde(flatten)]
     pub node: NodeOptions,
     #[serde(flatten)]
@@ -93,7 +96,21 @@ pub struct Settings {
     pub keys_from_file: Vec<String>,
 }
 
+/// This machine's place among several servers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Replication {
+    /// The peer URLs of the other members, as last known. Empty on the first server until a second one joins.
+    pub peers: Vec<String>,
+    /// It stores the data and votes, but runs no API server and no pods.
+    pub witness: bool,
+}
+
 impl Settings {
+    pub fn is_witness(&self) -> bool {
+        self.replication.as_ref().is_some_and(|replication| replication.witness)
+    }
+
     /// Whether a feature runs in this cluster.
     pub fn is_enabled(&self, feature: Feature) -> bool {
         let by_default =

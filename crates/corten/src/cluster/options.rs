@@ -127,6 +127,10 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tls_san: Vec<String>,
+    /// The port on which servers replicate the store, once there are several [default: 2380]
+    #[arg(long, value_name = "PORT")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_port: Option<u16>,
     /// The port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]

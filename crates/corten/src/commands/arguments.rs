@@ -17,7 +17,7 @@ use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
 
 /// The flags that only `join` has. They are used once: they are no keys, and no service gets them.
-pub const JOIN_ONLY: [&str; 2] = ["token", "token-file"];
+pub const JOIN_ONLY: [&str; 4] = ["token", "token-file", "control-plane", "witness"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {

@@ -45,7 +45,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let kept = directory.settings()?;
     let wanted = settings::resolve(&directory, kept.as_ref(), &flags)?;
-    up::check_machine(&wanted)?;
+    up::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
     refuse_another_service(manager, &directory)?;
 
     let mut arguments = flags.sources.command_line();

@@ -14,6 +14,7 @@ use pki::plan::parse_certificate;
 use pki::store::signed_by;
 
 use super::arguments::{self, Sources};
+use super::join_server::{self, ServerMembership};
 use super::up_flags::{RuntimeFlags, SETTINGS_HELP, StartFlags};
 use super::{DataDirFlag, enrollment, require_root, settings, up};
 use crate::certificates::discovery;
@@ -42,6 +43,12 @@ pub struct Flags {
     /// Read the token from this file, which keeps it out of the process list
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
+    /// Join as a server, with a token from `corten token create --control-plane`
+    #[arg(long)]
+    control_plane: bool,
+    /// Join as a witness, which stores the data and votes, but runs no API server and no pods
+    #[arg(long)]
+    witness: bool,
     /// Return once the node is Ready, and leave it running
     #[arg(long)]
     detach: bool,
@@ -87,6 +94,16 @@ impl Flags {
             cluster_domain: Some(node.cluster_domain.clone()),
             // Nothing listens there: the API server is elsewhere.
             secure_port: Some(0),
+            server: Some(server.to_owned()),
+            ..self.for_machine()
+        }
+    }
+
+    /// Those of the flags that `up` has too.
+    fn for_machine(self) -> up::Flags {
+        up::Flags {
+            node_name: self.node_name,
+            node_ip: self.node_ip,
             which: self.which,
             detach: self.detach,
             start: self.start,
@@ -94,7 +111,6 @@ impl Flags {
             runtime: self.runtime,
             eviction: self.eviction,
             sources: self.sources,
-            server: Some(server.to_owned()),
             ..up::Flags::default()
         }
     }
@@ -110,8 +126,15 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     up::run(flags)
 }
 
-/// The files and settings that make a data directory a joined node.
-pub struct Membership {
+/// What a join saves in the data directory.
+pub enum Membership {
+    Worker(Box<WorkerMembership>),
+    /// `None` if it is saved already.
+    Server(Option<Box<ServerMembership>>),
+}
+
+/// The files and settings that make a data directory a worker's.
+pub struct WorkerMembership {
     invitation: String,
     authority: String,
     /// `None` if the node has one, or the invitation's certificate is one.
@@ -125,8 +148,17 @@ pub struct Membership {
 pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let directory = flags.which.directory()?;
     let kept = directory.settings()?;
-    if kept.as_ref().is_some_and(|kept| kept.server.is_none()) {
-        bail!("{} holds a cluster of its own; give another --data-dir", directory.root.display());
+    let (is_server, root) = (flags.control_plane || flags.witness, directory.root.display());
+    match kept.as_ref().map(|kept| (kept.server.is_some(), kept.replication.is_some())) {
+        Some((false, false)) => bail!("{root} holds a cluster of its own; give another --data-dir"),
+        Some((false, true)) if !is_server => {
+            bail!("{root} is a server's or a witness's: corten up starts it")
+        }
+        Some((true, _)) if is_server => bail!(
+            "{root} is a worker's: run corten node remove on a server and corten down --purge here, then join again"
+        ),
+        _ if is_server => return as_server(flags, &directory, kept),
+        _ => {}
     }
     // The process that `--detach` starts has no token, and a pipe can be read only once.
     if is_detached() {
@@ -140,6 +172,30 @@ pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
         }
         None => with_invitation(flags, &directory, kept, &target),
     }
+}
+
+fn as_server(flags: Flags, directory: &Directory, kept: Option<Settings>) -> Result<(up::Flags, Membership)> {
+    if is_detached() {
+        return Ok((flags.for_machine(), Membership::Server(None)));
+    }
+    let token = flags
+        .token()?
+        .context("a server needs --token; corten token create --control-plane prints the whole command")?;
+    if kept.is_some() && !has_ca_of(&crate::text::read(&directory.authority())?, &token) {
+        bail!(
+            "{} is a server of another cluster than the token's; nothing was changed",
+            directory.root.display()
+        );
+    }
+    let (url, witness) = (flags.target.to_string_lossy().into_owned(), flags.witness);
+    let (flags, membership) =
+        join_server::prepare(flags.for_machine(), directory, kept, (&url, &token), witness)?;
+    Ok((flags, Membership::Server(membership.map(Box::new))))
+}
+
+fn has_ca_of(ca: &str, token: &JoinToken) -> bool {
+    let all = pki::identity::certificates(ca).unwrap_or_default();
+    all.iter().any(|der| token::ca_hash(der).as_ref() == Some(&token.ca_hash))
 }
 
 fn with_invitation(
@@ -161,7 +217,16 @@ fn with_invitation(
     }
     let flags = flags.for_node(&server, &told);
     let settings = settings::resolve(directory, kept.as_ref(), &flags)?;
-    Ok((flags, Membership { invitation: text, authority, serving_certificate: None, kept, settings }))
+    Ok((
+        flags,
+        Membership::Worker(Box::new(WorkerMembership {
+            invitation: text,
+            authority,
+            serving_certificate: None,
+            kept,
+            settings,
+        })),
+    ))
 }
 
 fn with_token(
@@ -172,11 +237,7 @@ fn with_token(
 ) -> Result<(up::Flags, Membership)> {
     let url = discovery::server_url(&flags.target.to_string_lossy())?;
     require_root("corten join")?;
-    let has_hash = |ca: &str| {
-        let all = pki::identity::certificates(ca).unwrap_or_default();
-        all.iter().any(|der| token::ca_hash(der).as_ref() == Some(&token.ca_hash))
-    };
-    refuse_another_cluster(directory, kept.as_ref(), "token", has_hash)?;
+    refuse_another_cluster(directory, kept.as_ref(), "token", |ca| has_ca_of(ca, token))?;
     // The same command starts the node again, also after the token has expired, or while the server is down.
     let saved = kept.as_ref().and_then(|kept| valid_membership(directory, kept));
     if saved.is_some_and(|saved| saved.server == url && is_for(&flags, &saved.told)) {
@@ -209,7 +270,13 @@ fn with_token(
     let invitation = invitation::render(&url, &node, &server.ca, &client);
     Ok((
         flags,
-        Membership { invitation, authority: server.ca, serving_certificate: Some(serving), kept, settings },
+        Membership::Worker(Box::new(WorkerMembership {
+            invitation,
+            authority: server.ca,
+            serving_certificate: Some(serving),
+            kept,
+            settings,
+        })),
     ))
 }
 
@@ -257,6 +324,23 @@ fn refuse_another_cluster(
 
 impl Membership {
     pub fn save(&self, directory: &Directory) -> Result<()> {
+        match self {
+            Membership::Worker(worker) => worker.save(directory),
+            Membership::Server(server) => server.as_ref().map_or(Ok(()), |server| server.save(directory)),
+        }
+    }
+
+    /// The settings that [`Membership::save`] writes, if any.
+    pub fn settings(&self) -> Option<&Settings> {
+        match self {
+            Membership::Worker(worker) => Some(&worker.settings),
+            Membership::Server(server) => server.as_ref().map(|server| &server.settings),
+        }
+    }
+}
+
+impl WorkerMembership {
+    fn save(&self, directory: &Directory) -> Result<()> {
         crate::cluster::reserve::release_if_disk_is_full(directory);
         directory.create()?;
         settings::save_if_changed(directory, self.kept.as_ref(), &self.settings)?;

@@ -11,7 +11,7 @@ use clap::{Args, Command};
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "explain-pod", "config"]),
     ("Service", &["install", "uninstall"]),
-    ("Machines", &["token", "join", "invite"]),
+    ("Machines", &["token", "join", "invite", "node", "recover"]),
     ("Data", &["snapshot", "image"]),
     ("Tools", &["etcdctl", "etcdutl"]),
     (

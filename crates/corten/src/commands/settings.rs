@@ -13,6 +13,7 @@ use crate::cluster::options::Feature;
 use crate::cluster::{address, ranges, routing, saved_settings};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
+use crate::replication;
 
 const KUBELET_PORT: u16 = 10250;
 
@@ -27,7 +28,9 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
         // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
     }
-    free(settings.secure_port, "the API server", "--secure-port")?;
+    if !settings.is_witness() {
+        free(settings.secure_port, "the API server", "--secure-port")?;
+    }
     save_if_changed(directory, kept.as_ref(), &settings)?;
     Ok(settings)
 }
@@ -51,6 +54,9 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
         None => first(directory, flags)?,
     };
     let settings = with_options(settings, flags)?;
+    if let Some(kept) = kept.filter(|kept| kept.replication.is_some()) {
+        check_member(kept, &settings)?;
+    }
     // A moved cluster takes a new ID, and leaves the old one to the next cluster at its old path, but not
     // while pods may run under it.
     let id =
@@ -61,6 +67,22 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     crate::wiring::cgroups::validate(&settings)?;
     crate::wiring::runtime::validate(directory, &settings)?;
     Ok(settings)
+}
+
+/// Refuses the changes that would cut a server off from the others.
+fn check_member(kept: &Settings, settings: &Settings) -> Result<()> {
+    let known = replication::peer_address(kept);
+    if replication::peer_address(settings) != known {
+        bail!(
+            "the other servers know this one at {known}: to change --node-ip or --peer-port, remove it with \
+             corten node remove {}, and join it again",
+            kept.node_name
+        );
+    }
+    if settings.etcd.is_some() {
+        bail!("--etcd-servers: this machine is one of several servers that replicate the built-in store");
+    }
+    Ok(())
 }
 
 /// The keys that the configuration file had at the last start, and that nothing sets now.
@@ -168,6 +190,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         snapshot_dir: snapshot_dir(flags)?,
         etcd: etcd(flags, None)?,
         encryption_provider_config: encryption(flags, None)?,
+        replication: None,
         node: Default::default(),
         control_plane: Default::default(),
         created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use etcd::bbolt::{Checksum, Contents, Restore, checksum};
-use etcd::client::Client;
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 
 use super::DataDirFlag;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, pid_file};
+use crate::replication::{member, peer_tls};
 use crate::world::World;
 use crate::{datastore, snapshots};
 
@@ -74,10 +74,14 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
             if !directory.store().join("meta").exists() {
                 bail!("there is no store in {}", directory.store().display());
             }
-            let opened = datastore::open(&directory.store(), &world)?;
-            let saved = snapshots::save(&opened.store, &file);
-            opened.close();
-            saved?;
+            if settings.replication.is_some() {
+                member::read_stopped(directory, |store| snapshots::save(store, &file))?;
+            } else {
+                let opened = datastore::open(&directory.store(), &world)?;
+                let saved = snapshots::save(&opened.store, &file);
+                opened.close();
+                saved?;
+            }
         }
         _ => ask(directory, &settings, &file)?,
     }
@@ -91,7 +95,7 @@ fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
     let saved = runtime.block_on(async {
         let client = match snapshots::external_etcd(settings)? {
             Some(etcd) => etcd,
-            None => Client::at(format!("unix://{}", directory.etcd_socket().display()))?,
+            None => datastore::local_client(directory)?,
         };
         etcd_cli::ctl::save_snapshot(&client, file).await.map_err(anyhow::Error::msg)
     });
@@ -118,10 +122,13 @@ fn ls(directory: &Directory) -> Result<()> {
 }
 
 /// Builds a new store beside the old one. Once it is complete, the old one is kept under another name.
-fn restore(directory: &Directory, file: &Path) -> Result<()> {
+pub fn restore(directory: &Directory, file: &Path) -> Result<()> {
     if let Some(settings) = directory.settings()? {
         if settings.server.is_some() {
             bail!("this machine is a node of another machine's cluster, which holds the state");
+        }
+        if settings.is_witness() {
+            bail!("this machine is a witness: restore the snapshot on a server");
         }
         if settings.etcd.is_some() {
             bail!(
@@ -163,6 +170,25 @@ fn restore(directory: &Directory, file: &Path) -> Result<()> {
     }
     let revision = replaced.with_context(|| format!("restoring {}", file.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
+    leave_other_servers(directory)
+}
+
+/// The restored store is a new cluster with one member. A new peer CA keeps the former members out of it.
+fn leave_other_servers(directory: &Directory) -> Result<()> {
+    let Some(settings) = directory.settings()?.filter(|settings| settings.replication.is_some()) else {
+        return Ok(());
+    };
+    directory.save(&Settings { replication: None, ..settings })?;
+    let pki = pki::store::Store::open(&directory.pki())?;
+    for file in
+        [pki.certificate_path(peer_tls::CA), pki.key_path(peer_tls::CA)].iter().filter(|file| file.exists())
+    {
+        std::fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
+    }
+    println!(
+        "this is now the only server. Stop the others, or they go on as a second cluster. Then join them again with \
+         new control-plane tokens, or remove them with corten node remove"
+    );
     Ok(())
 }
 

@@ -15,6 +15,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::run_record::{Log, RunRecord};
 use crate::cluster::{Directory, pid_file};
+use crate::replication::survey::{self, Server};
 use crate::service::Service;
 use crate::world::World;
 use crate::{snapshots, wiring};
@@ -56,6 +57,8 @@ struct Status {
     kubeconfig: Option<PathBuf>,
     log: Option<String>,
     store: Option<StoreStatus>,
+    /// Empty unless the store is replicated.
+    servers: Vec<Server>,
     last_snapshot: Option<Snapshot>,
     nodes: Vec<NodeStatus>,
     pods: Option<PodCounts>,
@@ -117,7 +120,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     let record = RunRecord::read(directory).filter(|record| i32::try_from(record.pid) == Ok(pid));
     status.version = record.map(|record| record.version);
     status.server = settings.server.clone();
-    if settings.server.is_none() {
+    if settings.server.is_none() && !settings.is_witness() {
         status.server = Some(format!("https://127.0.0.1:{}", settings.secure_port));
         status.kubeconfig = Some(settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf()));
     }
@@ -128,6 +131,18 @@ fn observe(directory: &Directory) -> Result<Status> {
     });
     status.problems = Problems::of(directory).list_with(crate::check::host(directory, Some(&settings)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match runtime.block_on(survey::of_local_member(directory, &settings)) {
+        Ok(servers) => status.servers = servers,
+        Err(error) => status.problems.push(Problem::error(
+            "servers",
+            format!("{error:#}"),
+            format!("see corten logs{}", directory.as_flag()),
+        )),
+    }
+    status.problems.extend(survey::problem(&status.servers));
+    if settings.is_witness() {
+        return Ok(Status { ready: survey::spare_voters(&status.servers) >= 0, ..status });
+    }
     let asked = runtime.block_on(async {
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, ask(directory, &settings, &mut status)).await;
         answer.with_context(|| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?
@@ -241,6 +256,7 @@ fn print(status: &Status, directory: &Directory) {
             status.last_snapshot.as_ref().map(|last| format!("{}, {}", last.time, last.file.display()));
         row("snapshot", snapshot.or(Some(format!("none yet; corten snapshot save{which} takes one"))));
     }
+    status.servers.iter().for_each(|server| row("server", Some(server.to_string())));
     for node in &status.nodes {
         let state = if node.ready { "Ready".to_owned() } else { format!("not ready: {}", node.message) };
         row("node", Some(format!("{}: {state}", node.name)));

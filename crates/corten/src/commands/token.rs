@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use client::{Access, Client, HttpTransport, ListParams};
 use serde::Serialize;
 
-use super::{DataDirFlag, Output, require_root};
+use super::{DataDirFlag, Output, require_root, server_tokens};
 use crate::cluster::directory::Settings;
 use crate::cluster::token::{self, JoinToken, NAMESPACE, NODE_GROUP, SECRET_TYPE};
 use crate::cluster::{Directory, pid_file};
@@ -36,15 +36,21 @@ pub enum Command {
 pub struct CreateFlags {
     #[command(flatten)]
     which: DataDirFlag,
-    /// How long the token is valid; 0 for no limit [default: 24h]
+    /// How long the token is valid; 0 for no limit [default: 24h; 15m for a server]
     #[arg(long, value_name = "DURATION", value_parser = crate::flags::duration)]
     ttl: Option<Duration>,
     /// What the token is for, as `corten token list` shows it
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Print the command for upstream's kubeadm instead
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["control_plane", "witness"])]
     kubeadm: bool,
+    /// Create a token for one more server; it gives its holder the cluster's CA
+    #[arg(long)]
+    control_plane: bool,
+    /// The same, and print the command for a witness
+    #[arg(long)]
+    witness: bool,
 }
 
 #[derive(Args)]
@@ -95,6 +101,9 @@ impl Server {
         if let Some(server) = &settings.server {
             bail!("this machine is a node of {server}: run corten token there");
         }
+        if settings.is_witness() {
+            bail!("this machine is a witness: run corten token on a server");
+        }
         require_root("corten token")?;
         if pid_file::running(&directory.pid_file())?.is_none() {
             bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
@@ -114,6 +123,18 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     }
     let World { clock, entropy } = World::real();
     let token = JoinToken::generate(&crate::text::read(&directory.authority())?, &*entropy)?;
+    let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
+    if flags.control_plane || flags.witness {
+        let description = flags.description.as_deref().unwrap_or_default();
+        let until = server_tokens::create(directory, settings, &token, flags.ttl, description)
+            .await?
+            .expires
+            .strftime("%F %T UTC");
+        eprintln!("token {} admits one machine until {until}; run this as root there:", token.id);
+        let role = if flags.witness { "--witness" } else { "--control-plane" };
+        println!("corten join https://{address} --token {} {role}", token.reveal());
+        return Ok(());
+    }
     let ttl = flags.ttl.unwrap_or(Duration::from_secs(24 * 3600));
     let expires = (!ttl.is_zero()).then(|| clock.now().checked_add(ttl)).transpose()?;
     // The server may have started only just now, or long enough ago for the CA to have been renewed.
@@ -121,7 +142,6 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     let secret = token.to_secret(NODE_GROUP, expires, flags.description.as_deref().unwrap_or_default());
     client.create(&secret).await.context("creating the token's Secret")?;
 
-    let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
     let until = expires.map_or("it is deleted".to_owned(), |at| at.strftime("%F %T UTC").to_string());
     eprintln!("token {} is valid until {until}; run this as root on each new machine:", token.id);
     if flags.kubeadm {
@@ -136,6 +156,8 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
 #[derive(Serialize)]
 struct ListedToken {
     id: String,
+    /// `worker` or `server`.
+    role: &'static str,
     expires: Option<String>,
     description: String,
 }
@@ -148,18 +170,28 @@ async fn list(server: &Server, output: Output) -> Result<()> {
             |key: &str| Some(String::from_utf8_lossy(&secret.data.as_ref()?.get(key)?.0).into_owned());
         ListedToken {
             id: field("token-id").unwrap_or_default(),
+            role: "worker",
             expires: field("expiration"),
             description: field("description").unwrap_or_default(),
         }
     });
-    let listed: Vec<ListedToken> = listed.collect();
+    let of_servers =
+        server_tokens::list(&server.directory, &server.settings).await?.into_iter().map(|(id, record)| {
+            ListedToken {
+                id,
+                role: "server",
+                expires: Some(apimachinery::time::format(record.expires)),
+                description: record.description,
+            }
+        });
+    let listed: Vec<ListedToken> = listed.chain(of_servers).collect();
     if output.is_json() {
         println!("{}", serde_json::to_string_pretty(&listed)?);
         return Ok(());
     }
-    println!("{:8}{:22}DESCRIPTION", "ID", "EXPIRES");
-    for ListedToken { id, expires, description } in listed {
-        let line = format!("{id:8}{:22}{description}", expires.as_deref().unwrap_or("never"));
+    println!("{:8}{:8}{:22}DESCRIPTION", "ID", "ROLE", "EXPIRES");
+    for ListedToken { id, role, expires, description } in listed {
+        let line = format!("{id:8}{role:8}{:22}{description}", expires.as_deref().unwrap_or("never"));
         println!("{}", line.replace(char::is_control, " ").trim_end());
     }
     Ok(())
@@ -171,6 +203,10 @@ async fn delete(server: &Server, tokens: &[String]) -> Result<()> {
         ids.context("a token's ID has six lower-case letters or digits; corten token list shows them")?;
     let mut missing = Vec::new();
     for id in ids {
+        if server_tokens::delete(&server.directory, &server.settings, id).await? {
+            println!("deleted token {id}");
+            continue;
+        }
         match server.client.delete::<Secret>(NAMESPACE, &token::secret_name(id), &Default::default()).await {
             Ok(()) => println!("deleted token {id}"),
             Err(error) if error.is_not_found() => missing.push(id),

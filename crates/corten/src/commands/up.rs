@@ -17,6 +17,7 @@ use crate::cluster::run_record::Log;
 use crate::cluster::{Directory, address, pid_file, preflight, reserve};
 use crate::environment::is_detached;
 use crate::executor::{self, cancel_on_signal};
+use crate::replication::Restart;
 use crate::service::{Manager, notify, units};
 use crate::text::shell_quote;
 use crate::wiring::progress::Progress;
@@ -31,9 +32,12 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
-    let remembered = directory.settings().ok().flatten().and_then(|kept| kept.container_runtime_endpoint);
+    let kept = directory.settings().ok().flatten();
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
-    preflight::check(nix::unistd::geteuid().is_root(), endpoint.or(remembered.as_ref()).is_none())?;
+    preflight::check(
+        nix::unistd::geteuid().is_root(),
+        endpoint.is_none() && kept.as_ref().is_none_or(runs_containerd),
+    )?;
     endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
@@ -54,8 +58,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 
 /// Fails if this machine lacks a prerequisite of these settings.
 pub fn check_machine(settings: &Settings) -> Result<()> {
-    preflight::check(nix::unistd::geteuid().is_root(), settings.container_runtime_endpoint.is_none())?;
+    preflight::check(nix::unistd::geteuid().is_root(), runs_containerd(settings))?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::check_runtime_endpoint)
+}
+
+fn runs_containerd(settings: &Settings) -> bool {
+    settings.container_runtime_endpoint.is_none() && !settings.is_witness()
 }
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
@@ -125,7 +133,11 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         });
         match tokio::join!(cluster.run(&shutdown), moving) {
             (Ok(()), Some(())) if !told.is_cancelled() => {
-                Err(start_again()).context("restarting with the new node IP")
+                Err(start_again(true)).context("restarting with the new node IP")
+            }
+            (Err(error), _) if !told.is_cancelled() && error.is::<Restart>() => {
+                tracing::warn!("{}; containers keep running", error.root_cause());
+                Err(start_again(false)).context("restarting")
             }
             (ended, _) => ended,
         }
@@ -147,14 +159,15 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
 fn usage(directory: &Directory, settings: &Settings) -> String {
     let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
     match &settings.server {
+        None if settings.is_witness() => "a witness: it stores the cluster's data and votes".to_owned(),
         Some(server) => format!("a node of {server}"),
         None => format!("use it with: export KUBECONFIG={}", shell_quote(&kubeconfig.to_string_lossy())),
     }
 }
 
-/// Re-executes this command, since the certificates, endpoints and Node all contain the node IP. Returns only
-/// on failure.
-fn start_again() -> std::io::Error {
+/// Re-executes this command, and returns only on failure. `moved` means that the node IP changes, which the
+/// certificates, the endpoints and the Node all contain.
+fn start_again(moved: bool) -> std::io::Error {
     // The process name comes from the path. `/proc/self/exe` works even if the binary was replaced.
     let program =
         std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
@@ -162,6 +175,6 @@ fn start_again() -> std::io::Error {
     std::process::Command::new(program)
         .arg0(args.next().unwrap_or_default())
         .args(args)
-        .env(MOVED, "1")
+        .envs(moved.then_some((MOVED, "1")))
         .exec()
 }

@@ -24,7 +24,7 @@ pub type ManagedFlags = &'static [(&'static [&'static str], &'static str)];
 const MANAGED_FOR_ALL: ManagedFlags = &[
     (&["v"], "all components share one log; use -v"),
     (&["kubeconfig", "bootstrap-kubeconfig"], "Corten gives each component its credentials"),
-    (&["leader-elect*"], "one instance runs, without leader election"),
+    (&["leader-elect*"], "Corten sets up the election among its servers"),
 ];
 
 /// The flags of the HTTPS port of the controller manager and the scheduler.

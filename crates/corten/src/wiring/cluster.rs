@@ -1,23 +1,20 @@
-//! Starts and stops everything that `up` runs in this process, in order: a control plane with its node, or a
-//! joined node alone.
+//! Starts and stops everything that `up` runs in this process, in order: a control plane with its node, a worker
+//! alone, or a witness.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use apiserver::authentication::request_header;
-use client::{Client, SharedInformers};
-use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
-use kinds::jwt::SigningKey;
-use scheduler::Scheduler;
+use client::Client;
+use controllers::RootCa;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::kubeconfigs::Kubeconfigs;
 use super::progress::Progress;
 use super::{
-    args, joined_nodes, manifests, network, node, node_metadata, node_ready, pod_logs, runtime, transport,
-    volumes,
+    args, control_plane, joined_nodes, leases, manifests, network, node, node_metadata, node_ready, pod_logs,
+    runtime, store, transport, volumes,
 };
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
@@ -25,16 +22,18 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::components::apiserver::{Credentials, in_process as apiserver_args};
-use crate::components::controller_manager::in_process as controller_args;
-use crate::components::scheduler::in_process as scheduler_args;
+use crate::replication::admission::Admission;
+use crate::replication::encryption_config::{self, SharedConfig};
 use crate::snapshots::{self, Snapshots, State};
 use crate::world::World;
 use crate::{api_server, datastore};
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster {
-    /// `None` on a joined node.
-    server: Option<(api_server::ServerHandle, datastore::Datastore)>,
+    /// `None` on a worker and on a witness.
+    server: Option<api_server::ServerHandle>,
+    /// `None` on a worker.
+    store: Option<datastore::Datastore>,
     /// All tasks that use the API server. The shutdown token ends them.
     parts: TaskTracker,
     failed: tokio::sync::mpsc::Receiver<anyhow::Error>,
@@ -49,9 +48,12 @@ pub async fn start(
     progress: &Progress,
     shutdown: &CancellationToken,
 ) -> Result<Cluster> {
-    super::cgroups::prepare(settings)?;
+    if !settings.is_witness() {
+        super::cgroups::prepare(settings)?;
+    }
     let parts = TaskTracker::new();
     let started = match &settings.server {
+        None if settings.is_witness() => witness(directory, settings, progress, &parts, shutdown).await,
         None => begin(directory, settings, moved, progress, &parts, shutdown).await,
         Some(server) => join(directory, settings, server, progress, &parts, shutdown).await,
     };
@@ -89,7 +91,15 @@ async fn begin(
     let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
-    let opened = datastore::of_cluster(directory, settings, &world).await?;
+    let opened = store::open(directory, settings, &world, progress, &node_parts).await?;
+    if settings.replication.is_some() {
+        let shared = SharedConfig::start(directory, settings, &opened.store, &bundle.authority.key).await?;
+        let shutdown = shutdown.clone();
+        node_parts.spawn_vital("encryption", async move {
+            shutdown.run_until_cancelled(shared.run()).await.unwrap_or(Ok(()))
+        });
+    }
+    let admission = Admission::new(directory, settings, &opened.store, node_parts.failed.clone());
     let credentials = Credentials {
         client_authority: Some(bundle.authority.certificate.clone()),
         request_header: Some(front_proxy(&bundle)?),
@@ -102,15 +112,16 @@ async fn begin(
             identity: Some(identities.api_server_kubelet_client.clone()),
         },
     };
-    let file = settings.encryption_provider_config.as_deref();
+    let file = encryption_config::file(directory, settings);
     let encryption =
-        api_server::encryption(file, true, settings.etcd.as_ref(), &opened.store, &world).await?;
+        api_server::encryption(file.as_deref(), true, settings.etcd.as_ref(), &opened.store, &world).await?;
     let built = args::configure(directory, &apiserver_args::COMPONENT, || {
         let (arguments, identity) =
             (apiserver_args::Arguments::parse(settings)?, identities.api_server.clone());
         arguments.build(credentials, identity, opened.store.clone(), &world, shutdown, |config| {
             config.encryption = encryption;
             config.whole = true;
+            config.join_handler = Some(admission.handler());
             config.metrics_api = settings.is_enabled(Feature::Metrics);
             config.aggregator.identity = Some(identities.front_proxy_client.clone());
         })
@@ -149,15 +160,21 @@ async fn begin(
     if let Some(snapshots) = Snapshots::new(directory, settings)? {
         parts.spawn(snapshots.run(state, world.clock.clone(), shutdown.clone()));
     }
-    let config =
-        args::configure(directory, &controller_args::COMPONENT, || controller_args::config(settings))?;
-    start_controllers(&server, config, (&bundle, signing, root_ca), &world, parts, shutdown)?;
-    let config = args::configure(directory, &scheduler_args::COMPONENT, || scheduler_args::config(settings))?;
-    start_scheduler(&server, config, &world, parts, shutdown)?;
+    control_plane::start_controllers(
+        directory,
+        settings,
+        &server,
+        (&bundle, signing, root_ca),
+        &world,
+        &node_parts,
+    )?;
+    control_plane::start_scheduler(directory, settings, &server, &world, &node_parts)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
+    let _ = admission.admin.set(admin.clone());
+    let leads = leases::leadership(settings, &admin, &world, &node_parts);
     volumes::prepare(directory, settings, &admin).await?;
-    manifests::start(directory, settings, &admin, &world, &node_parts).await?;
+    manifests::start(directory, settings, &admin, leads.clone(), &world, &node_parts).await?;
     parts.spawn(joined_nodes::run(
         directory.clone(),
         settings.clone(),
@@ -175,12 +192,27 @@ async fn begin(
             &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
             "local-path-provisioner",
         ),
-        admin: Some(admin.clone()),
+        admin: Some(node::Admin { client: admin.clone(), leads }),
     };
-    let cluster = Cluster { server: Some((serving, opened)), parts: parts.clone(), failed };
+    let cluster = Cluster { server: Some(serving), store: Some(opened), parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;
     progress.say("controllers, scheduler, kubelet, proxy and DNS");
     cluster.ready(admin, directory, settings, &world, progress, &node_parts).await
+}
+
+/// Starts only the store.
+async fn witness(
+    directory: &Directory,
+    settings: &Settings,
+    progress: &Progress,
+    parts: &TaskTracker,
+    shutdown: &CancellationToken,
+) -> Result<Cluster> {
+    let (failure, failed) = tokio::sync::mpsc::channel(1);
+    let own_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
+    let opened = store::open(directory, settings, &World::real(), progress, &own_parts).await?;
+    parts.spawn(datastore::serve(&opened.store, &directory.etcd_socket(), shutdown.clone())?);
+    Ok(Cluster { server: None, store: Some(opened), parts: parts.clone(), failed })
 }
 
 /// Starts only the node, for a control plane on another machine.
@@ -198,7 +230,7 @@ async fn join(
     let runtime = runtime::start(directory, settings, &node_parts)?;
     let clients = node::Clients::invited(directory, settings, &world, &node_parts, progress)?;
     let client = clients.kubelet.clone();
-    let cluster = Cluster { server: None, parts: parts.clone(), failed };
+    let cluster = Cluster { server: None, store: None, parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;
     progress.say(&format!("kubelet and proxy for {server}"));
     cluster.ready(client, directory, settings, &world, progress, &node_parts).await
@@ -278,9 +310,8 @@ impl Cluster {
     /// Waits for `shutdown` or for a vital part to fail. Then stops the API clients, the API server and the
     /// store, in that order.
     pub async fn run(mut self, shutdown: &CancellationToken) -> Result<()> {
-        let store = self.server.as_ref().map(|(_, opened)| opened);
         let store_failed = async {
-            match store {
+            match &self.store {
                 Some(store) => store.failed().await,
                 None => std::future::pending().await,
             }
@@ -299,8 +330,10 @@ impl Cluster {
     async fn stop(self) {
         self.parts.close();
         self.parts.wait().await;
-        if let Some((serving, opened)) = self.server {
+        if let Some(serving) = self.server {
             serving.stop().await;
+        }
+        if let Some(opened) = self.store {
             opened.close();
         }
     }
@@ -349,46 +382,4 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         node_name: settings.node_name.clone(),
         node_addresses: vec![settings.advertise_address, IpAddr::V4(Ipv4Addr::LOCALHOST)],
     })
-}
-
-fn start_controllers(
-    server: &Arc<apiserver::server::ApiServer>,
-    config: controllers::Config,
-    (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
-    world: &World,
-    parts: &TaskTracker,
-    shutdown: &CancellationToken,
-) -> Result<()> {
-    let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
-    let config = controllers::Config {
-        signers: Signers::all(&signing),
-        service_account_key: Some(Arc::new(key.context("reading the service account key")?)),
-        root_ca,
-        ..config
-    };
-    let client = transport::client(server, "system:kube-controller-manager", &[], "kube-controller-manager");
-    let server = server.clone();
-    let controllers = Controllers::build(config, client, world.clock.clone(), world.entropy.clone())
-        .context("configuring the controllers")?
-        .with_identities(move |account| {
-            let groups = ["system:serviceaccounts", "system:serviceaccounts:kube-system"];
-            let user = format!("system:serviceaccount:kube-system:{account}");
-            transport::client(&server, &user, &groups, &format!("kube-controller-manager/{account}"))
-        });
-    parts.spawn(controllers.run(shutdown.clone()));
-    Ok(())
-}
-
-fn start_scheduler(
-    server: &Arc<apiserver::server::ApiServer>,
-    config: scheduler::Config,
-    world: &World,
-    parts: &TaskTracker,
-    shutdown: &CancellationToken,
-) -> Result<()> {
-    let client = transport::client(server, "system:kube-scheduler", &[], "kube-scheduler");
-    let informers = SharedInformers::new(client.clone(), world.entropy.clone());
-    let scheduler = Scheduler::build(config, client, world.clock.clone(), world.entropy.clone(), informers)?;
-    parts.spawn(scheduler.run(shutdown.clone()));
-    Ok(())
 }

@@ -24,18 +24,16 @@ pub async fn start(
     directory: &Directory,
     settings: &Settings,
     client: &Client,
+    leads: tokio::sync::watch::Receiver<bool>,
     world: &World,
     parts: &Parts,
 ) -> Result<()> {
     let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
     let sent = directory.state().join("warnings");
-    parts.tracker.spawn(unsupported_features::run(
-        client.clone(),
-        sent,
-        clock,
-        entropy,
-        parts.shutdown.clone(),
-    ));
+    let warner = client.clone();
+    super::leases::while_leading(leads, parts, move |ended| {
+        unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
+    });
 
     let (folder, problems) = (directory.manifests(), Problems::of(directory));
     if settings.is_enabled(Feature::Manifests) {

@@ -9,7 +9,7 @@ use linux::netlink::IpNet;
 use network::status::{Failure, Part, Results, Status};
 use network::{cni, firewall, routes};
 
-use super::node::Parts;
+use super::node::{Admin, Parts};
 use super::pod_network::PodNetwork;
 use super::traffic;
 use crate::cluster::Directory;
@@ -77,7 +77,7 @@ pub async fn start(
     directory: &Directory,
     settings: &Settings,
     client: Client,
-    admin: Option<Client>,
+    admin: Option<Admin>,
     (sandboxes, metrics): (kubelet::Sandboxes, kubelet::MetricsSources),
     world: &World,
     parts: &Parts,
@@ -110,7 +110,7 @@ pub async fn start(
         directory: directory.clone(),
         settings: settings.clone(),
         services,
-        admin,
+        admin: admin.map(|admin| admin.client),
         sandboxes,
         informers,
         status,

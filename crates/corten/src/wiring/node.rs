@@ -46,8 +46,16 @@ pub struct Clients {
     pub proxy: Client,
     /// For the local volume provisioner.
     pub volumes: Client,
-    /// Creates the API objects of the cluster DNS. Only the control plane's machine has it.
-    pub admin: Option<Client>,
+    /// Only a server has it.
+    pub admin: Option<Admin>,
+}
+
+/// For the parts of a server's node that write cluster-wide objects.
+#[derive(Clone)]
+pub struct Admin {
+    pub client: Client,
+    /// Whether this server is the one that does the work of which there must be one instance.
+    pub leads: tokio::sync::watch::Receiver<bool>,
 }
 
 impl Clients {
@@ -129,7 +137,7 @@ pub async fn start(
         .await
         .context("starting the kubelet")?;
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
-    let admin = clients.admin.as_ref();
+    let admin = clients.admin.as_ref().map(|admin| &admin.client);
     super::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
     volumes::provision(directory, settings, clients.volumes, world, parts);

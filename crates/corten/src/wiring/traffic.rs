@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use client::{Client, SharedInformers};
+use client::SharedInformers;
 use ingress::data_plane::{self, AccessLog, Limits};
 use ingress::{acme, controller};
 use kubelet::MetricsSources;
@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
 use super::network::{prefix, status};
-use super::node::Parts;
+use super::node::{Admin, Parts};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -32,7 +32,7 @@ pub struct Node<'a> {
     /// The caller starts them.
     pub informers: &'a SharedInformers,
     /// Only on the machine of the control plane.
-    pub admin: Option<&'a Client>,
+    pub admin: Option<&'a Admin>,
     /// The address of the pod bridge.
     pub gateway: watch::Receiver<Option<IpAddr>>,
     pub metrics: MetricsSources,
@@ -47,7 +47,8 @@ pub fn start(
 ) -> Result<()> {
     let (name, shutdown) = (settings.node_name.clone(), &parts.shutdown);
     // Whatever this node's settings are: the server decides which node announces an address.
-    let (client, status) = (node.admin.unwrap_or(node.informers.client()), status(directory));
+    let (client, status) =
+        (node.admin.map_or(node.informers.client(), |admin| &admin.client), status(directory));
     let speaker = load_balancer::speak(
         name,
         settings.advertise_address,
@@ -58,25 +59,20 @@ pub fn start(
         shutdown.clone(),
     );
     parts.tracker.spawn(speaker);
-    let Some(admin) = node.admin else { return Ok(()) };
+    let Some(Admin { client: admin, leads }) = node.admin else { return Ok(()) };
 
     let mode = match switch(settings, Feature::LoadBalancer) {
         Some(true) => load_balancer::Mode::Enabled,
         Some(false) => load_balancer::Mode::Disabled,
         None => load_balancer::Mode::AwaitingOptIn,
     };
-    let (config, client) = (
-        load_balancer::Config { mode, pool: pool(settings)? },
-        admin.with_user_agent("corten-load-balancer"),
-    );
-    let balancer = load_balancer::Controller::build(
-        config,
-        client,
-        node.informers,
-        world.clock.clone(),
-        world.entropy.clone(),
-    );
-    parts.tracker.spawn(balancer.run(shutdown.clone()));
+    let (pool, client) = (pool(settings)?, admin.with_user_agent("corten-load-balancer"));
+    let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
+    super::leases::while_leading(leads.clone(), parts, move |ended| {
+        let config = load_balancer::Config { mode, pool: pool.clone() };
+        load_balancer::Controller::build(config, client.clone(), &informers, clock.clone(), entropy.clone())
+            .run(ended)
+    });
 
     let config = ingress_config(directory, settings, node.gateway, world)?;
     let ingress =

@@ -47,11 +47,12 @@ pub fn config(settings: &Settings) -> Result<controllers::Config> {
     if !flags.controllers.iter().any(|name| name == "*") {
         warn("--controllers has no *, so only the controllers that it names run");
     }
-    Ok(controllers::Config {
+    let mut config = flags.config("")?;
+    if settings.replication.is_none() {
         // With one API server, no other one still admits objects into a namespace that is being deleted.
-        namespace_deletion_delay: std::time::Duration::ZERO,
-        ..flags.config("")?
-    })
+        config.namespace_deletion_delay = std::time::Duration::ZERO;
+    }
+    Ok(config)
 }
 
 #[cfg(test)]

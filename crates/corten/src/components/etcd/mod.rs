@@ -4,7 +4,7 @@ mod auto_tls;
 mod flags;
 mod member;
 mod options;
-mod repair;
+pub mod repair;
 mod sources;
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ pub fn config(settings: &Settings) -> Result<scheduler::Config> {
             warn("clientConnection.kubeconfig has no effect: the scheduler shares the API server's process");
         }
         if flags.leadership.leader_elect {
-            warn("leaderElection has no effect: one scheduler runs");
+            warn("leaderElection has no effect: Corten sets up the election among its servers");
         }
     }
     Ok(config)

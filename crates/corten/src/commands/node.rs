@@ -1,0 +1,107 @@
+//! `corten node remove`: takes a worker or a server out of the cluster, whether it runs or not.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use api::core::v1::Node;
+use clap::Subcommand;
+use client::{Access, Client, HttpTransport};
+use etcd::proto::etcdserverpb::MemberRemoveRequest;
+use tokio::time::Instant;
+
+use super::{DataDirFlag, require_root};
+use crate::cluster::directory::Settings;
+use crate::cluster::{Directory, pid_file};
+use crate::datastore;
+use crate::replication::membership::check_removal;
+use crate::replication::survey::{self, Server, spare_voters};
+
+/// The leader refuses changes for a few seconds after a member has connected.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Take a worker, server or witness out of the cluster, even a dead one; run it on a server that stays
+    Remove {
+        #[command(flatten)]
+        which: DataDirFlag,
+        /// Its name, as `corten status` shows it
+        name: String,
+    },
+}
+
+pub fn run(Command::Remove { which, name }: Command) -> Result<ExitCode> {
+    require_root("corten node remove")?;
+    let directory = which.or_service()?.directory()?;
+    let settings =
+        directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
+    if settings.server.is_some() || settings.is_witness() {
+        bail!("this machine is not a server: run corten node remove on one");
+    }
+    if name == settings.node_name {
+        bail!("{name} is this machine: run corten node remove {name} on another server");
+    }
+    if pid_file::running(&directory.pid_file())?.is_none() {
+        bail!("the cluster in {} is not running", directory.root.display());
+    }
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(remove(&directory, &settings, &name))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Result<()> {
+    let servers = survey::of_local_member(directory, settings).await?;
+    let server = servers.iter().find(|server| server.name == name);
+    if let Some(server) = server {
+        check_removal(&servers, server.id).with_context(|| format!("{name} was not removed"))?;
+        remove_member(directory, server)
+            .await
+            .with_context(|| format!("removing {name} from the store's members"))?;
+    }
+    let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
+    let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
+    // The removed server may have been the leader, so the first attempts can fail.
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    loop {
+        match client.delete::<Node>("", name, &Default::default()).await {
+            Ok(_) => break,
+            Err(error) if error.is_not_found() && server.is_some() => break,
+            Err(error) if error.is_not_found() => bail!("the cluster has no node or server named {name}"),
+            Err(error) if Instant::now() >= deadline => {
+                return Err(error).with_context(|| format!("deleting the Node {name}"));
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
+        }
+    }
+    println!("removed {name}; if the machine still exists, run corten uninstall --purge there");
+    let rest: Vec<&Server> = servers.iter().filter(|other| other.name != name).collect();
+    if server.is_some_and(|server| server.voter)
+        && rest.len() > 1
+        && rest.iter().all(|other| other.voter)
+        && spare_voters(rest) == 0
+    {
+        println!(
+            "the cluster now stops if another server fails: corten token create --control-plane adds one"
+        );
+    }
+    Ok(())
+}
+
+async fn remove_member(directory: &Directory, server: &Server) -> Result<()> {
+    let (store, deadline) = (datastore::local_client(directory)?, Instant::now() + CHANGE_TIMEOUT);
+    loop {
+        match store.cluster().member_remove(MemberRemoveRequest { id: server.id }).await {
+            Ok(_) => return Ok(()),
+            // An earlier attempt has succeeded after all.
+            Err(status) if status.message().ends_with("member not found") => return Ok(()),
+            Err(status) if status.message().ends_with("for learner") || Instant::now() >= deadline => {
+                return Err(datastore::call_error(status.message()));
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
+        }
+    }
+}

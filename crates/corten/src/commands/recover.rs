@@ -1,0 +1,68 @@
+//! `corten recover`: makes the one surviving server a cluster of its own.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+
+use super::{DataDirFlag, require_root, snapshot};
+use crate::cluster::pid_file;
+use crate::replication::peer_tls::PeerTls;
+use crate::replication::{member, survey};
+use crate::snapshots;
+use crate::world::World;
+
+pub const HELP: &str = "Use it only when most servers are lost for good. Stop Corten on this machine first. Writes that \
+    had not reached this server are lost, so choose the survivor with the least lag. Afterwards, start Corten, remove \
+    the lost servers with `corten node remove`, and join new ones.";
+
+#[derive(Args)]
+pub struct Flags {
+    #[command(flatten)]
+    which: DataDirFlag,
+}
+
+pub fn run(flags: Flags) -> Result<ExitCode> {
+    require_root("corten recover")?;
+    let directory = flags.which.or_service()?.directory()?;
+    let settings =
+        directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
+    if settings.replication.is_none() {
+        bail!("this machine is not one of several servers, so there is nothing to recover from");
+    }
+    let Ok(claim) = pid_file::claim(&directory.pid_file())? else {
+        bail!("Corten is running: stop it with corten stop{} first", directory.as_flag());
+    };
+    let folder = directory.snapshots(Some(&settings));
+    let file = folder.join(snapshots::plan::name(World::real().clock.now(), &snapshots::mark(&settings)));
+    member::read_stopped(&directory, |store| {
+        let tls = PeerTls::load(&directory, &settings)?.client();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut servers = runtime.block_on(survey::survey(&store.members(), &tls));
+        let running: Vec<String> =
+            servers.iter().filter(|server| server.lag.is_some()).map(|server| server.name.clone()).collect();
+        servers
+            .iter_mut()
+            .filter(|server| server.id == store.status().member_id)
+            .for_each(|own| own.lag = Some(0));
+        if !running.is_empty() && survey::spare_voters(&servers) >= 0 {
+            bail!(
+                "with {}, which is running, the cluster has a majority: start this server instead. Recovering would \
+                 make two clusters of one; nothing was changed",
+                running.join(" and ")
+            );
+        }
+        std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
+        snapshots::save(store, &file)
+    })?;
+    println!("saved this member's state in {}", file.display());
+    if settings.is_witness() {
+        println!(
+            "a witness cannot serve it: copy the file to a server, and run corten snapshot restore FILE there"
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    drop(claim);
+    snapshot::restore(&directory, &file)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,188 @@
+//! Several machines on a switch without an uplink, each a network namespace with its own data directory.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Command;
+
+use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::cluster::{
+    CORTEN, CommandOutput, IMAGE, busybox_archive, can_run_cluster, etcd_servers, eventually, ip, run,
+};
+
+const NETWORK: &str = "10.203.60";
+
+pub struct Lan {
+    pub hosts: Vec<Host>,
+    pub directory: TempDir,
+    switch: String,
+}
+
+pub struct Host {
+    pub name: String,
+    pub address: String,
+    pub dir: PathBuf,
+    namespace: String,
+}
+
+impl Lan {
+    /// Moves the calling thread, and so the threads and programs that it starts, onto the switch. `None` where
+    /// this machine cannot run clusters, and in the runs over an external etcd.
+    pub fn new(names: &[&str]) -> Option<Lan> {
+        if !can_run_cluster() || etcd_servers().is_some() {
+            return None;
+        }
+        let directory = tempfile::Builder::new().prefix("lan").rand_bytes(5).tempdir_in("/tmp").unwrap();
+        let mut lan = Lan { hosts: Vec::new(), directory, switch: format!("lan{}", std::process::id()) };
+        let switch = lan.switch.clone();
+        ip(&format!("netns add {switch}"));
+        for words in
+            ["link set lo up", "link add name sw up type bridge", &format!("addr add {NETWORK}.1/24 dev sw")]
+        {
+            ip(&format!("-n {switch} {words}"));
+        }
+        let image = lan.directory.path().join("busybox.tar");
+        busybox_archive(IMAGE, &image);
+        for (number, name) in (11..).zip(names) {
+            let (namespace, address) = (format!("{switch}{name}"), format!("{NETWORK}.{number}"));
+            let dir = lan.directory.path().join(name);
+            std::fs::create_dir_all(dir.join("images")).unwrap();
+            std::fs::hard_link(&image, dir.join("images/busybox.tar")).unwrap();
+            ip(&format!("netns add {namespace}"));
+            lan.hosts.push(Host {
+                name: (*name).to_owned(),
+                address: address.clone(),
+                dir,
+                namespace: namespace.clone(),
+            });
+            ip(&format!(
+                "-n {switch} link add name p{name} up master sw type veth peer name eth0 netns {namespace}"
+            ));
+            let (own, route) =
+                (format!("addr add {address}/24 dev eth0"), format!("route add default via {NETWORK}.1"));
+            for words in ["link set lo up", "link set eth0 up", &own, &route] {
+                ip(&format!("-n {namespace} {words}"));
+            }
+        }
+        setns(File::open(format!("/run/netns/{switch}")).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
+        Some(lan)
+    }
+
+    /// Cuts a machine off from the other machines, or connects it again. The test still reaches it.
+    pub fn partition(&self, host: &Host, is_cut: bool) {
+        let verb = if is_cut { "add" } else { "del" };
+        for other in self.hosts.iter().filter(|other| other.name != host.name) {
+            ip(&format!("-n {} route {verb} blackhole {}/32", host.namespace, other.address));
+        }
+    }
+}
+
+impl Drop for Lan {
+    fn drop(&mut self) {
+        for host in &self.hosts {
+            if std::thread::panicking() {
+                let log = std::fs::read_to_string(host.dir.join("logs/corten.log")).unwrap_or_default();
+                let lines: Vec<&str> = log.lines().collect();
+                eprintln!(
+                    "=== the end of {}'s log\n{}",
+                    host.name,
+                    lines[lines.len().saturating_sub(40)..].join("\n")
+                );
+            }
+            // An orderly stop would wait for a majority that is gone.
+            host.kill();
+        }
+        for host in &self.hosts {
+            host.corten(&["down"], &["--purge", "--grace-period=0"]);
+            let _ = Command::new("ip").args(["netns", "del", &host.namespace]).status();
+        }
+        let _ = Command::new("ip").args(["netns", "del", &self.switch]).status();
+    }
+}
+
+impl Host {
+    /// Enters only its network namespace: `ip netns exec` would hide the cgroups.
+    pub fn corten(&self, command: &[&str], args: &[&str]) -> CommandOutput {
+        let mut corten = Command::new("nsenter");
+        corten.args([&format!("--net=/run/netns/{}", self.namespace), CORTEN]).args(command);
+        run(corten.arg("--data-dir").arg(&self.dir).args(args), "")
+    }
+
+    /// Starts a new cluster.
+    #[track_caller]
+    pub fn found(&self, flags: &[&str]) {
+        self.corten(
+            &["up"],
+            &[&["--detach", "--node-name", &self.name, "--node-ip", &self.address], flags].concat(),
+        )
+        .ok();
+    }
+
+    /// The arguments of the `corten join` line that `corten token create` prints here.
+    #[track_caller]
+    pub fn token(&self, flags: &[&str]) -> Vec<String> {
+        let line = self.corten(&["token", "create"], flags).ok().out;
+        line.strip_prefix("corten join ").unwrap().split_whitespace().map(str::to_owned).collect()
+    }
+
+    pub fn join(&self, arguments: &[String]) -> CommandOutput {
+        let arguments = arguments.iter().map(String::as_str).chain(["--detach", "--node-name", &self.name]);
+        self.corten(&["join"], &arguments.collect::<Vec<_>>())
+    }
+
+    #[track_caller]
+    pub fn start(&self) {
+        self.corten(&["up"], &["--detach"]).ok();
+    }
+
+    /// Kills Corten, if it runs. Its containers stay.
+    pub fn kill(&self) {
+        let pid = std::fs::read_to_string(self.dir.join("corten.pid"))
+            .ok()
+            .and_then(|pid| pid.trim().parse::<i32>().ok());
+        let is_corten = |pid: &i32| {
+            std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.ends_with("corten"))
+        };
+        if let Some(pid) = pid.filter(is_corten) {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            eventually("the process has ended", || if is_corten(&pid) { Err("it runs") } else { Ok(()) });
+        }
+    }
+
+    /// Runs kubectl as the administrator, against this server.
+    pub fn kubectl(&self, args: &[&str], input: &str) -> CommandOutput {
+        let mut kubectl = Command::new("kubectl");
+        kubectl
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .env("HOME", self.dir.parent().unwrap());
+        kubectl
+            .env("KUBECONFIG", self.dir.join("admin.conf"))
+            .arg(format!("--server=https://{}:6443", self.address));
+        run(kubectl.arg("--request-timeout=10s").args(args), input)
+    }
+
+    /// The servers as `corten status` shows them here: `a:voter b:learner c:down`.
+    pub fn servers(&self) -> String {
+        let status = self.corten(&["status"], &["-o", "json"]).json();
+        let describe = |server: &tree::Value| {
+            let role = if server["voter"] == true { "voter" } else { "learner" };
+            format!(
+                "{}:{}",
+                server["name"].as_str().unwrap(),
+                if server["lag"].is_null() { "down" } else { role }
+            )
+        };
+        status["servers"].as_array().unwrap().iter().map(describe).collect::<Vec<_>>().join(" ")
+    }
+
+    #[track_caller]
+    pub fn until_servers(&self, expected: &str) {
+        eventually(&format!("the servers are {expected}"), || {
+            Some(self.servers()).filter(|found| found != expected).map_or(Ok(()), Err)
+        });
+    }
+}

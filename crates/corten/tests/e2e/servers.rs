@@ -1,0 +1,208 @@
+//! Several servers: growing, failing, shrinking and recovering.
+
+use std::process::Command;
+use std::sync::atomic::Ordering;
+
+use crate::cluster::{eventually, run, step};
+use crate::history::{self, Clients};
+use crate::lan::{Host, Lan};
+
+/// A web server on the worker, which stays up whatever happens to the servers.
+const WEB: &str = r#"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: w}
+      terminationGracePeriodSeconds: 0
+      containers: [{name: web, image: "e2e.local/busybox:1", command: [sh, -c, "echo up > /tmp/index.html; exec httpd -f -p 80 -h /tmp"]}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+"#;
+
+const JOB: &str = r#"
+apiVersion: batch/v1
+kind: Job
+metadata: {name: NAME}
+spec:
+  template:
+    spec:
+      nodeSelector: {kubernetes.io/hostname: w}
+      restartPolicy: Never
+      containers: [{name: job, image: "e2e.local/busybox:1", command: ["true"]}]
+"#;
+
+const ENCRYPTION: &str = r#"
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets], providers: [{aesgcm: {keys: [{name: one, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}, {identity: {}}]}]
+"#;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Partition,
+}
+
+/// Each server is killed once and cut off once. The long form draws 100 faults from `CORTEN_SEED`.
+fn faults() -> Vec<(Fault, usize)> {
+    let each = [Fault::Kill, Fault::Partition]
+        .into_iter()
+        .flat_map(|fault| (0..3).map(move |server| (fault, server)));
+    let each: Vec<(Fault, usize)> = each.collect();
+    if std::env::var_os("CORTEN_FULL_TESTS").is_none() {
+        return each;
+    }
+    let seed: u64 = std::env::var("CORTEN_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let states = std::iter::successors(Some(seed), |state| {
+        Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
+    });
+    states.skip(1).take(100).map(|state| each[(state >> 33) as usize % each.len()]).collect()
+}
+
+fn web_page(worker: &Host) -> Result<(), String> {
+    let url = format!("http://{}:30080/", worker.address);
+    run(Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10", &url]), "")
+        .is("up")
+        .map(drop)
+        .map_err(|output| output.to_string())
+}
+
+#[track_caller]
+fn until_output(server: &Host, args: &[&str], expected: &str) {
+    eventually(&args.join(" "), || server.kubectl(args, "").is(expected));
+}
+
+#[test]
+fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
+    let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
+    let [a, b, c, worker] = &lan.hosts[..] else { unreachable!() };
+    let servers = [a, b, c];
+    step("one server and a worker");
+    a.found(&[]);
+    let worker_token = a.token(&[]);
+    worker.join(&worker_token).ok();
+    a.kubectl(&["apply", "-f", "-"], WEB).ok();
+    a.kubectl(&["create", "configmap", history::OBJECT], "").ok();
+    eventually("the pods serve", || web_page(worker));
+    let clients = Clients::start(&a.dir.join("admin.conf"), &servers.map(|server| server.address.as_str()));
+
+    step("a worker's token admits no server");
+    b.join(&[&worker_token[..], &["--control-plane".to_owned()]].concat())
+        .fails()
+        .has(&["not a valid control-plane token"]);
+    assert!(!b.dir.join("pki/ca.key").exists());
+
+    step("a second server is a learner, and its token is used up");
+    let token = a.token(&["--control-plane"]);
+    b.join(&token).ok().has(&["node b is Ready"]);
+    a.until_servers("a:voter b:learner");
+    b.corten(&["status"], &[]).has(&["two servers give no failover"]);
+    c.join(&token).fails().has(&["another machine has used this token"]);
+
+    step("a third makes all three voters");
+    c.join(&a.token(&["--control-plane"])).ok();
+    c.until_servers("a:voter b:voter c:voter");
+
+    let faults = faults();
+    for (number, (fault, failing)) in faults.iter().copied().enumerate() {
+        step(&format!("fault {number}: {fault:?} of {}", servers[failing].name));
+        let (victim, survivor) = (servers[failing], servers[(failing + 1) % 3]);
+        match fault {
+            Fault::Kill => victim.kill(),
+            Fault::Partition => lan.partition(victim, true),
+        }
+        web_page(worker).unwrap();
+        let job = format!("job-{number}");
+        eventually("a Job is created", || {
+            survivor.kubectl(&["apply", "--validate=false", "-f", "-"], &JOB.replace("NAME", &job)).done()
+        });
+        until_output(survivor, &["get", "job", &job, "-o", "jsonpath={.status.succeeded}"], "1");
+        web_page(worker).unwrap();
+        match fault {
+            Fault::Kill => victim.start(),
+            Fault::Partition => lan.partition(victim, false),
+        }
+        let written = clients.writes[failing].load(Ordering::Relaxed);
+        eventually("it takes writes again", || {
+            if clients.writes[failing].load(Ordering::Relaxed) > written { Ok(()) } else { Err("none") }
+        });
+    }
+
+    step("nothing is lost, and nothing ran twice");
+    let history = clients.finish();
+    println!(
+        "{} requests; the longest gap in writes was {:?}",
+        history.len(),
+        history::longest_gap(&history)
+    );
+    assert_eq!(history::violation(&history), None);
+    let pods = b
+        .kubectl(&["get", "pods", "-o", "jsonpath={.items[*].status.containerStatuses[0].restartCount}"], "")
+        .ok()
+        .out;
+    assert_eq!(pods.split(' ').collect::<Vec<_>>(), vec!["0"; faults.len() + 2]);
+}
+
+#[test]
+fn a_witness_votes_and_one_survivor_recovers_the_cluster() {
+    let Some(lan) = Lan::new(&["a", "b", "x"]) else { return };
+    let [a, b, witness] = &lan.hosts[..] else { unreachable!() };
+    let config = lan.directory.path().join("encryption.yaml");
+    std::fs::write(&config, ENCRYPTION).unwrap();
+    a.found(&["--encryption-provider-config", config.to_str().unwrap()]);
+    a.kubectl(&["create", "secret", "generic", "kept", "--from-literal=key=value"], "").ok();
+    let has_secret = |server: &Host| {
+        until_output(server, &["get", "secret", "kept", "-o", "jsonpath={.data.key}"], "dmFsdWU=")
+    };
+
+    step("a join that was interrupted is run again");
+    let token = a.token(&["--control-plane"]);
+    b.join(&token).ok();
+    assert_eq!(
+        std::fs::read_dir(a.dir.join("snapshots")).unwrap().count(),
+        1,
+        "a snapshot precedes the new format"
+    );
+    b.kill();
+    std::fs::remove_dir_all(b.dir.join("store")).unwrap();
+    b.join(&token).ok();
+    has_secret(b);
+
+    step("a witness gets no CA key, and is no node");
+    witness.join(&a.token(&["--witness"])).ok().has(&["a witness"]);
+    witness.until_servers("a:voter b:voter x:voter");
+    assert!(!witness.dir.join("pki/ca.key").exists() && !witness.dir.join("pki/encryption.yaml").exists());
+    until_output(a, &["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], "a b");
+
+    step("a removal that would break the quorum is refused, and a dead server is removed");
+    a.kill();
+    eventually("b takes writes", || b.kubectl(&["label", "--overwrite", "secret/kept", "a=b"], "").done());
+    b.corten(&["node", "remove"], &["x"]).fails().has(&["no majority, because a is down"]);
+    b.corten(&["node", "remove"], &["nope"]).fails().has(&["no node or server named nope"]);
+    b.corten(&["node", "remove"], &["a"]).ok();
+    b.until_servers("b:voter x:voter");
+    a.corten(&["up"], &["--detach"]).fails().has(&["has been removed from the cluster"]);
+
+    step("the survivor becomes a cluster of its own");
+    b.corten(&["recover"], &[]).fails().has(&["Corten is running"]);
+    b.kill();
+    b.corten(&["recover"], &[]).fails().has(&["has a majority", "nothing was changed"]);
+    witness.kill();
+    b.corten(&["recover"], &[]).ok().has(&["only server"]);
+    b.start();
+    has_secret(b);
+
+    step("it grows again, with a former server");
+    a.join(&b.token(&["--control-plane"])).ok().has(&["former store is kept"]);
+    b.until_servers("a:learner b:voter");
+    has_secret(a);
+}
