@@ -2,7 +2,8 @@
 //! and that print a token or a certificate.
 //!
 //! **Invariant:** one run serves all waiting requests, and outlives them up to a timeout. A plugin's output,
-//! arguments and environment never appear in an error.
+//! arguments and environment never appear in an error. With [`Plugin::with_runner`], the timeout and the
+//! errors are the caller's.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use apimachinery::clock::Clock as _;
 use apimachinery::time;
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use jiff::Timestamp;
 use linux::time::SystemClock;
@@ -76,8 +78,14 @@ impl Exec {
 /// A plugin and its cached credentials. Clones share both.
 #[derive(Clone)]
 pub struct Plugin {
-    program: Arc<Program>,
+    source: Source,
     last: Arc<Mutex<Option<Run>>>,
+}
+
+#[derive(Clone)]
+enum Source {
+    Program(Arc<Program>),
+    Runner(Arc<dyn Fn() -> BoxFuture<'static, Result<ExecCredentials, String>> + Send + Sync>),
 }
 
 /// Holds `None` until the program has exited.
@@ -86,7 +94,10 @@ type Run = watch::Receiver<Option<Result<Arc<ExecCredentials>, String>>>;
 impl std::fmt::Debug for Plugin {
     /// Arguments and variables may be secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.program.path.display())
+        match &self.source {
+            Source::Program(program) => write!(f, "{}", program.path.display()),
+            Source::Runner(_) => f.write_str("runner"),
+        }
     }
 }
 
@@ -100,22 +111,31 @@ impl Plugin {
             PathBuf::from(&exec.command)
         };
         Ok(Plugin {
-            program: Arc::new(Program { exec: exec.clone(), path, cluster: None }),
+            source: Source::Program(Arc::new(Program { exec: exec.clone(), path, cluster: None })),
             last: Arc::default(),
         })
+    }
+
+    /// A plugin that the caller runs, whenever there are no valid credentials. There is no timeout, so that
+    /// `runner` can wait for a user to log in.
+    pub fn with_runner(
+        runner: impl Fn() -> BoxFuture<'static, Result<ExecCredentials, String>> + Send + Sync + 'static,
+    ) -> Plugin {
+        Plugin { source: Source::Runner(Arc::new(runner)), last: Arc::default() }
     }
 
     /// The plugin for one server; `cluster` is the value for `spec.cluster`. With `provideClusterInfo` the
     /// credentials may be specific to that server, so the result does not share this plugin's cache.
     pub fn for_cluster(&self, mut cluster: Value) -> Plugin {
-        if !self.program.exec.provide_cluster_info {
-            return self.clone();
-        }
+        let program = match &self.source {
+            Source::Program(program) if program.exec.provide_cluster_info => program,
+            _ => return self.clone(),
+        };
         if let Some(fields) = cluster.as_object_mut() {
             fields.retain(|_, field| field.as_str() != Some("") && field.as_bool() != Some(false));
         }
-        let program = Program { cluster: Some(cluster), ..Program::clone(&self.program) };
-        Plugin { program: Arc::new(program), last: Arc::default() }
+        let program = Program { cluster: Some(cluster), ..Program::clone(program) };
+        Plugin { source: Source::Program(Arc::new(program)), last: Arc::default() }
     }
 
     /// Credentials for a request: the cached ones while they are valid, or else those of a new run, which all
@@ -124,9 +144,11 @@ impl Plugin {
         let mut run = self.run();
         let outcome = run.wait_for(Option::is_some).await.ok().and_then(|outcome| (*outcome).clone());
         let outcome = outcome.unwrap_or_else(|| Err("was cancelled".to_owned()));
-        outcome.map_err(|why| {
-            TransportError::config("getting credentials", format!("exec: executable {self:?} {why}"))
-        })
+        let outcome = outcome.map_err(|why| match self.source {
+            Source::Program(_) => format!("exec: executable {self:?} {why}"),
+            Source::Runner(_) => why,
+        });
+        outcome.map_err(|why| TransportError::config("getting credentials", why))
     }
 
     fn run(&self) -> Run {
@@ -140,15 +162,14 @@ impl Plugin {
             return run.clone();
         }
         let (tell, run) = watch::channel(None);
-        let program = self.program.clone();
+        let source = self.source.clone();
         // The run outlives the request. Otherwise a plugin that is slower than the request timeout would
         // never succeed.
         tokio::spawn(async move {
-            let printed = tokio::time::timeout(RUN_TIMEOUT, program.output()).await;
-            let printed =
-                printed.unwrap_or_else(|_| Err(format!("did not exit within {} s", RUN_TIMEOUT.as_secs())));
-            let issued =
-                printed.and_then(|printed| ExecCredentials::read(&printed, &program.exec.api_version));
+            let issued = match source {
+                Source::Program(program) => program.credentials().await,
+                Source::Runner(runner) => runner().await,
+            };
             tell.send_replace(Some(issued.map(Arc::new)));
         });
         last.insert(run).clone()
@@ -163,6 +184,12 @@ struct Program {
 }
 
 impl Program {
+    async fn credentials(&self) -> Result<ExecCredentials, String> {
+        let printed = tokio::time::timeout(RUN_TIMEOUT, self.output()).await;
+        let printed = printed.map_err(|_| format!("did not exit within {} s", RUN_TIMEOUT.as_secs()))??;
+        ExecCredentials::read(&printed, &self.exec.api_version)
+    }
+
     /// Runs the plugin and returns its stdout. It inherits our stderr.
     async fn output(&self) -> Result<Vec<u8>, String> {
         let mut info =
@@ -223,7 +250,11 @@ impl ExecCredentials {
         {
             return Err(format!("printed no {KIND} of {version}"));
         }
-        let status = &answer["status"];
+        ExecCredentials::from_status(&answer["status"])
+    }
+
+    /// Reads the `status` of an `ExecCredential`. The error says what the plugin printed, without its values.
+    pub fn from_status(status: &Value) -> Result<ExecCredentials, String> {
         let said = |field: &str| status[field].as_str().filter(|text| !text.is_empty());
         let identity = match (said("clientCertificateData"), said("clientKeyData")) {
             (Some(certificate), Some(key)) => {
