@@ -77,6 +77,33 @@ pub fn timestamp(text: &str) -> Option<Timestamp> {
     Some(Timestamp::new(at.seconds, i32::try_from(at.nanos).ok()?).unwrap_or(Timestamp::MAX))
 }
 
+/// Formats a duration in at most two units, like upstream's `duration.HumanDuration`: `5m10s`, `3d4h`,
+/// `2y11d`. A time more than a second in the future is `<invalid>`.
+pub fn human_duration(seconds: i64) -> String {
+    // Go's durations are 64-bit nanoseconds, and end at 292 years.
+    let seconds = seconds.min(i64::MAX / 1_000_000_000);
+    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    // Avoids `format!`: a table has thousands of these, and little other work.
+    let one = |count: i64, unit: &str| String::with_capacity(8) + itoa::Buffer::new().format(count) + unit;
+    let two = |large: i64, unit: &str, small: i64, sub: &str| match small {
+        0 => one(large, unit),
+        _ => one(large, unit) + itoa::Buffer::new().format(small) + sub,
+    };
+    match () {
+        () if seconds < -1 => "<invalid>".into(),
+        () if seconds < 0 => "0s".into(),
+        () if seconds < 120 => one(seconds, "s"),
+        () if minutes < 10 => two(minutes, "m", seconds % 60, "s"),
+        () if minutes < 180 => one(minutes, "m"),
+        () if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        () if hours < 48 => one(hours, "h"),
+        () if hours < 24 * 8 => two(hours / 24, "d", hours % 24, "h"),
+        () if hours < 24 * 365 * 2 => one(hours / 24, "d"),
+        () if hours < 24 * 365 * 8 => two(hours / 24 / 365, "y", hours / 24 % 365, "d"),
+        () => one(hours / 24 / 365, "y"),
+    }
+}
+
 fn moment(at: Timestamp) -> Moment {
     // jiff counts nanoseconds backwards before 1970
     let nanos = at.subsec_nanosecond();

@@ -137,7 +137,7 @@ impl Access {
     /// Adjusts the credentials to the server's URL. A user's token or password is never sent without TLS. A
     /// user name and password in the URL take precedence, and are removed from the URL because it appears in
     /// errors.
-    fn by_url(mut self) -> Access {
+    pub fn by_url(mut self) -> Access {
         let Some((scheme, rest)) = self.server.split_once("://") else { return self };
         if !scheme.eq_ignore_ascii_case("https") {
             (self.token, self.basic, self.plugin) = (None, None, None);

@@ -24,11 +24,20 @@ const MAX_DUPLICATE_MESSAGE_BYTES: usize = 8 << 10;
 
 /// Returns the value of the first document, and a message about its duplicate keys.
 pub(super) fn read(text: &str) -> Result<(Value, Option<String>), Error> {
+    read_from(text, None)
+}
+
+/// With `lines_before`, the text is part of a user's file: it may have as many values as it has bytes, and errors
+/// name the line and column in that file.
+pub(super) fn read_from(text: &str, lines_before: Option<usize>) -> Result<(Value, Option<String>), Error> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let events = Parser::new_from_str_with_options(text, granit_parser::options! { emit_comments: false });
     let mut reader = Reader {
         events,
         line: 1,
+        column: 0,
+        lines_before,
+        max_nodes: MAX_NODES + lines_before.map_or(0, |_| text.len()),
         anchors: HashMap::new(),
         read: Size::default(),
         repeated: 0,
@@ -59,6 +68,10 @@ struct Reader<I> {
     events: I,
     /// The line of the last event.
     line: usize,
+    /// Its column, from 0.
+    column: usize,
+    lines_before: Option<usize>,
+    max_nodes: usize,
     anchors: HashMap<usize, (Node, Size)>,
     read: Size,
     /// The bytes repeated by aliases.
@@ -68,17 +81,20 @@ struct Reader<I> {
 
 impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
     fn fault(&self, what: impl Display) -> Error {
-        Error::Syntax(format!("yaml: line {}: {what}", self.line))
+        Error::Syntax(match self.lines_before {
+            Some(before) => format!("yaml: line {}, column {}: {what}", before + self.line, self.column + 1),
+            None => format!("yaml: line {}: {what}", self.line),
+        })
     }
 
     fn next(&mut self) -> Result<Event<'t>, Error> {
         match self.events.next() {
             Some(Ok((event, span))) => {
-                self.line = span.start.line();
+                (self.line, self.column) = (span.start.line(), span.start.col());
                 Ok(event)
             }
             Some(Err(error)) => {
-                self.line = error.marker().line();
+                (self.line, self.column) = (error.marker().line(), error.marker().col());
                 Err(self.fault(error.info()))
             }
             None => Ok(Event::StreamEnd),
@@ -87,7 +103,7 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Reader<I> {
 
     fn count(&mut self, more: Size) -> Result<(), Error> {
         self.read = Size { nodes: self.read.nodes + more.nodes, bytes: self.read.bytes + more.bytes };
-        match self.read.nodes > MAX_NODES || self.repeated > MAX_ALIAS_BYTES {
+        match self.read.nodes > self.max_nodes || self.repeated > MAX_ALIAS_BYTES {
             true => Err(self.fault("too many values, or aliases that expand too much")),
             false => Ok(()),
         }

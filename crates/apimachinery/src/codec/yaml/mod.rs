@@ -49,6 +49,15 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     document::read(first_document(&text))
 }
 
+/// Parses one document of a user's file, which has `lines_before` lines before it. The document may be larger
+/// than a request, and an error names the line and column. The last duplicate key wins.
+pub fn parse_file(text: &str, lines_before: usize) -> Result<Value, Error> {
+    match line_parser::read(text) {
+        Some(value) => Ok(value),
+        None => document::read_from(text, Some(lines_before)).map(|(value, _)| value),
+    }
+}
+
 /// Whether a document contains this word literally, in any supported encoding. This is much cheaper than
 /// parsing it.
 pub fn mentions(bytes: &[u8], word: &str) -> bool {
@@ -56,7 +65,7 @@ pub fn mentions(bytes: &[u8], word: &str) -> bool {
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes to files.
-fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
+pub fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks::<2>();
         let text: Option<String> =
