@@ -32,6 +32,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("etcd-cli", "etcd go-compat tls"),
     ("client", "api apimachinery http-plumbing linux tls tree"),
     ("component-base", "api apimachinery client exposition http-plumbing tls"),
+    ("kubectl", "api apimachinery client go-compat linux streaming tls tree"),
     ("cri", "linux"),
     ("network", "api apimachinery client exposition linux tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),

@@ -1,0 +1,58 @@
+//! The commands, one file or folder per verb.
+
+mod help;
+
+use crate::cli::Command;
+
+pub static ROOT: Command = Command {
+    description: "This is Corten's kubectl, a drop-in for upstream's. It works with any cluster.",
+    inherited_flags: crate::flags::GLOBAL,
+    subcommands: &[
+        // &create::COMMAND,
+        // &expose::COMMAND,
+        // &run::COMMAND,
+        // &set::COMMAND,
+        // &explain::COMMAND,
+        // &get::COMMAND,
+        // &edit::COMMAND,
+        // &delete::COMMAND,
+        // &rollout::COMMAND,
+        // &scale::COMMAND,
+        // &autoscale::COMMAND,
+        // &certificate::COMMAND,
+        // &cluster_info::COMMAND,
+        // &top::COMMAND,
+        // &cordon::COMMAND,
+        // &uncordon::COMMAND,
+        // &drain::COMMAND,
+        // &taint::COMMAND,
+        // &describe::COMMAND,
+        // &logs::COMMAND,
+        // &attach::COMMAND,
+        // &exec::COMMAND,
+        // &port_forward::COMMAND,
+        // &proxy::COMMAND,
+        // &cp::COMMAND,
+        // &auth::COMMAND,
+        // &debug::COMMAND,
+        // &events::COMMAND,
+        // &diff::COMMAND,
+        // &apply::COMMAND,
+        // &patch::COMMAND,
+        // &replace::COMMAND,
+        // &wait::COMMAND,
+        // &kustomize::COMMAND,
+        // &label::COMMAND,
+        // &annotate::COMMAND,
+        // &completion::COMMAND,
+        // &api_resources::COMMAND,
+        // &api_versions::COMMAND,
+        // &config::COMMAND,
+        // &kuberc::COMMAND,
+        // &plugin::COMMAND,
+        // &version::COMMAND,
+        &help::OPTIONS,
+        &help::COMMAND,
+    ],
+    ..Command::new("kubectl", "kubectl controls the Kubernetes cluster manager")
+};

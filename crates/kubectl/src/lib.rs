@@ -1,0 +1,32 @@
+//! `corten kubectl`: a drop-in for upstream's kubectl, with the same flags, output, messages and exit codes.
+//!
+//! Start at [`run`]. Each verb is a static `cli::Command` under `commands`. A verb turns its arguments into
+//! objects with `query`, calls the server through `rest`, and prints with `printer`. Objects are untyped values,
+//! and the code is synchronous except for streams.
+
+mod age;
+mod change_cause;
+mod cli;
+mod commands;
+mod context;
+mod discovery;
+mod error;
+mod flags;
+mod formats;
+mod kubeconfig;
+mod last_applied;
+mod log;
+mod object;
+mod output;
+mod printer;
+mod query;
+mod rest;
+mod run;
+mod tabwriter;
+mod typed;
+
+pub use run::run;
+
+use context::Context;
+use error::{Error, Result, error, fail};
+use output::{errln, out, outln};

@@ -1,0 +1,67 @@
+//! The program: from the command line to an exit code.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use go_compat::quote;
+
+use crate::cli::{self, Command};
+use crate::commands::ROOT;
+use crate::{Context, Error, Result, errln, error, fail, log, out, output};
+
+/// Runs kubectl with the arguments that follow the program's name. `local_kubeconfig` is used if there is
+/// neither `KUBECONFIG` nor `~/.kube/config`.
+pub fn run(arguments: Vec<OsString>, local_kubeconfig: Option<PathBuf>) -> ExitCode {
+    let result = words(arguments).and_then(|words| dispatch(&words, local_kubeconfig));
+    output::flush();
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let report = error.report();
+    if !report.is_empty() {
+        errln!("{}", report.strip_suffix('\n').unwrap_or(&report));
+    }
+    error.exit_code().into()
+}
+
+fn words(arguments: Vec<OsString>) -> Result<Vec<String>> {
+    let invalid = |argument: OsString| error!("the argument {} is not valid UTF-8", argument.display());
+    arguments.into_iter().map(|argument| argument.into_string().map_err(invalid)).collect()
+}
+
+fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
+    let (path, rest) = cli::find(&ROOT, words);
+    if let Some(unknown) = rest.first().filter(|word| path.is_root() && !word.starts_with('-')) {
+        return Err(unknown_command(&ROOT, unknown));
+    }
+    let args = cli::parse(&path, &rest)?;
+    log::set_verbosity(args.globals().int("v"));
+    let run = match (path.run, args.positional.first()) {
+        (_, Some(unknown)) if path.is_root() => return Err(unknown_command(&ROOT, unknown)),
+        (Some(run), _) if !args.bool("help") => run,
+        (None, Some(_)) if !args.bool("help") => {
+            return Err(args.usage_error(format!("unknown command {}", quote(&args.positional.join(" ")))));
+        }
+        _ => {
+            out!("{}", cli::help(&path));
+            return if args.bool("help") || path.is_root() { Ok(()) } else { Err(Error::silent(1)) };
+        }
+    };
+    let context = Context::new(args.globals(), local_kubeconfig);
+    run(&context, &args)?;
+    match context.warning_count() {
+        _ if !context.globals.bool("warnings-as-errors") => Ok(()),
+        0 => Ok(()),
+        1 => fail!("1 warning received"),
+        count => fail!("{count} warnings received"),
+    }
+}
+
+fn unknown_command(parent: &Command, name: &str) -> Error {
+    let typed = name.to_lowercase();
+    let is_similar = |name: &&str| strsim::levenshtein(&typed, name) <= 2 || name.starts_with(&typed);
+    let visible = parent.subcommands.iter().filter(|command| !command.hidden);
+    let similar: String =
+        visible.map(|command| command.name).filter(is_similar).map(|name| format!("\t{name}\n")).collect();
+    let heading = if similar.is_empty() { "" } else { "\n\nDid you mean this?\n" };
+    error!("unknown command {} for \"kubectl\"{heading}{similar}", quote(name))
+}
