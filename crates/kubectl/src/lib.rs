@@ -18,6 +18,7 @@ mod last_applied;
 mod log;
 mod object;
 mod output;
+mod patch;
 mod printer;
 mod query;
 mod rest;
