@@ -19,6 +19,7 @@ mod log;
 mod object;
 mod output;
 mod patch;
+mod pods;
 mod printer;
 mod query;
 mod rest;

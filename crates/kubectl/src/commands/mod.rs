@@ -1,6 +1,7 @@
 //! The commands, one file or folder per verb.
 
 mod help;
+mod logs;
 
 use crate::cli::Command;
 
@@ -27,7 +28,7 @@ pub static ROOT: Command = Command {
         // &drain::COMMAND,
         // &taint::COMMAND,
         // &describe::COMMAND,
-        // &logs::COMMAND,
+        &logs::COMMAND,
         // &attach::COMMAND,
         // &exec::COMMAND,
         // &port_forward::COMMAND,
