@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::uri::{PathAndQuery, Scheme};
-use http::{HeaderValue, Request, Response, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
 use http_plumbing::client::{Dials, Failure, Http1, Pool, RETRIES, Sender, StreamSlot};
@@ -19,8 +19,9 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::proxy::{Link, Proxy};
-use super::{Body, Dial, Transport, TransportError, tls};
+use super::{Body, Dial, Transport, TransportError, Wire, tls};
 use crate::kubeconfig::{Access, Stamp};
+use crate::plugin::ExecCredentials;
 
 /// client-go's dial timeout.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,6 +123,29 @@ impl HttpTransport {
         };
         Ok(HttpTransport { inner: Arc::new(inner) })
     }
+
+    /// Sends a request with an `Upgrade` header on an HTTP/1.1 connection of its own, with the same proxy and
+    /// credentials as any other. After a 101 response, `hyper::upgrade::on` yields the connection.
+    pub async fn send_upgrade(&self, mut request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
+        let inner = &self.inner;
+        let issued = inner.authorize(request.headers_mut()).await?;
+        let dialed = tokio::time::timeout(DIAL_TIMEOUT, inner.dial_for_upgrade()).await;
+        let stream = dialed.unwrap_or_else(|_| Err(DIAL_TIMEOUT_MESSAGE.into())).map_err(|source| {
+            TransportError::Connect { address: format!("{}:{}", inner.host, inner.port), source }
+        })?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(TransportError::exchange)?;
+        tokio::spawn(connection.with_upgrades());
+        let sending = sender.send_request(inner.address(&request, false, None));
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, sending)
+            .await
+            .map_err(|_| TransportError::exchange("no response within 120 s"))?
+            .map_err(TransportError::exchange)?;
+        if let Some(issued) = &issued {
+            issued.record_status(response.status());
+        }
+        Ok(response.map(|body| body.map_err(super::BoxError::from).boxed_unsync()))
+    }
 }
 
 impl Transport for HttpTransport {
@@ -148,17 +172,7 @@ impl Inner {
     }
 
     async fn send(self: Arc<Self>, mut request: Request<Bytes>) -> Result<Response<Body>, TransportError> {
-        self.reload_credentials();
-        let issued = match &self.access.plugin {
-            Some(plugin) if !request.headers().contains_key(header::AUTHORIZATION) => {
-                Some(plugin.credentials().await?)
-            }
-            _ => None,
-        };
-        if let Some(issued) = &issued {
-            issued.authorize(request.headers_mut());
-            self.show(issued.identity())?;
-        }
+        let issued = self.authorize(request.headers_mut()).await?;
         let mut retried = false;
         let mut retries = 0..RETRIES;
         loop {
@@ -183,6 +197,23 @@ impl Inner {
                 }
             }
         }
+    }
+
+    /// Brings the credentials up to date. Returns a plugin's, which must be told the response's status.
+    async fn authorize(
+        &self,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<Arc<ExecCredentials>>, TransportError> {
+        self.reload_credentials();
+        let issued = match &self.access.plugin {
+            Some(plugin) if !headers.contains_key(header::AUTHORIZATION) => Some(plugin.credentials().await?),
+            _ => None,
+        };
+        if let Some(issued) = &issued {
+            issued.authorize(headers);
+            self.show(issued.identity())?;
+        }
+        Ok(issued)
     }
 
     /// Makes new connections present this plugin certificate, or none.
@@ -279,14 +310,30 @@ impl Inner {
         self.proxy.as_ref().filter(|proxy| proxy.speaks_http() && self.scheme != Scheme::HTTPS)
     }
 
-    async fn dial(&self) -> Result<Connection, super::BoxError> {
+    /// Connects to the server, or to the `reader` proxy.
+    async fn link(&self, reader: Option<&Proxy>) -> Result<Link, super::BoxError> {
         // Boxed, so that the proxy handshake does not enlarge every request's future.
-        let stream = match (&self.custom_dialer, &self.proxy) {
+        Ok(match (&self.custom_dialer, &self.proxy) {
             (Some(custom_dialer), _) => Link::Right(custom_dialer(self.host.clone(), self.port).await?),
             (None, None) => Link::Left(linux::tcp::connect(&self.host, self.port).await?),
-            (None, Some(proxy)) if self.reader().is_some() => Box::pin(proxy.connect(&self.access)).await?,
+            (None, Some(proxy)) if reader.is_some() => Box::pin(proxy.connect(&self.access)).await?,
             (None, Some(proxy)) => Box::pin(proxy.tunnel(&self.access, &self.host, self.port)).await?,
-        };
+        })
+    }
+
+    /// Always tunnels through a proxy, because one that reads requests drops the `Upgrade` header.
+    async fn dial_for_upgrade(&self) -> Result<Box<dyn Wire>, super::BoxError> {
+        let stream = self.link(None).await?;
+        let tls = self.state().tls.clone();
+        let Some(tls) = tls else { return Ok(Box::new(stream)) };
+        let mut config = rustls::ClientConfig::clone(tls.config());
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let name = tls::server_name(&self.access, &self.host)?;
+        Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
+    }
+
+    async fn dial(&self) -> Result<Connection, super::BoxError> {
+        let stream = self.link(self.reader()).await?;
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -317,7 +364,7 @@ impl Inner {
         connection: Connection,
         request: &Request<Bytes>,
     ) -> Result<Response<Body>, Failure<Full<Bytes>>> {
-        let request = self.address(request, matches!(connection, Connection::Shared(_)));
+        let request = self.address(request, matches!(connection, Connection::Shared(_)), self.reader());
         match connection {
             Connection::Shared(seat) => {
                 let response = seat.send(request).await.inspect_err(|failure| {
@@ -338,11 +385,15 @@ impl Inner {
     }
 
     /// Completes a request with the server address, path prefix, token and impersonation headers.
-    fn address(&self, request: &Request<Bytes>, absolute: bool) -> Request<Full<Bytes>> {
+    fn address(
+        &self,
+        request: &Request<Bytes>,
+        absolute: bool,
+        reader: Option<&Proxy>,
+    ) -> Request<Full<Bytes>> {
         let mut parts = request.clone().into_parts();
         let path = parts.0.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let path = format!("{}{path}", self.prefix);
-        let reader = self.reader();
         if let Some(credentials) = reader.and_then(|proxy| proxy.authorization.clone()) {
             parts.0.headers.insert(header::PROXY_AUTHORIZATION, credentials);
         }
