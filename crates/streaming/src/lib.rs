@@ -1,11 +1,11 @@
-//! Server-side streaming over upgraded connections: exec, attach, port-forward, and other WebSocket requests.
+//! Streaming over upgraded connections: exec, attach, port-forward, and other WebSocket requests.
 //!
 //! Container runtimes and kubelets speak SPDY/3.1, newer clients WebSocket. [`websocket`] is the server side
 //! of WebSocket, and [`spdy`] is a pure frame codec. [`remote_command`] translates `v5.channel.k8s.io` for
 //! exec and attach (KEP-4006), and [`tunnel`] carries a port-forward's whole SPDY connection inside a
 //! WebSocket. Older protocols need neither: their upgraded connection is proxied byte for byte ([`splice`]).
 //! As upstream, the API server translates for nodes without `ExtendWebSocketsToKubelet`, and the kubelet
-//! otherwise.
+//! otherwise. The client side, for kubectl, is [`remote_command::client`] and [`tunnel::connect`].
 //!
 //! Everything here works on any pair of byte streams. **Invariant:** neither direction holds more than its
 //! buffers; the slower side applies backpressure.

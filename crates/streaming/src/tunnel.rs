@@ -30,7 +30,24 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut sink, mut source) = websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await.split();
+    relay(websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await, backend).await;
+}
+
+/// The client's end of a tunnel: copies bytes between the WebSocket to a server and a local SPDY client.
+pub async fn connect<S, L>(server: S, local: L)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    L: AsyncRead + AsyncWrite + Unpin,
+{
+    relay(websocket::connect(server).await, local).await;
+}
+
+async fn relay<C, B>(socket: websocket::Socket<C>, backend: B)
+where
+    C: AsyncRead + AsyncWrite + Unpin,
+    B: AsyncRead + AsyncWrite + Unpin,
+{
+    let (mut sink, mut source) = socket.split();
     let (mut from, mut to) = split(backend);
     {
         let mut up = pin!(async {

@@ -1,4 +1,4 @@
-//! The server side of WebSocket (RFC 6455): the HTTP/1.1 handshake, and send-only streams.
+//! WebSocket (RFC 6455): both sides of the HTTP/1.1 handshake, and a server's send-only streams.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -119,6 +119,28 @@ pub fn handshake(
     Ok(response)
 }
 
+/// The headers with which a client requests a WebSocket with this subprotocol. `None` if the subprotocol is
+/// not a valid header value, or the system has no random numbers.
+pub fn request_headers(protocol: &str) -> Option<HeaderMap> {
+    let key: [u8; 16] = ring::rand::generate(&ring::rand::SystemRandom::new()).ok()?.expose();
+    Some(HeaderMap::from_iter([
+        (header::CONNECTION, HeaderValue::from_static("Upgrade")),
+        (header::UPGRADE, HeaderValue::from_static("websocket")),
+        (header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13")),
+        (header::SEC_WEBSOCKET_KEY, HeaderValue::from_str(&STANDARD.encode(key)).ok()?),
+        (header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_str(protocol).ok()?),
+    ]))
+}
+
+/// Whether the headers of a 101 response accept the key and the subprotocol of [`request_headers`].
+pub fn is_accepted(request: &HeaderMap, response: &HeaderMap) -> bool {
+    let expected = request.get(header::SEC_WEBSOCKET_KEY).map(|key| answer_to(key.as_bytes()));
+    let accept = response.get(header::SEC_WEBSOCKET_ACCEPT).and_then(|value| value.to_str().ok());
+    is_request(response)
+        && expected.is_some_and(|expected| accept == Some(&expected))
+        && response.get(header::SEC_WEBSOCKET_PROTOCOL) == request.get(header::SEC_WEBSOCKET_PROTOCOL)
+}
+
 /// Computes `Sec-WebSocket-Accept` (RFC 6455, section 4.2.2). SHA-1 has no security role here; it only shows
 /// that the server understood the handshake.
 fn answer_to(key: &[u8]) -> String {
@@ -131,12 +153,21 @@ fn answer_to(key: &[u8]) -> String {
 /// Wraps a connection after the 101 response. Accepts messages of up to `longest` bytes, and replies to pings
 /// and close frames while it is being read.
 pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(connection: C, longest: usize) -> Socket<C> {
+    wrap(connection, Role::Server, longest).await
+}
+
+/// As [`accept`], for the client.
+pub(super) async fn connect<C: AsyncRead + AsyncWrite + Unpin>(connection: C) -> Socket<C> {
+    wrap(connection, Role::Client, MAX_MESSAGE_BYTES).await
+}
+
+async fn wrap<C: AsyncRead + AsyncWrite + Unpin>(connection: C, role: Role, longest: usize) -> Socket<C> {
     let config = WebSocketConfig::default()
         .read_buffer_size(16 << 10)
         .write_buffer_size(16 << 10)
         .max_message_size(Some(longest))
         .max_frame_size(Some(longest));
-    let inner = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+    let inner = WebSocketStream::from_raw_socket(connection, role, Some(config)).await;
     Socket { inner, pings: 0, ponged: Instant::now() }
 }
 
@@ -302,6 +333,17 @@ mod tests {
         ] {
             assert_eq!(ask(method, &text), expect, "{method} {text}");
         }
+    }
+
+    #[test]
+    fn a_client_checks_the_key_and_the_subprotocol() {
+        let request = request_headers("a").unwrap();
+        let respond = |request: &HeaderMap, protocol: &str| {
+            handshake(&Method::GET, request, |_| Ok(Some(protocol.to_owned()))).unwrap().headers().clone()
+        };
+        assert!(is_accepted(&request, &respond(&request, "a")));
+        assert!(!is_accepted(&request, &respond(&request, "b")));
+        assert!(!is_accepted(&request, &respond(&request_headers("a").unwrap(), "a")));
     }
 
     #[test]

@@ -31,6 +31,10 @@ impl Channel {
         out.extend_from_slice(bytes);
         Message::Binary(out.into())
     }
+
+    pub fn close_message(self) -> Message {
+        Message::binary(vec![CLOSE, self as u8])
+    }
 }
 
 /// A parsed client message.
@@ -64,6 +68,11 @@ struct Size {
     height: u16,
 }
 
+/// A terminal size in Go's JSON encoding.
+pub fn encode_size(width: u16, height: u16) -> String {
+    format!("{{\"Width\":{width},\"Height\":{height}}}\n")
+}
+
 /// Decodes terminal sizes: a stream of JSON objects, regardless of message boundaries.
 #[derive(Default)]
 pub struct Sizes {
@@ -87,7 +96,7 @@ impl Sizes {
         loop {
             match sizes.next() {
                 Some(Ok(size)) => {
-                    out.push(format!("{{\"Width\":{},\"Height\":{}}}\n", size.width, size.height));
+                    out.push(encode_size(size.width, size.height));
                     read = sizes.byte_offset();
                 }
                 Some(Err(error)) if error.is_eof() => break,

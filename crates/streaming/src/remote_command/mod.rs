@@ -6,6 +6,7 @@
 //! `client-go/tools/remotecommand`.
 
 mod channels;
+pub mod client;
 mod outcome;
 mod session;
 #[cfg(test)]
@@ -50,12 +51,19 @@ pub struct Streams {
 
 /// Input from the client to the server.
 #[derive(Debug)]
-enum Input {
+pub enum Input {
     Data(Bytes),
     /// Closes stdin only.
     End,
     /// A terminal size, encoded for the server.
     Size(String),
+}
+
+impl Input {
+    /// A terminal size, in columns and rows.
+    pub fn size(width: u16, height: u16) -> Input {
+        Input::Size(channels::encode_size(width, height))
+    }
 }
 
 /// The time of the last traffic, and whether the client has disconnected.

@@ -2,7 +2,7 @@
 
 use apimachinery::status::{Cause, Details, Status};
 
-const NON_ZERO: &str = "NonZeroExitCode";
+pub const NON_ZERO: &str = "NonZeroExitCode";
 const EXIT_CODE: &str = "ExitCode";
 
 /// Success, or the failure's Status. A nonzero exit code is a failure with the reason `NonZeroExitCode`.

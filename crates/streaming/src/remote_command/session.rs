@@ -26,7 +26,7 @@ use crate::websocket::Message;
 /// The timeout for the server to accept the streams.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ping interval, which keeps idle connections through load balancers alive, as upstream does.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+pub const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for sending the closing frames to the server.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The read size, and the longest message sent to the client.
@@ -34,9 +34,11 @@ const BLOCK: usize = 32 << 10;
 /// The write size, limited so that a ping is not queued behind a whole file.
 const CHUNK: usize = 64 << 10;
 /// The maximum length of the error stream.
-const MAX_ERROR_BYTES: usize = 1 << 20;
+pub const MAX_ERROR_BYTES: usize = 1 << 20;
 /// The capacity of the writer's queue. When it is full, pings get no reply.
 const WRITER_QUEUE_CAPACITY: usize = 64;
+
+pub const CONNECTION_LOST: &str = "the connection was lost before the command ended";
 
 /// A stream that we opened.
 #[derive(Clone, Copy, Debug)]
@@ -190,7 +192,7 @@ impl<R: AsyncRead + Unpin, S: Sink<Message> + Unpin> Reader<'_, R, S> {
         }
         let told = self.open.iter().any(|open| open.channel == Channel::Error && !open.receives);
         if self.message.is_empty() && !told && outcome::has_status(self.protocol.as_deref()) {
-            return Err(Status::internal("the connection was lost before the command ended").into());
+            return Err(Status::internal(CONNECTION_LOST).into());
         }
         outcome::of_error_stream(self.protocol.as_deref(), &self.message)
     }
