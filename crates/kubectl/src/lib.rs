@@ -24,6 +24,8 @@ mod printer;
 mod query;
 mod rest;
 mod run;
+mod slash_path;
+mod streams;
 mod tabwriter;
 mod typed;
 

@@ -1,7 +1,12 @@
 //! The commands, one file or folder per verb.
 
+mod attach;
+mod cp;
+mod exec;
 mod help;
 mod logs;
+mod port_forward;
+mod proxy;
 
 use crate::cli::Command;
 
@@ -29,11 +34,11 @@ pub static ROOT: Command = Command {
         // &taint::COMMAND,
         // &describe::COMMAND,
         &logs::COMMAND,
-        // &attach::COMMAND,
-        // &exec::COMMAND,
-        // &port_forward::COMMAND,
-        // &proxy::COMMAND,
-        // &cp::COMMAND,
+        &attach::COMMAND,
+        &exec::COMMAND,
+        &port_forward::COMMAND,
+        &proxy::COMMAND,
+        &cp::COMMAND,
         // &auth::COMMAND,
         // &debug::COMMAND,
         // &events::COMMAND,

@@ -8,6 +8,7 @@ mod objects;
 mod request;
 mod request_log;
 mod stream;
+mod upgrade;
 
 use std::collections::HashSet;
 use std::io::Read as _;
