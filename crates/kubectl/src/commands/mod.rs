@@ -2,6 +2,7 @@
 
 mod attach;
 mod cp;
+mod describe;
 mod exec;
 mod help;
 mod logs;
@@ -32,7 +33,7 @@ pub static ROOT: Command = Command {
         // &uncordon::COMMAND,
         // &drain::COMMAND,
         // &taint::COMMAND,
-        // &describe::COMMAND,
+        &describe::COMMAND,
         &logs::COMMAND,
         &attach::COMMAND,
         &exec::COMMAND,
