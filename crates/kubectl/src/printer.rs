@@ -66,6 +66,9 @@ impl Printer {
 
     /// Prints an object or a list. `operation` is what was done to it, such as `created`.
     pub fn print(&self, object: &Value, operation: &str) -> Result<()> {
+        if let Format::Extra(ExtraFormat::GoTemplate(template)) = &self.format {
+            return template.print(object);
+        }
         out!("{}", self.render(object, operation)?);
         Ok(())
     }
