@@ -86,9 +86,8 @@ mod tests {
 
     #[test]
     fn metrics_show_the_current_value_that_matches_their_target() {
-        let cpu = |target| json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
-        let external =
-            |target| json!({"type": "External", "external": {"metric": {"name": "q"}, "target": target}});
+        let cpu = |target: Value| json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
+        let external = |target: Value| json!({"type": "External", "external": {"metric": {"name": "q"}, "target": target}});
         let status = json!({
             "resource": {"current": {"averageUtilization": 20, "averageValue": "5m"}},
             "external": {"current": {"value": "7"}},
