@@ -13,6 +13,7 @@ mod discovery;
 mod error;
 mod flags;
 mod formats;
+mod image;
 mod kubeconfig;
 mod last_applied;
 mod log;

@@ -160,7 +160,7 @@ pub(super) fn parse_int(text: &str) -> Result<i64, &'static str> {
 }
 
 /// The fields of one line of CSV; `None` if its quoting is invalid.
-pub(super) fn parse_csv(mut line: &str) -> Option<Vec<String>> {
+pub fn parse_csv(mut line: &str) -> Option<Vec<String>> {
     let mut fields = Vec::new();
     while !line.is_empty() || !fields.is_empty() {
         let mut field = String::new();

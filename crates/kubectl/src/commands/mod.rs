@@ -1,13 +1,18 @@
 //! The commands, one file or folder per verb.
 
 mod attach;
+mod cordon;
 mod cp;
+mod debug;
 mod describe;
+mod drain;
 mod exec;
 mod help;
 mod logs;
 mod port_forward;
 mod proxy;
+mod rollout;
+mod taint;
 
 use crate::cli::Command;
 
@@ -23,16 +28,16 @@ pub static ROOT: Command = Command {
         // &get::COMMAND,
         // &edit::COMMAND,
         // &delete::COMMAND,
-        // &rollout::COMMAND,
+        &rollout::COMMAND,
         // &scale::COMMAND,
         // &autoscale::COMMAND,
         // &certificate::COMMAND,
         // &cluster_info::COMMAND,
         // &top::COMMAND,
-        // &cordon::COMMAND,
-        // &uncordon::COMMAND,
-        // &drain::COMMAND,
-        // &taint::COMMAND,
+        &cordon::CORDON,
+        &cordon::UNCORDON,
+        &drain::COMMAND,
+        &taint::COMMAND,
         &describe::COMMAND,
         &logs::COMMAND,
         &attach::COMMAND,
@@ -41,7 +46,7 @@ pub static ROOT: Command = Command {
         &proxy::COMMAND,
         &cp::COMMAND,
         // &auth::COMMAND,
-        // &debug::COMMAND,
+        &debug::COMMAND,
         // &events::COMMAND,
         // &diff::COMMAND,
         // &apply::COMMAND,

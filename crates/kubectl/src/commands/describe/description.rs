@@ -53,6 +53,11 @@ impl Description {
         tabwriter::align(&crate::output::escape_terminal(&self.text), Layout::DESCRIBE)
     }
 
+    /// The text with its tabs, and without any escaping.
+    pub fn into_raw(self) -> String {
+        self.text
+    }
+
     /// Adds a line as it is.
     pub fn push(&mut self, line: impl Display) {
         let _ = writeln!(self.text, "{line}");

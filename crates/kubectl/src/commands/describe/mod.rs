@@ -55,6 +55,13 @@ pub static COMMAND: Command = Command {
     ..Command::new("describe", "Show objects in detail")
 };
 
+/// A pod template as `rollout` shows it: the cells are not aligned. The caller escapes it.
+pub(super) fn pod_template_text(template: &tree::Value) -> String {
+    let mut out = description::Description::new(jiff::Timestamp::now(), jiff::tz::TimeZone::system());
+    pod::template(&mut out, template);
+    out.into_raw()
+}
+
 fn run(context: &Context, args: &Args) -> Result<()> {
     let query = Query { type_selects_all: true, ..Query::from_flags(context, args, &args.positional)? };
     if args.positional.is_empty() && !query.has_files() {
