@@ -42,17 +42,19 @@ impl Error {
 
     /// `Ok` without errors, the error itself if there is one, and otherwise a flat aggregate.
     pub fn aggregate(errors: impl IntoIterator<Item = Error>) -> Result<()> {
-        let mut flat = Vec::new();
-        for error in errors {
-            match error {
-                Error::Aggregate(inner) => flat.extend(inner),
-                error => flat.push(error),
-            }
-        }
+        let mut flat: Vec<Error> = errors.into_iter().flat_map(Error::into_list).collect();
         match flat.len() {
             0 => Ok(()),
             1 => Err(flat.remove(0)),
             _ => Err(Error::Aggregate(flat)),
+        }
+    }
+
+    /// The members of an aggregate, or else the error itself.
+    pub fn into_list(self) -> Vec<Error> {
+        match self {
+            Error::Aggregate(errors) => errors,
+            error => vec![error],
         }
     }
 

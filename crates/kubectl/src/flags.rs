@@ -82,6 +82,9 @@ pub const SAVE_CONFIG: Flag =
     Flag::bool("save-config", "Store the object in its annotation, for a later apply");
 pub const RECORD: Flag = Flag::bool("record", "").deprecated("--record will be removed in the future");
 
+pub const LOCAL_WITH_SERVER_DRY_RUN: &str =
+    "cannot specify --local and --dry-run=server - did you mean --dry-run=client?";
+
 pub const fn field_manager(default: &'static str) -> Flag {
     Flag::string("field-manager", "The manager that owns the changed fields").default(default)
 }

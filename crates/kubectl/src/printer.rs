@@ -75,12 +75,16 @@ impl Printer {
 
     /// For commands that hold the object in a Go struct upstream; see [`typed`].
     pub fn print_typed(&self, object: &Value, operation: &str) -> Result<()> {
-        match self.format {
-            Format::Message | Format::Name => return self.print(object, operation),
-            Format::Json => out!("{}", indent_json(&typed::to_json(&self.visible(object))?)),
-            _ => return self.print(&typed::normalize(object)?, operation),
-        }
+        out!("{}", self.render_typed(object, operation)?);
         Ok(())
+    }
+
+    pub fn render_typed(&self, object: &Value, operation: &str) -> Result<String> {
+        match self.format {
+            Format::Message | Format::Name => self.render(object, operation),
+            Format::Json => Ok(indent_json(&typed::to_json(&self.visible(object))?)),
+            _ => self.render(&typed::normalize(object)?, operation),
+        }
     }
 
     pub fn render(&self, object: &Value, operation: &str) -> Result<String> {

@@ -1,18 +1,29 @@
 //! The commands, one file or folder per verb.
 
+mod annotate;
 mod attach;
 mod cordon;
+mod auth;
+mod certificate;
+mod cluster_info;
 mod cp;
 mod debug;
 mod describe;
 mod drain;
 mod exec;
+mod explain;
 mod help;
+mod kustomize;
+mod label;
 mod logs;
+mod patch;
 mod port_forward;
 mod proxy;
 mod rollout;
 mod taint;
+mod scale;
+mod version;
+mod wait;
 
 use crate::cli::Command;
 
@@ -24,15 +35,17 @@ pub static ROOT: Command = Command {
         // &expose::COMMAND,
         // &run::COMMAND,
         // &set::COMMAND,
-        // &explain::COMMAND,
+        &explain::COMMAND,
         // &get::COMMAND,
         // &edit::COMMAND,
         // &delete::COMMAND,
         &rollout::COMMAND,
         // &scale::COMMAND,
+        // &rollout::COMMAND,
+        &scale::COMMAND,
         // &autoscale::COMMAND,
-        // &certificate::COMMAND,
-        // &cluster_info::COMMAND,
+        &certificate::COMMAND,
+        &cluster_info::COMMAND,
         // &top::COMMAND,
         &cordon::CORDON,
         &cordon::UNCORDON,
@@ -47,22 +60,29 @@ pub static ROOT: Command = Command {
         &cp::COMMAND,
         // &auth::COMMAND,
         &debug::COMMAND,
+        // &attach::COMMAND,
+        // &exec::COMMAND,
+        // &port_forward::COMMAND,
+        // &proxy::COMMAND,
+        // &cp::COMMAND,
+        &auth::COMMAND,
+        // &debug::COMMAND,
         // &events::COMMAND,
         // &diff::COMMAND,
         // &apply::COMMAND,
-        // &patch::COMMAND,
+        &patch::COMMAND,
         // &replace::COMMAND,
-        // &wait::COMMAND,
-        // &kustomize::COMMAND,
-        // &label::COMMAND,
-        // &annotate::COMMAND,
+        &wait::COMMAND,
+        &kustomize::COMMAND,
+        &label::COMMAND,
+        &annotate::COMMAND,
         // &completion::COMMAND,
         // &api_resources::COMMAND,
         // &api_versions::COMMAND,
         // &config::COMMAND,
         // &kuberc::COMMAND,
         // &plugin::COMMAND,
-        // &version::COMMAND,
+        &version::COMMAND,
         &help::OPTIONS,
         &help::COMMAND,
     ],

@@ -36,6 +36,8 @@ use crate::{Error, Result, error, fail, output};
 /// How often a request is repeated while the server responds with `Retry-After`.
 const MAX_RETRIES: usize = 10;
 
+pub const PLATFORM: &str = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
+
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap_or_else(|error| {
         crate::errln!("error: starting the runtime: {error}");
@@ -66,9 +68,7 @@ impl Api {
         let _runtime = RUNTIME.enter();
         let transport = HttpTransport::new(access.clone()).map_err(|error| error!("{}", causes(&error)))?;
         let mut common_headers = HeaderMap::new();
-        let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-        let user_agent =
-            format!("kubectl/{GIT_VERSION} (linux/{architecture}) corten/{}", env!("CARGO_PKG_VERSION"));
+        let user_agent = format!("kubectl/{GIT_VERSION} ({PLATFORM}) corten/{}", env!("CARGO_PKG_VERSION"));
         common_headers
             .extend(HeaderValue::from_str(&user_agent).ok().map(|value| (header::USER_AGENT, value)));
         if !std::env::var("KUBECTL_COMMAND_HEADERS").is_ok_and(|value| value == "false" || value == "0")
