@@ -24,3 +24,10 @@ pub fn update(object: &mut Value, save_config: bool) {
         set(object);
     }
 }
+
+/// The merge patch that stores a configuration, and changes nothing else.
+pub fn patch(configuration: &Value) -> Value {
+    let mut patch = Value::Null;
+    *patch.at(&["metadata", "annotations", ANNOTATION]) = (to_json(configuration) + "\n").into();
+    patch
+}

@@ -33,6 +33,8 @@ pub struct Command {
     pub subcommands: &'static [&'static Command],
     /// `None` for a command that only groups its subcommands.
     pub run: Option<Run>,
+    /// Makes the error for a flag that cannot be parsed, if the command has its own.
+    pub flag_error: Option<fn(&Args, &str) -> crate::Error>,
     pub hidden: bool,
 }
 
@@ -49,6 +51,7 @@ impl Command {
             inherited_flags: &[],
             subcommands: &[],
             run: None,
+            flag_error: None,
             hidden: false,
         }
     }

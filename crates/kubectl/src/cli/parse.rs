@@ -46,7 +46,10 @@ pub fn parse(path: &CommandPath, words: &[String]) -> Result<Args> {
     };
     match read_words(&mut args, words) {
         Ok(()) => Ok(args),
-        Err(message) => Err(error!("{message}\nSee '{} --help' for usage.", args.path)),
+        Err(message) => Err(match path.flag_error {
+            Some(report) => report(&args, &message),
+            None => error!("{message}\nSee '{} --help' for usage.", args.path),
+        }),
     }
 }
 

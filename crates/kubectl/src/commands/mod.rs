@@ -1,6 +1,7 @@
 //! The commands, one file or folder per verb.
 
 mod annotate;
+mod apply;
 mod attach;
 mod cordon;
 mod auth;
@@ -8,8 +9,11 @@ mod certificate;
 mod cluster_info;
 mod cp;
 mod debug;
+mod delete;
 mod describe;
+mod diff;
 mod drain;
+mod edit;
 mod exec;
 mod explain;
 mod help;
@@ -19,6 +23,7 @@ mod logs;
 mod patch;
 mod port_forward;
 mod proxy;
+mod replace;
 mod rollout;
 mod taint;
 mod scale;
@@ -40,6 +45,9 @@ pub static ROOT: Command = Command {
         // &edit::COMMAND,
         // &delete::COMMAND,
         &rollout::COMMAND,
+        &edit::COMMAND,
+        &delete::COMMAND,
+        // &rollout::COMMAND,
         // &scale::COMMAND,
         // &rollout::COMMAND,
         &scale::COMMAND,
@@ -76,6 +84,14 @@ pub static ROOT: Command = Command {
         &kustomize::COMMAND,
         &label::COMMAND,
         &annotate::COMMAND,
+        &diff::COMMAND,
+        &apply::COMMAND,
+        // &patch::COMMAND,
+        &replace::COMMAND,
+        // &wait::COMMAND,
+        // &kustomize::COMMAND,
+        // &label::COMMAND,
+        // &annotate::COMMAND,
         // &completion::COMMAND,
         // &api_resources::COMMAND,
         // &api_versions::COMMAND,

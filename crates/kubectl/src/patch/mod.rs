@@ -21,13 +21,18 @@ pub use merge::{merge_three_way, merge_two_way};
 use plan::Plan;
 use strategic::Scope;
 
+use crate::object::ValueExt as _;
 use crate::{Result, error, fail};
 
 /// The type of a built-in object, by its `apiVersion` and `kind`. Other kinds have no strategic merge patch.
 pub fn builtin_type(object: &Value) -> Option<TypeId> {
-    let api_version = object["apiVersion"].as_str()?;
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    api::object_type(group, version, object["kind"].as_str()?)
+    let (group, version) = object.group_version();
+    api::object_type(group, version, object.kind())
+}
+
+/// Whether this is a CRD or an APIService. These are built in, but upstream's kubectl has no types for them.
+pub fn is_extension_kind(object: &Value) -> bool {
+    matches!(object.group_version().0, "apiextensions.k8s.io" | "apiregistration.k8s.io")
 }
 
 /// The strategic merge patch from `original` to `modified`, which are of a built-in kind.

@@ -98,7 +98,8 @@ fn parse_yaml_stream(text: &str, lines_before: usize, documents: &mut Vec<Value>
     parse(&text[start..], start_line)
 }
 
-fn type_problem(document: &Value) -> Option<String> {
+/// Why a document fails the client-side part of `--validate`.
+pub fn type_problem(document: &Value) -> Option<String> {
     if !document.is_object() {
         return Some("invalid object to validate".to_owned());
     }
