@@ -31,3 +31,13 @@ pub fn patch(configuration: &Value) -> Value {
     *patch.at(&["metadata", "annotations", ANNOTATION]) = (to_json(configuration) + "\n").into();
     patch
 }
+
+/// [`update`] for an object that upstream holds in a Go struct, which orders the fields differently.
+pub fn update_typed(object: &mut Value, save_config: bool) -> crate::Result<()> {
+    if save_config || get(object).is_some() {
+        object.at(&["metadata", "annotations"]).remove_field(ANNOTATION);
+        let configuration = format!("{}\n", String::from_utf8_lossy(&crate::typed::to_json(object)?));
+        *object.at(&["metadata", "annotations", ANNOTATION]) = configuration.into();
+    }
+    Ok(())
+}

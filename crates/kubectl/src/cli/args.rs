@@ -94,6 +94,16 @@ impl Args {
         }
     }
 
+    /// Fails unless all of these flags are on the command line.
+    pub fn require(&self, names: &[&str]) -> crate::Result<()> {
+        let missing: Vec<&str> = names.iter().copied().filter(|name| !self.is_set(name)).collect();
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(error!("required flag(s) \"{}\" not set", missing.join("\", \"")))
+        }
+    }
+
     /// The message, and a line that points to the command's help (`UsageErrorf`).
     pub fn usage_error(&self, message: impl std::fmt::Display) -> Error {
         error!("{message}\nSee '{} -h' for help and examples", self.path)
