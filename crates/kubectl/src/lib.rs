@@ -21,6 +21,7 @@ mod log;
 mod metadata_update;
 mod object;
 mod output;
+mod overrides;
 mod patch;
 mod pods;
 mod policy_rules;

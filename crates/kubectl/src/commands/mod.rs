@@ -14,8 +14,12 @@ mod describe;
 mod diff;
 mod drain;
 mod edit;
+mod autoscale;
+mod cp;
+mod create;
 mod exec;
 mod explain;
+mod expose;
 mod help;
 mod kustomize;
 mod label;
@@ -29,6 +33,7 @@ mod taint;
 mod scale;
 mod version;
 mod wait;
+mod set;
 
 use crate::cli::Command;
 
@@ -36,11 +41,13 @@ pub static ROOT: Command = Command {
     description: "This is Corten's kubectl, a drop-in for upstream's. It works with any cluster.",
     inherited_flags: crate::flags::GLOBAL,
     subcommands: &[
-        // &create::COMMAND,
-        // &expose::COMMAND,
+        &create::COMMAND,
+        &expose::COMMAND,
         // &run::COMMAND,
         // &set::COMMAND,
         &explain::COMMAND,
+        &set::COMMAND,
+        // &explain::COMMAND,
         // &get::COMMAND,
         // &edit::COMMAND,
         // &delete::COMMAND,
@@ -54,6 +61,9 @@ pub static ROOT: Command = Command {
         // &autoscale::COMMAND,
         &certificate::COMMAND,
         &cluster_info::COMMAND,
+        &autoscale::COMMAND,
+        // &certificate::COMMAND,
+        // &cluster_info::COMMAND,
         // &top::COMMAND,
         &cordon::CORDON,
         &cordon::UNCORDON,
