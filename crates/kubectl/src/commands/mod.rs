@@ -3,11 +3,13 @@
 mod annotate;
 mod apply;
 mod attach;
-mod cordon;
 mod auth;
+mod autoscale;
 mod certificate;
 mod cluster_info;
+mod cordon;
 mod cp;
+mod create;
 mod debug;
 mod delete;
 mod describe;
@@ -29,11 +31,11 @@ mod port_forward;
 mod proxy;
 mod replace;
 mod rollout;
-mod taint;
 mod scale;
+mod set;
+mod taint;
 mod version;
 mod wait;
-mod set;
 
 use crate::cli::Command;
 

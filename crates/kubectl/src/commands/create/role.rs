@@ -8,7 +8,7 @@ use tree::{Map, Value, json};
 
 use super::generator::{self, create, object};
 use crate::cli::{Args, Command, Flag};
-use crate::{Context, Result, errln, error, fail, flags};
+use crate::{Context, Error, Result, errln, error, fail, flags};
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const RESOURCE_VERBS: &[&str] = &[
@@ -92,10 +92,16 @@ pub static CLUSTER_ROLE: Command = Command {
 type Lookup<'a> = dyn Fn(&str, &str) -> Result<(String, String)> + 'a;
 
 fn server_lookup(context: &Context) -> impl Fn(&str, &str) -> Result<(String, String)> {
-    move |group, name| match context.find_resource(|discovery| discovery.by_name(group, "", name))? {
-        Some(resource) => Ok((resource.group.clone(), resource.plural.clone())),
-        None if group.is_empty() => fail!("the server doesn't have a resource type {}", quote(name)),
-        None => fail!("the server doesn't have a resource type {} in group {}", quote(name), quote(group)),
+    move |group, name| {
+        let found = context.find_resource(|discovery| discovery.by_name(group, "", name))?;
+        found.map(|resource| (resource.group.clone(), resource.plural.clone())).ok_or_else(|| {
+            let place = if group.is_empty() { String::new() } else { format!(" in group {}", quote(group)) };
+            // Upstream prints this one without `error: `.
+            Error::Exit {
+                code: 1,
+                message: format!("the server doesn't have a resource type {}{place}", quote(name)),
+            }
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use go_compat::quote;
 use tree::{Value, json};
 
 use super::containers::{self, CONTAINERS};
-use super::{NO_RESOURCES, Unchanged, Updater, env_references, typed_items};
+use super::{Unchanged, Updater, env_references, typed_items};
 use crate::cli::{Args, Command, Flag};
 use crate::commands::create::check_variable_name;
 use crate::discovery::Resource;
@@ -113,7 +113,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let updater = Updater::new(context, args, "env updated")?;
     let query = updater.query(if args.bool("local") { &[] } else { arguments })?;
     if arguments.is_empty() && !query.has_files() {
-        fail!("{NO_RESOURCES}");
+        fail!("one or more resources must be specified as <resource> <name> or <resource>/<name>");
     }
     if args.bool("list") && !args.string("output").is_empty() {
         fail!("--list and --output may not be specified together");

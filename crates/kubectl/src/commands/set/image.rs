@@ -3,7 +3,7 @@
 use go_compat::quote;
 use indexmap::IndexMap;
 
-use super::{NO_RESOURCES, Unchanged, Updater, containers, typed_items};
+use super::{Unchanged, Updater, containers, typed_items};
 use crate::cli::{Args, Command};
 use crate::object::ValueExt as _;
 use crate::query::split_pairs;
@@ -30,11 +30,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let updater = Updater::new(context, args, "image updated")?;
     let (arguments, pairs) = split_pairs(&args.positional, "image")?;
     let images = parse_images(pairs)?;
-    let query = updater.query(arguments)?;
-    if arguments.is_empty() && !query.has_files() && !query.local {
-        fail!("{NO_RESOURCES}");
-    }
-    let items = typed_items(&query)?;
+    let items = typed_items(&updater.query(arguments)?)?;
     if images.is_empty() {
         fail!("at least one image update is required");
     }

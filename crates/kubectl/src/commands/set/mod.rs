@@ -33,8 +33,6 @@ pub static COMMAND: Command = Command {
 };
 
 const FLAGS: &[Flag] = &[flags::ALL, flags::LOCAL, flags::DRY_RUN, flags::field_manager("kubectl-set")];
-const NO_RESOURCES: &str =
-    "one or more resources must be specified as <resource> <name> or <resource>/<name>";
 
 /// The steps that all subcommands share.
 struct Updater<'a> {
