@@ -17,8 +17,6 @@ mod secret;
 mod service;
 mod service_account;
 
-use std::io::Read as _;
-
 use http::Method;
 
 pub use binding::{SUBJECT_FLAGS, subjects};
@@ -26,13 +24,12 @@ pub use data_sources::check_variable_name;
 pub use quota::parse_resource_list;
 
 use crate::cli::{Args, Command, Flag};
-use crate::error::path_error;
 use crate::flags::{self, DryRun};
 use crate::object::ValueExt as _;
 use crate::printer::Printer;
 use crate::query::Query;
-use crate::rest::{Request, WriteOptions};
-use crate::{Context, Result, change_cause, fail, last_applied, output};
+use crate::rest::WriteOptions;
+use crate::{Context, Result, change_cause, fail, last_applied, raw};
 
 pub static COMMAND: Command = Command {
     usage: "-f FILENAME",
@@ -95,10 +92,10 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         fail!("must specify one of -f and -k");
     }
     if !args.string("raw").is_empty() {
-        return post_raw(context, args, &options);
+        return post_raw(context, args);
     }
     if args.bool("edit") {
-        fail!("--edit is not supported");
+        return super::edit::edit_and_create(context, args);
     }
     let mut is_empty = true;
     query.visit(|item| {
@@ -120,39 +117,12 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn post_raw(context: &Context, args: &Args, options: &WriteOptions) -> Result<()> {
-    let (path, filenames) = (args.string("raw"), args.list("filename"));
+fn post_raw(context: &Context, args: &Args) -> Result<()> {
     if args.bool("edit") {
         fail!("--raw and --edit are mutually exclusive");
     }
-    let [filename] = filenames.as_slice() else { fail!("--raw can only use a single local file or stdin") };
-    if filename.starts_with("http://") || filename.starts_with("https://") {
-        fail!("--raw cannot read from a url");
+    if !args.string("selector").is_empty() {
+        fail!("--raw and --selector (-l) are mutually exclusive");
     }
-    for (is_given, flag) in [
-        (args.bool("recursive"), "--recursive"),
-        (!args.string("selector").is_empty(), "--selector (-l)"),
-        (!args.string("output").is_empty(), "--output"),
-        // Upstream ignores this flag, and creates the object.
-        (options.dry_run != DryRun::None, "--dry-run"),
-    ] {
-        if is_given {
-            fail!("--raw and {flag} are mutually exclusive");
-        }
-    }
-    // Of a full URL only the path counts: the request always goes to the kubeconfig's server.
-    let path = match path.split_once("://") {
-        _ if path.starts_with('/') => path,
-        Some((_, rest)) => rest.find('/').map_or("/", |start| &rest[start..]),
-        None => {
-            fail!("--raw must be a valid URL path: parse {}: invalid URI for request", go_compat::quote(path))
-        }
-    };
-    let mut body = Vec::new();
-    match filename.as_str() {
-        "-" => drop(std::io::stdin().read_to_end(&mut body)?),
-        _ => body = std::fs::read(filename).map_err(|error| path_error("open", filename, &error))?,
-    }
-    output::write(&context.api()?.bytes(Request::new(Method::POST, path).body("application/json", body))?);
-    Ok(())
+    raw::send(context, args, Method::POST)
 }
