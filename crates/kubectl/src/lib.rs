@@ -32,6 +32,7 @@ mod rest;
 mod run;
 mod slash_path;
 mod streams;
+mod table_writer;
 mod tabwriter;
 mod typed;
 

@@ -1,6 +1,8 @@
 //! The commands, one file or folder per verb.
 
 mod annotate;
+mod api_resources;
+mod api_versions;
 mod apply;
 mod attach;
 mod auth;
@@ -16,9 +18,11 @@ mod describe;
 mod diff;
 mod drain;
 mod edit;
+mod events;
 mod exec;
 mod explain;
 mod expose;
+mod get;
 mod help;
 mod kustomize;
 mod label;
@@ -31,6 +35,7 @@ mod rollout;
 mod scale;
 mod set;
 mod taint;
+mod top;
 mod version;
 mod wait;
 
@@ -48,6 +53,7 @@ pub static ROOT: Command = Command {
         &set::COMMAND,
         // &explain::COMMAND,
         // &get::COMMAND,
+        &get::COMMAND,
         // &edit::COMMAND,
         // &delete::COMMAND,
         &rollout::COMMAND,
@@ -55,7 +61,6 @@ pub static ROOT: Command = Command {
         &delete::COMMAND,
         // &rollout::COMMAND,
         // &scale::COMMAND,
-        // &rollout::COMMAND,
         &scale::COMMAND,
         // &autoscale::COMMAND,
         &certificate::COMMAND,
@@ -68,6 +73,11 @@ pub static ROOT: Command = Command {
         &cordon::UNCORDON,
         &drain::COMMAND,
         &taint::COMMAND,
+        &top::COMMAND,
+        // &cordon::COMMAND,
+        // &uncordon::COMMAND,
+        // &drain::COMMAND,
+        // &taint::COMMAND,
         &describe::COMMAND,
         &logs::COMMAND,
         &attach::COMMAND,
@@ -84,7 +94,7 @@ pub static ROOT: Command = Command {
         // &cp::COMMAND,
         &auth::COMMAND,
         // &debug::COMMAND,
-        // &events::COMMAND,
+        &events::COMMAND,
         // &diff::COMMAND,
         // &apply::COMMAND,
         &patch::COMMAND,
@@ -102,8 +112,8 @@ pub static ROOT: Command = Command {
         // &label::COMMAND,
         // &annotate::COMMAND,
         // &completion::COMMAND,
-        // &api_resources::COMMAND,
-        // &api_versions::COMMAND,
+        &api_resources::COMMAND,
+        &api_versions::COMMAND,
         // &config::COMMAND,
         // &kuberc::COMMAND,
         // &plugin::COMMAND,

@@ -45,6 +45,8 @@ pub(super) fn call(name: &str, arguments: &[Data]) -> Result<Data, String> {
         "index" | "slice" if first.is_nil() => return Err(format!("{name} of untyped nil")),
         "index" => rest.iter().try_fold(first.clone(), index)?,
         "slice" => slice(first, rest)?,
+        // As upstream, only the keys are tested, and not the first argument itself.
+        "exists" if rest.is_empty() => true.into(),
         "exists" => rest.iter().try_fold(first.clone(), index).is_ok_and(|found| !found.is_nil()).into(),
         "eq" if rest.is_empty() => return Err("missing argument for comparison".into()),
         "eq" => rest
