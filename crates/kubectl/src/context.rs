@@ -16,6 +16,7 @@ pub struct Context {
     pub local_kubeconfig: Option<PathBuf>,
     /// Whether the command reads standard input, so that a credential plugin must not.
     pub stdin_in_use: Cell<bool>,
+    pub kubeconfig: kubeconfig::State,
     api: OnceCell<Api>,
     namespace: OnceCell<(String, bool)>,
     discovery: RefCell<Option<Rc<Discovery>>>,
@@ -27,6 +28,7 @@ impl Context {
             globals,
             local_kubeconfig,
             stdin_in_use: Cell::new(false),
+            kubeconfig: kubeconfig::State::default(),
             api: OnceCell::new(),
             namespace: OnceCell::new(),
             discovery: RefCell::new(None),
@@ -37,7 +39,8 @@ impl Context {
         if let Some(api) = self.api.get() {
             return Ok(api);
         }
-        let api = Api::new(kubeconfig::access(self)?, &self.globals)?;
+        let mut api = Api::new(kubeconfig::access(self)?, &self.globals)?;
+        api.compression &= !kubeconfig::disables_compression(self);
         if self.globals.bool("match-server-version") {
             api.require_same_version()?;
         }

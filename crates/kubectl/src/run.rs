@@ -6,9 +6,10 @@ use std::process::ExitCode;
 
 use go_compat::quote;
 
-use crate::cli::{self, Command};
+use crate::cli::{self, Args, Command};
 use crate::commands::ROOT;
-use crate::{Context, Error, Result, errln, error, fail, log, out, output};
+use crate::kuberc::{self, Kuberc};
+use crate::{Context, Error, Result, completion, errln, error, fail, log, out, output, plugins};
 
 /// Runs kubectl with the arguments that follow the program's name. `local_kubeconfig` is used if there is
 /// neither `KUBECONFIG` nor `~/.kube/config`.
@@ -29,11 +30,34 @@ fn words(arguments: Vec<OsString>) -> Result<Vec<String>> {
 }
 
 fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
-    let (path, rest) = cli::find(&ROOT, words);
+    log::set_verbosity(
+        kuberc::early_flag(words, &["-v", "--v"]).and_then(|level| level.parse().ok()).unwrap_or(0),
+    );
+    let preferences = Kuberc::load(words)?;
+    let new_context = |args: &Args| {
+        let mut context = Context::new(args.globals(), local_kubeconfig.clone());
+        context.kubeconfig.plugin_policy = preferences.plugin_policy.clone();
+        context.stdin_in_use.set(args.list("filename").iter().any(|name| name == "-"));
+        context
+    };
+    if let [request, typed @ .., prefix] = words
+        && let Some(with_descriptions) = completion::request(request)
+    {
+        let typed = preferences.expand(&ROOT, typed)?.words;
+        completion::print(&ROOT, (&typed, prefix), with_descriptions, new_context);
+        return Ok(());
+    }
+    let expansion = preferences.expand(&ROOT, words)?;
+    plugins::exec_if_named(&ROOT, &expansion.words)?;
+    let (path, rest) = cli::find(&ROOT, &expansion.words);
     if let Some(unknown) = rest.first().filter(|word| path.is_root() && !word.starts_with('-')) {
         return Err(unknown_command(&ROOT, unknown));
     }
-    let args = cli::parse(&path, &rest)?;
+    let mut args = cli::parse(&path, &rest)?;
+    if !kuberc::is_enabled() && (args.is_set("kuberc") || args.path.starts_with("kubectl kuberc")) {
+        fail!("kuberc is disabled by KUBECTL_KUBERC=false");
+    }
+    preferences.apply_options(&ROOT, &expansion, &mut args)?;
     log::set_verbosity(args.globals().int("v"));
     let run = match (path.run, args.positional.first()) {
         (_, Some(unknown)) if path.is_root() => return Err(unknown_command(&ROOT, unknown)),
@@ -43,10 +67,13 @@ fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
         }
         _ => {
             out!("{}", cli::help(&path));
+            if path.is_root() {
+                out!("{}", plugins::help(&ROOT));
+            }
             return if args.bool("help") || path.is_root() { Ok(()) } else { Err(Error::silent(1)) };
         }
     };
-    let context = Context::new(args.globals(), local_kubeconfig);
+    let context = new_context(&args);
     run(&context, &args)?;
     match context.warning_count() {
         _ if !context.globals.bool("warnings-as-errors") => Ok(()),

@@ -18,7 +18,7 @@ pub fn find(root: &'static Command, words: &[String]) -> (CommandPath, Vec<Strin
 }
 
 /// As in cobra, a flag that is unknown at this level is assumed to take the next word.
-fn first_positional(path: &CommandPath, words: &[String]) -> Option<usize> {
+pub fn first_positional(path: &CommandPath, words: &[String]) -> Option<usize> {
     let mut remaining = words.iter().enumerate();
     while let Some((position, word)) = remaining.next() {
         let flag = match word.as_bytes() {
@@ -103,6 +103,12 @@ fn read_shorts<'a>(
         shorts = rest;
     }
     Ok(())
+}
+
+/// Sets a flag as if it were on the command line; `None` if the command has no such flag.
+pub fn set_flag(args: &mut Args, name: &str, value: &str) -> Option<Result<(), String>> {
+    let position = args.flags.iter().position(|flag| flag.name == name)?;
+    Some(set(args, position, value))
 }
 
 fn set(args: &mut Args, position: usize, value: &str) -> Result<(), String> {

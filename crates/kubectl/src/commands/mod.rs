@@ -9,6 +9,8 @@ mod auth;
 mod autoscale;
 mod certificate;
 mod cluster_info;
+mod completion;
+mod config;
 mod cordon;
 mod cp;
 mod create;
@@ -24,10 +26,12 @@ mod explain;
 mod expose;
 mod get;
 mod help;
+mod kuberc;
 mod kustomize;
 mod label;
 mod logs;
 mod patch;
+mod plugin;
 mod port_forward;
 mod proxy;
 mod replace;
@@ -118,6 +122,13 @@ pub static ROOT: Command = Command {
         // &kuberc::COMMAND,
         // &plugin::COMMAND,
         &version::COMMAND,
+        &completion::COMMAND,
+        // &api_resources::COMMAND,
+        // &api_versions::COMMAND,
+        &config::COMMAND,
+        &kuberc::COMMAND,
+        &plugin::COMMAND,
+        // &version::COMMAND,
         &help::OPTIONS,
         &help::COMMAND,
     ],

@@ -58,7 +58,7 @@ pub struct Api {
     pub transport: Arc<HttpTransport>,
     /// `--request-timeout`.
     timeout: Option<Duration>,
-    compression: bool,
+    pub compression: bool,
     common_headers: HeaderMap,
     warnings: Arc<Mutex<HashSet<String>>>,
 }

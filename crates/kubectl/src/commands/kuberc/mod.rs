@@ -1,0 +1,95 @@
+//! `kubectl kuberc`, and its subcommand `view`.
+
+mod set;
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use apimachinery::codec::yaml;
+use tree::{Value, json};
+
+use crate::cli::{Args, Command};
+use crate::error::path_error;
+use crate::flags::{self, DryRun};
+use crate::kuberc::preferences::{self, Location, PREFERENCE, VERSION};
+use crate::printer::Printer;
+use crate::settings::schema::UnknownFields;
+use crate::settings::{self, rewrite};
+use crate::{Context, Result, error, fail, out, outln, output};
+
+pub static COMMAND: Command = Command {
+    description: "The kuberc holds aliases, defaults for flags, and which credential plugins may run.\n\
+        It is the file of --kuberc or $KUBERC, or ~/.kube/kuberc. KUBERC=off ignores it.",
+    subcommands: &[&set::COMMAND, &VIEW],
+    ..Command::new("kuberc", "Show and change your preferences")
+};
+
+static VIEW: Command = Command {
+    examples: &[("Show the preferences", "kubectl kuberc view"), ("As JSON", "kubectl kuberc view -o json")],
+    flags: &[flags::OUTPUT],
+    run: Some(view),
+    ..Command::new("view", "Show the kuberc")
+};
+
+fn location(context: &Context) -> Result<Location> {
+    let location = preferences::locate(context.globals.string("kuberc"))?;
+    location.ok_or_else(|| error!("KUBERC is disabled via KUBERC=off environment variable"))
+}
+
+/// The file's contents; `None` if it does not exist.
+fn read(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
+        Err(why) => fail!("error reading kuberc file: {}", path_error("open", path, &why)),
+    }
+}
+
+/// The first document, in the current version.
+fn parse(bytes: &[u8], unknown: UnknownFields) -> Result<Value> {
+    let document =
+        settings::parse(bytes).and_then(|given| PREFERENCE.conform(&preferences::upgrade(given), unknown));
+    let mut document = document.map_err(|why| error!("error parsing kuberc file: {why}"))?;
+    for (field, default) in [("apiVersion", VERSION), ("kind", "Preference")] {
+        if document[field].is_null() {
+            document[field] = default.into();
+        }
+    }
+    Ok(document)
+}
+
+/// Writes a document, followed by the text of the file's other documents.
+fn save(path: &Path, document: &Value, others: &[u8]) -> Result<()> {
+    let text = yaml::to_string(&PREFERENCE.conform(document, UnknownFields::Keep)?);
+    rewrite::replace(path, &[text.as_bytes(), others].concat(), 0o644)?;
+    outln!("Updated {}", path.display());
+    Ok(())
+}
+
+fn view(context: &Context, args: &Args) -> Result<()> {
+    let Location { path, is_explicit } = location(context)?;
+    let Some(bytes) = read(&path)? else {
+        if is_explicit {
+            fail!("kuberc file not found at {}", path.display());
+        }
+        return offer_default(&path);
+    };
+    let mut document = parse(&bytes, UnknownFields::Drop)?;
+    for section in ["aliases", "defaults"] {
+        document[section] = settings::items(&document, section).into();
+    }
+    settings::print(&Printer::with_default(args, DryRun::None, "yaml")?, &PREFERENCE, &document)
+}
+
+fn offer_default(path: &Path) -> Result<()> {
+    outln!("kuberc file not found at {}", path.display());
+    out!("Would you like to generate a default kuberc file with recommended options? (y/N): ");
+    output::flush();
+    let mut reply = String::new();
+    if std::io::stdin().read_line(&mut reply).is_err() || !reply.trim().eq_ignore_ascii_case("y") {
+        return Ok(());
+    }
+    let enabled = |command: &str, flag: &str| json!({"command": command, "options": [{"name": flag, "default": "true"}]});
+    let defaults = Value::from([enabled("apply", "server-side"), enabled("delete", "interactive")]);
+    save(path, &json!({"apiVersion": VERSION, "kind": "Preference", "defaults": defaults}), b"")
+}
