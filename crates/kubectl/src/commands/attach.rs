@@ -39,7 +39,6 @@ fn run(context: &Context, args: &Args) -> Result<()> {
             all.join(" ")
         ),
     };
-    context.stdin_in_use.set(args.bool("stdin"));
     let pod = pods::attachable_pod(context, &exec::named_object(context, args, Some(name))?, timeout)?;
     if is_completed(&pod) {
         fail!(

@@ -64,9 +64,6 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     if command.is_empty() {
         fail!("you must specify at least one command for the container");
     }
-    if args.bool("stdin") {
-        context.stdin_in_use.set(true);
-    }
     let object = named_object(context, args, name.map(|name| ("pods", name.as_str())))?;
     let pod = pods::attachable_pod(context, &object, timeout)?;
     let container = container_to_exec_in(&pod, args.string("container"), args.bool("quiet"))?;
@@ -81,12 +78,12 @@ pub fn pod_running_timeout(args: &Args) -> Result<Duration> {
 
 /// The one object that `-f` or a name refers to. The name may be `TYPE/NAME`, or else has the given type.
 pub fn named_object(context: &Context, args: &Args, name: Option<(&str, &str)>) -> Result<Value> {
-    let arguments = match name {
-        Some((_, name)) if name.contains('/') => vec![name.to_owned()],
-        Some((default_type, name)) => vec![format!("{default_type}/{name}")],
-        None => Vec::new(),
+    let arguments =
+        name.map(|(default_type, name)| pods::with_default_type(default_type, &[name.to_owned()]));
+    let query = Query {
+        continue_on_error: false,
+        ..Query::from_flags(context, args, &arguments.unwrap_or_default())?
     };
-    let query = Query { continue_on_error: false, ..Query::from_flags(context, args, &arguments)? };
     let targets = query.targets()?;
     let is_one_source = !matches!(&targets, Targets::Files(sources) if sources.len() != 1);
     let mut objects = Vec::new();

@@ -36,6 +36,7 @@ mod port_forward;
 mod proxy;
 mod replace;
 mod rollout;
+mod run;
 mod scale;
 mod set;
 mod taint;
@@ -51,7 +52,7 @@ pub static ROOT: Command = Command {
     subcommands: &[
         &create::COMMAND,
         &expose::COMMAND,
-        // &run::COMMAND,
+        &run::COMMAND,
         // &set::COMMAND,
         &explain::COMMAND,
         &set::COMMAND,

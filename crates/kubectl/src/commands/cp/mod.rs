@@ -101,10 +101,12 @@ fn copy_to_pod(context: &Context, args: &Args, source: &str, destination: &FileS
     let command = [&["tar"], options, &["-xmf", "-", "-C", &directory]].concat();
     let Session { inputs, outputs, outcome } = container.start(&command, true)?;
     let printer = print_outputs(outputs)?;
-    let upload = BufWriter::with_capacity(BLOCK_BYTES, Upload { context, inputs: &inputs });
-    let archived = archive::write(Path::new(&crate::slash_path::clean(source)), Path::new(&name), upload);
+    let mut upload = BufWriter::with_capacity(BLOCK_BYTES, Upload { context, inputs: &inputs });
+    let archived =
+        archive::write(Path::new(&crate::slash_path::clean(source)), Path::new(&name), &mut upload);
     // If `tar` has exited, its result says more than the failed write.
     let archived = if inputs.is_closed() { Ok(()) } else { archived };
+    drop(upload);
     let result = context.block_on(async {
         let _ = inputs.send(Input::End).await;
         outcome.wait().await
