@@ -159,7 +159,7 @@ fn environment(out: &mut Description, pod: &Value, container: &Value) {
 /// `None` for a source that upstream does not show, such as `fileKeyRef`.
 fn variable_value(out: &Description, pod: &Value, container: &Value, variable: &Value) -> Option<String> {
     let Some(source) = variable.get("valueFrom") else {
-        return Some(variable["value"].text().replace('\n', "\n\t"));
+        return Some(variable["value"].text().replace('\n', "\n      \t"));
     };
     if let Some(reference) = source.get("fieldRef") {
         // Upstream resolves only these two.

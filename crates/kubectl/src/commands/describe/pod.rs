@@ -1,9 +1,11 @@
 //! Describes pods and the pod templates of workloads.
+//!
+//! `rollout` prints a template without aligning it, so even the spaces before a tab must be upstream's.
 
 use tree::Value;
 
 use super::description::{ANNOTATIONS, CONTROLLED_BY, Description, LABELS, NAME, NAMESPACE};
-use super::values::{find, sorted_by};
+use super::values::{find, join, sorted_by};
 use super::{containers, volumes};
 use crate::object::ValueExt as _;
 
@@ -63,7 +65,7 @@ pub fn describe(out: &mut Description, pod: &Value) {
     volumes::of_pod(out, "", &spec["volumes"]);
     out.lines(pod, &["QoS Class:\t{status.qosClass}", "Node-Selectors:\t{spec.nodeSelector:labels}"]);
     tolerations(out, "Tolerations", spec);
-    topology_spread(out, "Topology Spread Constraints", spec);
+    topology_spread(out, "", spec);
     out.line(spec, "SchedulingGroup:\n  PodGroupName:\t{schedulingGroup.podGroupName?}");
 }
 
@@ -77,7 +79,7 @@ pub fn template(out: &mut Description, template: &Value) {
     // Without its metadata: the name and namespace of a template are not those of its pods.
     containers::describe(out, "  ", &tree::json!({"spec": spec}));
     volumes::of_pod(out, "  ", &spec["volumes"]);
-    topology_spread(out, "  Topology Spread Constraints", spec);
+    topology_spread(out, "  ", spec);
     out.lines(
         spec,
         &["  Priority Class Name:\t{priorityClassName?}", "  Node-Selectors:\t{nodeSelector:labels}"],
@@ -110,14 +112,15 @@ fn tolerations(out: &mut Description, title: &str, spec: &Value) {
     out.column(title, shown.collect::<Vec<_>>());
 }
 
-fn topology_spread(out: &mut Description, title: &str, spec: &Value) {
+fn topology_spread(out: &mut Description, indent: &str, spec: &Value) {
     let constraints = sorted_by(&spec["topologySpreadConstraints"], "topologyKey");
     let shown = constraints.iter().map(|constraint| {
         out.filled(constraint, "{topologyKey}:{whenUnsatisfiable} when max skew {maxSkew|0} is exceeded")
             + &out.filled(constraint, " for selector {labelSelector:selector?}")
     });
     if !constraints.is_empty() {
-        out.column(title, shown.collect::<Vec<_>>());
+        let shown = join(shown, &format!("\n{indent}\t"));
+        out.push(format_args!("{indent}Topology Spread Constraints:\t{shown}"));
     }
 }
 

@@ -95,9 +95,9 @@ pub fn annotations(map: &Value, indent: &str) -> String {
             return format!("{key}: {value}");
         }
         let lines = value.split('\n').map(|line| shorten(line, MAX_ANNOTATION_LENGTH - 2));
-        format!("{key}:\n\t  {}", join(lines, "\n\t  "))
+        format!("{key}:{}", join(lines.map(|line| format!("\n{indent}\t  {line}")), ""))
     });
-    format!("{indent}{}", or_none(join(shown, &format!("\n\t{indent}"))))
+    format!("{indent}{}", or_none(join(shown, &format!("\n{indent}\t{indent}"))))
 }
 
 #[cfg(test)]

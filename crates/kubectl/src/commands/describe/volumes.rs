@@ -163,7 +163,7 @@ fn secret_reference(out: &mut Description, reference: &Value, owner: Owner) {
 
 fn csi_attributes(out: &mut Description, attributes: &Value) {
     let shown = pairs(attributes).map(|pair| format!("{INDENT}{}", shorten(&pair, MAX_ANNOTATION_LENGTH)));
-    out.column("    VolumeAttributes", shown);
+    out.push(format_args!("{INDENT}VolumeAttributes:\t{}", or_none(join(shown, "\n        \t"))));
 }
 
 fn projections(out: &mut Description, sources: &Value) {
@@ -179,7 +179,7 @@ fn projections(out: &mut Description, sources: &Value) {
 fn claim_template(out: &mut Description, claim: &Value) {
     out.push(format_args!("{INDENT}StorageClass:\t{}", storage::class_name(claim)));
     out.indented(INDENT, claim, "Volume:\t{spec.volumeName}");
-    let labels = or_none(join(pairs(&claim["metadata"]["labels"]), "\n\t    "));
+    let labels = or_none(join(pairs(&claim["metadata"]["labels"]), "\n        \t    "));
     out.push(format_args!("{INDENT}Labels:\t{INDENT}{labels}"));
     out.push(format_args!(
         "{INDENT}Annotations:\t{}",
