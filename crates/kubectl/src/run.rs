@@ -37,7 +37,7 @@ fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
     let new_context = |args: &Args| {
         let mut context = Context::new(args.globals(), local_kubeconfig.clone());
         context.kubeconfig.plugin_policy = preferences.plugin_policy.clone();
-        context.stdin_in_use.set(args.list("filename").iter().any(|name| name == "-"));
+        context.stdin_in_use.set(reads_stdin(args));
         context
     };
     if let [request, typed @ .., prefix] = words
@@ -81,6 +81,13 @@ fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
         1 => fail!("1 warning received"),
         count => fail!("{count} warnings received"),
     }
+}
+
+/// Known before the first request, which may start a credential plugin.
+fn reads_stdin(args: &Args) -> bool {
+    let has_dash = |words: &[String]| words.iter().any(|word| word == "-");
+    has_dash(&args.list("filename"))
+        || (args.path == "kubectl set env" && (has_dash(&args.positional) || has_dash(&args.list("env"))))
 }
 
 fn unknown_command(parent: &Command, name: &str) -> Error {

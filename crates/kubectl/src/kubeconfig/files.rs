@@ -93,7 +93,11 @@ impl KubeconfigFiles {
         if let (true, Err(why)) = (self.is_explicit(), self.default_file().metadata())
             && why.kind() == ErrorKind::NotFound
         {
-            return Err(path_error("stat", &self.default_file(), &why));
+            return Err(path_error("stat", self.default_file(), &why));
+        }
+        if self.source == Source::Variable && log::enabled(1) && !self.default_file().exists() {
+            let paths: Vec<_> = self.paths.iter().map(|path| path.to_string_lossy()).collect();
+            log::info(1, || format!("Config not found: {}", paths.join(", ")));
         }
         self.load_existing()
     }

@@ -3,7 +3,7 @@
 function __kubectl_candidates
     # Variables and ~ are expanded in the earlier words, but commands in them never run.
     set -l typed
-    for word in (commandline -opc | string replace -r -- '^~/' '$HOME/')
+    for word in (commandline -opc | string replace -r -- '^~/' '$$HOME/')
         if set -l parts (string match -r -- '^([^$]*)[$](\w+)(.*)$' $word)
             set -l name $parts[3]
             set word "$parts[2]$$name$parts[4]"
