@@ -18,9 +18,7 @@ use crate::{Error, Result, errln, outln};
 
 pub fn run(query: &Query, args: &Args, options: &TableOptions) -> Result<()> {
     let targets = query.targets()?;
-    // The server sends a table for each named object, and upstream sorts only within a table.
-    let is_sortable = matches!(targets, Targets::Lists(_)) || !options.server_print;
-    let sort_field = options.sort_field()?.filter(|_| is_sortable);
+    let sort_field = options.sort_field()?;
     let mut sections = Sections { query, options, sort_field: sort_field.as_ref(), tables: Vec::new() };
     let read = without_ignored_errors(sections.read(targets), args);
     let is_namespaced =

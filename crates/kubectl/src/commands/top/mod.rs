@@ -84,7 +84,9 @@ impl<'a> Options<'a> {
         if !context.fresh_discovery()?.group_versions.iter().any(|version| version == METRICS_VERSION) {
             fail!("Metrics API not available");
         }
-        self.read(context, &Resource::builtin(METRICS_VERSION, plural), namespace)
+        let resource =
+            Resource { namespaced: plural == "pods", ..Resource::builtin(METRICS_VERSION, plural) };
+        self.read(context, &resource, namespace)
     }
 
     /// Sorts by `--sort-by`, highest first, or without it by `names`.
