@@ -5,6 +5,7 @@ mod secret;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use apimachinery::codec::yaml;
 use apimachinery::status::reason;
 use tree::Value;
 
@@ -85,17 +86,20 @@ fn compare(context: &Context, args: &Args) -> Result<bool> {
         if !args.bool("show-managed-fields") {
             [&mut live, &mut merged].into_iter().for_each(remove_managed_fields);
         }
-        if secret::is_secret(&merged) && !args.bool("show-secrets") {
+        let is_masked = secret::is_secret(&merged) && !args.bool("show-secrets");
+        if is_masked {
             secret::mask(&mut live, &mut merged);
         }
-        directories.write(item, [&live, &merged])?;
+        // Upstream shows a missing object as an empty file, but a missing Secret as `null`.
+        let live = if live.is_null() && !is_masked { String::new() } else { yaml::to_string(&live) };
+        directories.write(item, &[live, yaml::to_string(&merged)])?;
     }
     let mut write_pruned = |item: &Item| {
         let mut live = item.object.clone();
         if secret::is_secret(&live) && !args.bool("show-secrets") {
             secret::mask_pruned(&mut live);
         }
-        directories.write(item, [&live, &Value::Null])
+        directories.write(item, &[yaml::to_string(&live)])
     };
     if let Some(Err(error)) = pruner.map(|pruner| pruner.visit_obsolete(&applied, &mut write_pruned)) {
         log::warning(&format!("pruning failed and could not be evaluated err: {error}"));

@@ -5,10 +5,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use apimachinery::codec::yaml;
 use go_compat::quote;
 use tempfile::TempDir;
-use tree::Value;
 
 use crate::error::{os_message, path_error};
 use crate::query::Item;
@@ -31,16 +29,13 @@ impl Directories {
         Ok(Directories([create("LIVE")?, create("MERGED")?]))
     }
 
-    /// Writes the two versions of an object. One that does not exist is an empty file.
-    pub fn write(&self, item: &Item, versions: [&Value; 2]) -> Result<()> {
+    /// Writes the text of the live object, and that of the merged one if there is a second.
+    pub fn write(&self, item: &Item, texts: &[String]) -> Result<()> {
         let Item { resource, namespace, name, .. } = item;
         let name =
             format!("{}.{}.{namespace}.{name}", resource.api_version(), resource.kind).replace('/', ".");
-        // Upstream has no merged file for a pruned object.
-        let count = if versions[1].is_null() { 1 } else { 2 };
-        self.0.iter().zip(versions).take(count).try_for_each(|(directory, object)| {
+        self.0.iter().zip(texts).try_for_each(|(directory, text)| {
             let path = directory.path().join(&name);
-            let text = if object.is_null() { String::new() } else { yaml::to_string(object) };
             std::fs::write(&path, text).map_err(|error| path_error("open", &path, &error))
         })
     }

@@ -149,15 +149,15 @@ impl<'a> Session<'a> {
             errln!("Edit cancelled, no changes made.");
             return Ok(refusals);
         }
-        if text::is_blank(edited) {
-            errln!("Edit cancelled, saved file was empty.");
-            return Ok(refusals);
-        }
         if let Some((problem, first)) = self.validation_problem(edited).zip(originals.first()) {
             refusals.add_invalid(
                 first,
                 vec![format!("<nil>: Invalid value: \"The edited file failed validation\": {problem}")],
             );
+            return Ok(refusals);
+        }
+        if text::is_blank(edited) {
+            errln!("Edit cancelled, saved file was empty.");
             return Ok(refusals);
         }
         let objects = documents::objects(edited, "edited-file", false).into_iter();
@@ -186,7 +186,8 @@ impl<'a> Session<'a> {
             return None;
         }
         let (documents, syntax_error) = documents::parse(edited);
-        syntax_error.or_else(|| documents.iter().find_map(documents::type_problem))
+        // As upstream, an empty file is invalid too: it cancels the edit when it is saved a second time.
+        syntax_error.or_else(|| documents::type_problem(documents.first().unwrap_or(&Value::Null)))
     }
 
     fn item(&self, object: Value, originals: &[Item]) -> Result<Item> {
