@@ -7,7 +7,7 @@ use apimachinery::schema::TypeId;
 use apimachinery::status::reason;
 use tree::Value;
 
-use super::read_ahead::LiveObject;
+use super::pipeline::Progress;
 use super::{describe, explain_read_error};
 use crate::deletion::Deletion;
 use crate::flags::DryRun;
@@ -31,26 +31,28 @@ pub struct ClientSideApply<'a> {
 }
 
 impl ClientSideApply<'_> {
-    /// Returns the resulting object and what was done. `read_ahead` is the object's state a moment ago, if known.
-    pub(super) fn apply(&self, item: &Item, read_ahead: Option<LiveObject>) -> Result<(Value, &'static str)> {
+    /// Returns the resulting object and what was done.
+    pub(super) fn apply(&self, item: &Item, progress: Option<Progress>) -> Result<(Value, &'static str)> {
+        let was_read_ahead = progress.is_some();
+        let progress = progress.map_or_else(|| read(self.api, item), Ok);
+        let created = match progress.map_err(|error| explain_read_error(item, error))? {
+            Progress::Found(live) => return self.configure(item, live),
+            Progress::Missing => self.create(item, new_object(item)),
+            Progress::Created(created) => created,
+        };
+        match created {
+            // A controller was faster, as with the default service account of a new namespace.
+            Err(error) if was_read_ahead && error.has_reason(reason::ALREADY_EXISTS) => {
+                self.apply(item, None)
+            }
+            Err(error) => Err(error.with_source("creating", &item.source)),
+            Ok(created) => Ok((created, "created")),
+        }
+    }
+
+    fn configure(&self, item: &Item, live: Value) -> Result<(Value, &'static str)> {
         let mut modified = item.object.clone();
         last_applied::set(&mut modified);
-        let was_read_ahead = read_ahead.is_some();
-        let live = read_ahead.map_or_else(|| read(self.api, item), Ok);
-        let live = match live.map_err(|error| explain_read_error(item, error))? {
-            LiveObject::Found(live) => live,
-            LiveObject::Missing => {
-                remove_nulls(&mut modified);
-                return match self.create(item, modified) {
-                    // A controller was faster, as with the default service account of a new namespace.
-                    Err(error) if was_read_ahead && error.has_reason(reason::ALREADY_EXISTS) => {
-                        self.apply(item, None)
-                    }
-                    Err(error) => Err(error.with_source("creating", &item.source)),
-                    Ok(created) => Ok((created, "created")),
-                };
-            }
-        };
         if live["metadata"]["annotations"].get(last_applied::ANNOTATION).is_none() {
             errln!(
                 "Warning: resource {} is missing the {} annotation which is required by kubectl apply. kubectl apply \
@@ -155,9 +157,17 @@ impl ClientSideApply<'_> {
     }
 }
 
-fn read(api: &Api, item: &Item) -> Result<LiveObject> {
-    let missing = |error: Error| if error.is_not_found() { Ok(LiveObject::Missing) } else { Err(error) };
-    api.get(&item.resource, &item.namespace, &item.name).map(LiveObject::Found).or_else(missing)
+fn read(api: &Api, item: &Item) -> Result<Progress> {
+    let missing = |error: Error| if error.is_not_found() { Ok(Progress::Missing) } else { Err(error) };
+    api.get(&item.resource, &item.namespace, &item.name).map(Progress::Found).or_else(missing)
+}
+
+/// The object that is created for an item.
+pub(super) fn new_object(item: &Item) -> Value {
+    let mut object = item.object.clone();
+    last_applied::set(&mut object);
+    remove_nulls(&mut object);
+    object
 }
 
 /// In a patch null removes a field, so a new object must not have it either.

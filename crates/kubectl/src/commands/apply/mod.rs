@@ -1,20 +1,19 @@
-//! `kubectl apply`. Objects are written one at a time, in the order of the input, because later ones may need
-//! earlier ones.
+//! `kubectl apply`. Objects are written in the order of the input, because later ones may need earlier ones.
 
 mod applyset;
 pub mod client_side;
 mod last_applied_commands;
 mod migration;
+mod pipeline;
 pub mod prune;
-mod read_ahead;
 mod server_side;
 
 use tree::{Value, json};
 
 use self::applyset::ApplySet;
 use self::client_side::ClientSideApply;
+use self::pipeline::Pipeline;
 use self::prune::{AppliedObjects, Pruner};
-use self::read_ahead::ReadAhead;
 use crate::cli::{Args, Command, Flag};
 use crate::deletion::{self, Deletion};
 use crate::flags::{self, DryRun};
@@ -222,22 +221,22 @@ fn apply_all(
         strategic_for_extensions: args.bool("openapi-patch"),
         recreation: args.bool("force").then_some(deletion),
     };
-    let mut read_ahead = ReadAhead::default();
+    items.iter_mut().for_each(|item| change_cause::record(args, &mut item.object));
+    let mut pipeline = Pipeline::default();
     let mut apply = |remaining: &mut [Item]| {
         // A forced deletion can take dependents with it, which must not have been read before.
-        let live = match args.bool("server-side") || client_side.recreation.is_some() {
+        let progress = match args.bool("server-side") || client_side.recreation.is_some() {
             true => None,
-            false => read_ahead.next(api, remaining),
+            false => pipeline.next(api, options, remaining),
         };
         let item = &mut remaining[0];
-        change_cause::record(args, &mut item.object);
         let prefix = item.object["metadata"]["generateName"].text();
         if item.name.is_empty() && !prefix.is_empty() {
             fail!("from {prefix}: cannot use generate name with apply");
         }
         let (object, operation) = match args.bool("server-side") {
             true => (server_side::apply(api, item, options)?, "serverside-applied"),
-            false => client_side.apply(item, live)?,
+            false => client_side.apply(item, progress)?,
         };
         item.object = object;
         warn_if_deleting(&item.object);
