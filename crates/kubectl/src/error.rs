@@ -86,6 +86,14 @@ impl Error {
         }
     }
 
+    /// Prints a message without `error: `, as upstream does for some types of error.
+    pub fn without_prefix(self) -> Error {
+        match self {
+            Error::Message(message) => Error::Exit { code: 1, message },
+            error => error,
+        }
+    }
+
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::Exit { code, .. } => *code,

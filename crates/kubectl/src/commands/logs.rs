@@ -170,6 +170,7 @@ fn validate(args: &Args, container: &str) -> Result<()> {
 /// The named object, or the pods that the selector matches.
 fn selected_objects(context: &Context, args: &Args) -> Result<Vec<Value>> {
     let arguments = match args.positional.first() {
+        Some(name) if name.is_empty() => Vec::new(),
         Some(name) => pods::with_default_type("pods", std::slice::from_ref(name)),
         None => vec!["pods".to_owned()],
     };

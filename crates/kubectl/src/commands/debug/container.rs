@@ -98,6 +98,13 @@ impl PodCopy {
 impl DebugContainer {
     /// The pod with one more ephemeral container. An empty `target` shares no container's processes.
     pub fn add_ephemeral(&self, pod: &Value, name: &str, target: &str) -> Result<Value> {
+        // The patch would merge the two, and the server could accept it as no change.
+        if pod["spec"]["ephemeralContainers"].items().iter().any(|existing| existing["name"] == name) {
+            fail!(
+                "pod {} already has an ephemeral container named {name}; choose another --container",
+                pod.name()
+            );
+        }
         let mut container = self.configured(new_container(name), Placement::Ephemeral)?;
         *container.at(&["targetContainerName"]) = target.into();
         let mut pod = pod.clone();

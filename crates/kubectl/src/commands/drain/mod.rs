@@ -119,7 +119,7 @@ impl Drainer<'_> {
 
     fn drain(&self, node: &str) -> Result<()> {
         let plan = self.plan(node)?;
-        Error::aggregate(plan.refusals.into_iter().map(Error::Message))?;
+        Error::aggregate(plan.refusals.into_iter().map(Error::Message)).map_err(Error::without_prefix)?;
         if !plan.warnings.is_empty() {
             output::warn(&plan.warnings.join("; "));
         }
@@ -130,7 +130,9 @@ impl Drainer<'_> {
             return Ok(());
         }
         let removed = match self.eviction_version()? {
-            Some(version) => self.context.block_on(self.remover.evict(&plan.pods, &version)),
+            Some(version) => {
+                self.context.block_on(self.remover.evict(&plan.pods, &version)).map_err(Error::without_prefix)
+            }
             None => self.context.block_on(self.remover.delete(&plan.pods)),
         };
         removed.inspect_err(|error| self.report_pending_pods(node, error))

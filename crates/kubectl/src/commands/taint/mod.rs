@@ -11,7 +11,7 @@ use crate::object::ValueExt as _;
 use crate::printer::Printer;
 use crate::query::Query;
 use crate::rest::{PatchType, WriteOptions};
-use crate::{Context, Result, fail, pods, typed};
+use crate::{Context, Error, Result, fail, pods, typed};
 
 pub static COMMAND: Command = Command {
     usage: "nodes (NAME... | -l SELECTOR | --all) KEY[=VALUE]:EFFECT...",
@@ -54,7 +54,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     }
     let changes = TaintChanges::parse(taints).map_err(|error| args.usage_error(error))?;
     let type_name = type_name.to_lowercase();
-    if context.resource(&type_name)?.kind != "Node" {
+    if context.resource(&type_name).map_err(Error::without_prefix)?.kind != "Node" {
         fail!("invalid resource type {type_name}, only node types are supported");
     }
     changes.check_conflicts()?;
@@ -68,7 +68,8 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         _ => vec!["nodes".to_owned()],
     };
 
-    let printer = Printer::from_flags(args, options.dry_run)?;
+    // Unlike its other verbs, upstream's taint does not say that a run is dry.
+    let printer = Printer::from_flags(args, DryRun::None)?;
     Query::from_flags(context, args, &arguments)?.visit(|mut node| {
         if node.resource.kind != "Node" {
             fail!("unexpected type *{}.{}, expected Node", node.resource.version, node.resource.kind);
