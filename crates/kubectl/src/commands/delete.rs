@@ -130,11 +130,7 @@ fn check(args: &Args, deletion: &Deletion) -> Result<()> {
 }
 
 fn without_not_found(error: Error) -> Result<()> {
-    let errors = match error {
-        Error::Aggregate(errors) => errors,
-        error => vec![error],
-    };
-    Error::aggregate(errors.into_iter().filter(|error| !error.is_not_found()))
+    Error::aggregate(error.into_list().into_iter().filter(|error| !error.is_not_found()))
 }
 
 fn confirm(items: &[Item]) -> bool {

@@ -67,7 +67,8 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     };
     let patch =
         as_json(text).map_err(|error| error!("unable to parse {}: {error}", quote(args.string("patch"))))?;
-    let printer = Printer::from_flags(args, options.dry_run)?;
+    // Upstream does not mark a dry run in this command's output.
+    let printer = Printer::from_flags(args, DryRun::None)?;
     let mut count = 0;
     query.visit(|item| {
         count += 1;

@@ -47,11 +47,6 @@ fn pair(argument: &str) -> Result<(String, String)> {
     }
 }
 
-/// Whether the arguments name objects, and not only types.
-pub fn has_names(arguments: &[String]) -> bool {
-    arguments.len() > 1 || arguments.iter().any(|argument| argument.contains('/'))
-}
-
 /// Splits the arguments into those that name objects, and the `KEY=VALUE` and `KEY-` that follow. `what` names
 /// the pairs in the error.
 pub fn split_pairs<'a>(arguments: &'a [String], what: &str) -> Result<(&'a [String], &'a [String])> {

@@ -12,7 +12,7 @@ use go_compat::quote;
 use http::Method;
 use tree::Value;
 
-pub use arguments::{has_names, split_pairs};
+pub use arguments::split_pairs;
 
 use self::arguments::Arguments;
 use self::sources::Source;

@@ -75,9 +75,6 @@ type Started = (Value, Option<String>);
 
 fn run(context: &Context, args: &Args) -> Result<()> {
     let debugger = Debugger { context, args, options: DebugOptions::from_flags(args)? };
-    if debugger.options.attach && args.bool("stdin") {
-        context.stdin_in_use.set(true);
-    }
     let arguments = pods::with_default_type("pods", &debugger.options.targets);
     Query { continue_on_error: false, ..Query::from_flags(context, args, &arguments)? }.visit(|item| {
         let (pod, container) = match (item.resource.group.as_str(), item.resource.kind.as_str()) {
