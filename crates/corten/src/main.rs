@@ -86,6 +86,9 @@ enum Command {
     /// Import, pull, list and remove images
     #[command(subcommand)]
     Image(commands::image::Command),
+    /// The Kubernetes command line, as upstream's; `corten kubectl --help` lists its commands
+    #[command(disable_help_flag = true)]
+    Kubectl(commands::kubectl::Flags),
     /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
@@ -112,6 +115,10 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // First of all: it must start fast, and it keeps the user's umask and limits.
+    if let Some(arguments) = commands::kubectl::own_arguments(std::env::args_os()) {
+        return commands::kubectl::run(arguments);
+    }
     end_quietly_without_a_reader();
     let_no_others_write();
     // As the Go runtime does. Shells and systemd set a limit of 1,024, and each connection takes a
@@ -160,6 +167,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Down(flags) => commands::down::run(flags),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),
+        Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(*flags),

@@ -13,6 +13,7 @@ pub mod image;
 pub mod install;
 pub mod invite;
 pub mod join;
+pub mod kubectl;
 pub mod logs;
 pub mod reference;
 mod settings;

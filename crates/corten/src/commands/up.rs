@@ -146,9 +146,13 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
 
 fn usage(directory: &Directory, settings: &Settings) -> String {
     let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
+    let kubeconfig = shell_quote(&kubeconfig.to_string_lossy());
     match &settings.server {
         Some(server) => format!("a node of {server}"),
-        None => format!("use it with: export KUBECONFIG={}", shell_quote(&kubeconfig.to_string_lossy())),
+        None if directory.is_default() => {
+            format!("try: corten kubectl get nodes; other clients need KUBECONFIG={kubeconfig}")
+        }
+        None => format!("use it with: export KUBECONFIG={kubeconfig}"),
     }
 }
 

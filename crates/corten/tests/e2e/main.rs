@@ -15,6 +15,7 @@ mod host;
 mod images;
 mod ingress;
 mod joined_node;
+mod kubectl;
 mod lifecycle;
 mod load_balancer;
 mod manifests;

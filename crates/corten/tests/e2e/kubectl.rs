@@ -1,0 +1,60 @@
+//! `corten kubectl`, beside upstream's.
+
+#[path = "../../../kubectl/tests/comparison/mod.rs"]
+mod comparison;
+
+use std::path::Path;
+use std::process::Command;
+
+use comparison::{Comparison, Report, case_files};
+
+use crate::cluster::{CORTEN, Cluster, find, run, step};
+
+#[test]
+fn command_lines_give_the_same_results_as_upstreams() {
+    let Some(cluster) = Cluster::start() else { return };
+    let upstream =
+        std::env::var_os("CORTEN_UPSTREAM_KUBECTL").map(Into::into).or_else(|| find("kubectl")).unwrap();
+    let version = run(Command::new(&upstream).args(["version", "--client"]), "").ok().out;
+    assert!(!version.contains("corten"), "{} is Corten's: set CORTEN_UPSTREAM_KUBECTL", upstream.display());
+    let comparison = Comparison { upstream, ours: CORTEN.into(), kubeconfig: cluster.kubeconfig() };
+    let mut report = Report::default();
+    for file in case_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../kubectl/tests/cases")) {
+        step(&file.display().to_string());
+        comparison.run_file(&file, &mut report);
+    }
+    println!("{version}{} lines compared, {} need another version", report.compared, report.skipped);
+    assert!(report.differences.is_empty(), "{version}{}", report.differences.join("\n"));
+    assert!(report.compared >= 300, "only {} lines were compared", report.compared);
+}
+
+#[test]
+fn without_a_kubeconfig_it_uses_the_local_cluster() {
+    let Some(cluster) = Cluster::start() else { return };
+    let link = cluster.home.join("kubectl");
+    std::os::unix::fs::symlink(CORTEN, &link).unwrap();
+    let kubectl = |program: &Path, args: &[&str]| {
+        let mut command = Command::new(program);
+        command.env_clear().env("HOME", &cluster.home).env("CORTEN_DATA_DIR", &cluster.dir);
+        run(command.args(args), "")
+    };
+    kubectl(CORTEN.as_ref(), &["kubectl", "get", "nodes"]).ok().has(&["Ready"]);
+    kubectl(&link, &["get", "namespace", "default", "-o", "name"]).ok().has(&["namespace/default"]);
+
+    step("-k says how to get kustomize");
+    let mut without_kustomize = Command::new(&link);
+    without_kustomize
+        .env("PATH", &cluster.home)
+        .env("KUBECONFIG", cluster.kubeconfig())
+        .env("HOME", &cluster.home);
+    run(without_kustomize.args(["apply", "-k", "."]), "")
+        .fails()
+        .has(&["kustomize is not on PATH", "install it"]);
+
+    step("~/.kube/config comes first");
+    std::fs::create_dir_all(cluster.home.join(".kube")).unwrap();
+    let config =
+        "{apiVersion: v1, kind: Config, current-context: mine, contexts: [{name: mine, context: {}}]}";
+    std::fs::write(cluster.home.join(".kube/config"), config).unwrap();
+    kubectl(&link, &["config", "current-context"]).ok().has(&["mine"]);
+}
