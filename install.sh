@@ -105,6 +105,9 @@ install_tar() {
     fi
     cp -RPf "$unpacked/lib" "$unpacked/share" "$prefix/"
     mv -f "$program.new" "$program"
+    if ! has kubectl && [ ! -e "$prefix/bin/kubectl" ] && [ ! -L "$prefix/bin/kubectl" ]; then
+        ln -s corten "$prefix/bin/kubectl"
+    fi
     if ! grep -qsF "$program" /etc/systemd/system/corten.service /etc/init.d/corten; then
         cat "$unpacked/share/doc/corten/REQUIREMENTS"
         echo "Corten is installed. To start a cluster as a service: sudo $program install"

@@ -65,8 +65,31 @@ impl Release {
     fn install(&self, args: &[&str]) -> Result<String, String> {
         let mut sh = Command::new("sh");
         sh.arg(self.packages.join("install.sh")).arg("--prefix").arg(self.prefix()).args(args);
+        sh.env("PATH", path_without_kubectl(self.temporary.path()));
         output(sh.env("no_proxy", "127.0.0.1")).map_err(|error| error.to_string())
     }
+}
+
+/// A `PATH` with the programs that the scripts use, and those in `top`.
+fn path_without_kubectl(top: &Path) -> String {
+    let tools = top.join("tools");
+    if std::fs::create_dir(&tools).is_ok() {
+        let names =
+            "sh cat chmod cp curl grep gzip id ln mkdir mktemp mv readlink rm sha256sum tar tr uname wc";
+        for name in names.split(' ') {
+            std::os::unix::fs::symlink(crate::packages::find(name).unwrap(), tools.join(name)).unwrap();
+        }
+    }
+    format!("{}:{}", top.display(), tools.display())
+}
+
+/// Runs a package script with `top` in place of the root directory.
+fn run_package_script(top: &Path, script: &str, action: &str) -> String {
+    let mut text = std::fs::read_to_string(root().join("packaging").join(script)).unwrap();
+    for start in [" /usr/", " /etc/", ":/usr/", ":/snap/"] {
+        text = text.replace(start, &format!("{}{}{}", &start[..1], top.display(), &start[1..]));
+    }
+    output(command("sh", &["-c", &text, script, action]).env("PATH", path_without_kubectl(top))).unwrap()
 }
 
 /// Serves a directory over HTTP on loopback until the test ends.
@@ -145,7 +168,7 @@ fn the_installer_takes_a_directory_or_a_url_and_passes_arguments_on() {
     assert_has(&again, &["[corten][install][--node-label][a=b c][--prefix]"]);
     let kubelet = output(&mut Command::new(release.prefix().join("lib/corten/bin/kubelet")));
     assert_eq!(kubelet.unwrap(), "[kubelet]\n");
-    assert_eq!(layout::names(&release.prefix().join("bin")).unwrap(), ["corten"]);
+    assert_eq!(layout::names(&release.prefix().join("bin")).unwrap(), ["corten", "kubectl"]);
     assert!(release.prefix().join("share/man/man1/corten.1.gz").exists());
 }
 
@@ -221,12 +244,32 @@ fn package_scripts_touch_only_a_service_of_this_program() {
             let unit = machine.path().join("etc/systemd/system/corten.service");
             layout::write(&unit, format!("ExecStart={top}/{program} up\n")).unwrap();
         }
-        let text = std::fs::read_to_string(root().join("packaging").join(script)).unwrap();
-        let text = text.replace(" /usr/", &format!(" {top}/usr/")).replace(" /etc/", &format!(" {top}/etc/"));
         for action in actions {
-            let mut sh = command("sh", &["-c", &text, script, action]);
-            let printed = output(sh.env("PATH", format!("{top}:/usr/bin:/bin"))).unwrap();
+            let printed = run_package_script(machine.path(), script, action);
             assert_eq!(printed, expected, "{script} {action} with {service:?}");
         }
     }
+}
+
+#[test]
+fn kubectl_is_linked_only_where_there_is_none() {
+    for other in [None, Some("kubectl"), Some("usr/local/bin/kubectl")] {
+        let machine = tempfile::tempdir().unwrap();
+        let (top, link) = (machine.path(), machine.path().join("usr/bin/kubectl"));
+        write_script(&top.join("usr/bin/corten"), PROGRAM);
+        other.iter().for_each(|path| write_script(&top.join(path), PROGRAM));
+        run_package_script(top, "postinst", "configure");
+        run_package_script(top, "postinst", "configure");
+        assert_eq!(link.exists(), other.is_none(), "{other:?}");
+        run_package_script(top, "prerm", "remove");
+        assert!(!link.is_symlink());
+
+        write_script(&link, "another package's");
+        run_package_script(top, "prerm", "remove");
+        assert!(link.exists());
+    }
+    let release = Release::new();
+    write_script(&release.temporary.path().join("kubectl"), PROGRAM);
+    release.install(&[release.packages.to_str().unwrap()]).unwrap();
+    assert_eq!(layout::names(&release.prefix().join("bin")).unwrap(), ["corten"]);
 }
